@@ -158,15 +158,6 @@ mod tests {
         fn after(&self, _op: &Op<'_>, _caller: Caller) {}
     }
 
-    fn cannot_mount() -> bool {
-        // SAFETY: no conditions.
-        let cannot = unsafe { libc::geteuid() } != 0 || !Path::new("/dev/fuse").exists();
-        if cannot {
-            eprintln!("skipped: mounting needs root and /dev/fuse");
-        }
-        cannot
-    }
-
     /// Mounts a directory below another; returns its connection too.
     fn mount(dir: &Path) -> (crate::Mounted, u32) {
         let (backing, mount_point) = (dir.join("b"), dir.join("m"));
@@ -188,10 +179,7 @@ mod tests {
 
     #[test]
     fn an_aborted_connection_answers_not_connected() {
-        if cannot_mount() {
-            return;
-        }
-        let dir = tempfile::tempdir().unwrap();
+        let dir = testkit::fixture!();
         let (mounted, connection) = mount(dir.path());
         abort_connection(connection).unwrap();
         let error = std::fs::read(dir.path().join("m/g")).unwrap_err();
@@ -203,10 +191,7 @@ mod tests {
     /// The guard of a killed daemon may come late, after the next one has mounted.
     #[test]
     fn a_number_that_is_used_again_is_another_connection() {
-        if cannot_mount() {
-            return;
-        }
-        let dir = tempfile::tempdir().unwrap();
+        let dir = testkit::fixture!();
         let is_met = (0..100).any(|_| {
             let (old, number) = mount(dir.path());
             let mut abort = abort_file(number).unwrap();

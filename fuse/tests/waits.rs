@@ -109,9 +109,7 @@ impl Volume for Holding {
 
 /// Mounts `backing` at `mnt`, both new in a directory; `None` where that cannot be done.
 fn mount(dir: &Path, volume: &Arc<Holding>) -> Option<Mounted> {
-    // SAFETY: reads process state only.
-    if unsafe { libc::geteuid() } != 0 || !Path::new("/dev/fuse").exists() {
-        eprintln!("skipped: mounting needs root and /dev/fuse");
+    if testkit::cannot_mount() {
         return None;
     }
     let (backing, mount_point) = (dir.join("backing"), dir.join("mnt"));

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn text_and_json() {
+    fn lines_are_logged_as_text_or_json() {
         assert_eq!(
             logged(""),
             " INFO litefs::logging::tests: snapshot sent db=\"app.db\"\n"

@@ -431,8 +431,7 @@ fn pictures_are_what_their_sources_say() {
         .arg("--check")
         .output();
     let Ok(drawn) = drawn else {
-        eprintln!("skipped: no python3");
-        return;
+        testkit::skip!("no python3");
     };
     assert!(
         drawn.status.success(),

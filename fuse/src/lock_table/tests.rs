@@ -293,7 +293,7 @@ fn a_handle_takes_only_what_was_locked_through_it() {
 }
 
 #[test]
-fn who_gives_up_is_not_granted() {
+fn a_waiter_that_gave_up_is_not_granted_the_lock() {
     let mut table = LockTable::default();
     let wanted = lock(1, 0, LockKind::Exclusive);
     table.try_lock(FILE, lock(0, 0, LockKind::Shared)).unwrap();

@@ -140,9 +140,7 @@ fn a_volume_lends_its_own_lock() {
         hooked.lock_own(libc::F_WRLCK);
     };
     let volume = Hooked::new(lend, take_back);
-    let Some(mount) = TestMount::start(volume.clone()) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), volume.clone());
     let own = (open(&mount.path("file")), mount.invalidator());
     volume.state.lock().own = Some(Arc::new(own));
     volume.lock_own(libc::F_WRLCK);
@@ -176,9 +174,7 @@ fn others_are_served_while_many_wait_for_a_lock() {
         Ok(())
     };
     let volume = Hooked::new(wait, |_| {});
-    let Some(mount) = TestMount::start(volume.clone()) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), volume.clone());
     let programs: Vec<_> = (0..WAITING)
         .map(|_| {
             let file = open(&mount.path("file"));
@@ -213,9 +209,7 @@ fn a_lock_that_is_refused_or_taken_is_not_granted() {
         false => Err(Errno::EROFS),
     };
     let volume = Hooked::new(answer, |_| {});
-    let Some(mount) = TestMount::start(volume.clone()) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), volume.clone());
     let (a, b) = (open(&mount.path("file")), open(&mount.path("file")));
     let lock = |file, kind| {
         fcntl(file, libc::F_OFD_SETLK, kind, WRITE).map_err(|e| e.raw_os_error().unwrap())

@@ -117,9 +117,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 #[test]
 fn answers_are_those_of_the_kernel() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     let config = Config {
         cases: 100,
         failure_persistence: None,

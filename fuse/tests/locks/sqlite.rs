@@ -58,9 +58,7 @@ fn sqlite_program() {
 }
 
 fn share(journal_mode: &str) {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     let path = mount.path("db");
     let db = connect(&path);
     db.pragma_update(None, "journal_mode", journal_mode)

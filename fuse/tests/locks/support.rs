@@ -55,14 +55,7 @@ pub(crate) struct TestMount {
 }
 
 impl TestMount {
-    /// Nothing, and says so, where nothing can be mounted.
-    pub(crate) fn start<V: Volume>(volume: Arc<V>) -> Option<TestMount> {
-        // SAFETY: reads process state only.
-        if unsafe { libc::geteuid() } != 0 || !Path::new("/dev/fuse").exists() {
-            eprintln!("skipped: mounting needs root and /dev/fuse");
-            return None;
-        }
-        let dir = tempfile::tempdir().unwrap();
+    pub(crate) fn start<V: Volume>(dir: tempfile::TempDir, volume: Arc<V>) -> TestMount {
         let (backing, mount_point) = (dir.path().join("backing"), dir.path().join("mnt"));
         std::fs::create_dir(&backing).unwrap();
         std::fs::create_dir(&mount_point).unwrap();
@@ -74,10 +67,10 @@ impl TestMount {
             threads: 4,
             user_space_locks: true,
         };
-        Some(TestMount {
+        TestMount {
             mounted: Some(fuse::mount(volume, &options).unwrap()),
             dir,
-        })
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

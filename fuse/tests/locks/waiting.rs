@@ -46,9 +46,7 @@ fn is_waited_for(mount: &TestMount) -> bool {
 
 #[test]
 fn a_killed_process_leaves_no_lock() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     for command in [libc::F_SETLK, libc::F_OFD_SETLK] {
         let mut holder = program(&mount, command);
         holder.hear("locked");
@@ -65,9 +63,7 @@ fn a_killed_process_leaves_no_lock() {
 
 #[test]
 fn processes_wait_for_each_other() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     for command in [libc::F_SETLKW, libc::F_OFD_SETLKW] {
         let mut first = program(&mount, command);
         first.hear("locked");
@@ -83,10 +79,8 @@ fn processes_wait_for_each_other() {
 }
 
 #[test]
-fn who_waits_can_be_killed() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+fn a_program_that_waits_for_a_lock_can_be_killed() {
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     let file = open(&mount.path("file"));
     fcntl(&file, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
     // Twice: after the first signal the kernel no longer tells of them.
@@ -104,9 +98,7 @@ extern "C" fn ignore(_signal: i32) {}
 
 #[test]
 fn a_signal_ends_the_wait() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     // SAFETY: the handler does nothing; without SA_RESTART a call that it interrupts ends.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
@@ -132,9 +124,7 @@ fn a_signal_ends_the_wait() {
 
 #[test]
 fn a_wait_without_end_is_refused() {
-    let Some(mount) = TestMount::start(Arc::new(Plain)) else {
-        return;
-    };
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     let (a, b) = (open(&mount.path("file")), open(&mount.path("file")));
     let exclusive = |file: &File, command, byte| fcntl(file, command, libc::F_WRLCK, (byte, 1));
     exclusive(&a, libc::F_OFD_SETLK, 0).unwrap();

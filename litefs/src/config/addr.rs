@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listen_addresses() {
+    fn listen_addresses_parse_and_print() {
         for text in [":20202", "localhost:0", "127.0.0.1:80", "[::1]:20202"] {
             assert_eq!(text.parse::<ListenAddr>().unwrap().to_string(), text);
         }

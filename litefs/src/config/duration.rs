@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused() {
+    fn malformed_durations_are_refused() {
         for text in [
             "",
             "10",

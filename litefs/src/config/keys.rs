@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nearest_key() {
+    fn a_misspelled_key_suggests_the_nearest_one() {
         for (path, want) in [
             ("lease.typ", Some("lease.type")),
             ("leas", Some("lease")),

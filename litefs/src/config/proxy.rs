@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn several_databases() {
+    fn the_proxy_accepts_a_list_of_databases() {
         let several = section("addr: ':1', target: ':3000', db: [app.db, 'tenants/*']");
         let several = several.unwrap().unwrap();
         assert!(several.only.is_none());

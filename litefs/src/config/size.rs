@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused() {
+    fn malformed_sizes_are_refused() {
         for text in [
             "",
             "MB",

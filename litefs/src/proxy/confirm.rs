@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_patterns() {
+    fn encoded_lists_of_patterns_parse() {
         let filter = parse_filter("app.db,t%2C%2A").unwrap();
         assert!(
             filter.matches(&"app.db".parse().unwrap()) && filter.matches(&"t,x".parse().unwrap())

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn cookies() {
+    fn a_cookie_is_found_by_its_name() {
         let map = headers(&[
             ("cookie", "a=1; __txid=x:y/z@1"),
             ("cookie", "__txid=second; b=\"q\""),
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_request_headers_are_detected() {
         let v11 = Version::HTTP_11;
         assert_eq!(fault(v11, &headers(&[("host", "h")]), false), None);
         assert_eq!(fault(Version::HTTP_10, &headers(&[]), false), None);

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels() {
+    fn consistency_levels_parse() {
         for (text, want) in [
             ("eventual", Consistency::Eventual),
             ("session", Consistency::Session),

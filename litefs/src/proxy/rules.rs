@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn classes() {
+    fn requests_are_classified_by_method_and_path() {
         let pass = [PathPattern::new("*.png".into())];
         let always = [
             PathPattern::new("/admin/*".into()),

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn texts() {
+    fn tokens_parse_and_print() {
         let text = "a%20b.db:000000000000001f/8000000000000005@3~t/7.db:0000000000000002";
         let token = Token::parse(text, None).unwrap();
         assert_eq!(token.get(&db("a b.db")), Some(&seen(31, 5, 3)));

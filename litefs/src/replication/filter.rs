@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn patterns_match_database_names() {
         for (pattern, name, want) in [
             ("db", "db", true),
             ("db", "db2", false),

@@ -585,7 +585,7 @@ mod model {
 
 /// A replica that hides a commit is told what became of it, unless another follows.
 #[test]
-fn who_hides_a_commit_is_told_of_it_after_a_moment() {
+fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     let mut s = session(&["a"]);
     let begin = Instant::now();
     assert_eq!(fetch_of(&mut s), (1, pos(1)));

@@ -653,7 +653,7 @@ async fn run_connects_again_and_follows_a_change_of_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_databases() {
+async fn one_stream_carries_a_thousand_databases() {
     let primary = Primary::start().await;
     for n in 0..1000 {
         primary.source.commit(&format!("db{n}"), &[(1, 1)]);

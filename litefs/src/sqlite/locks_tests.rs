@@ -61,7 +61,7 @@ fn two_descriptors_conflict_and_conversion_is_refused() {
 }
 
 #[test]
-fn who_waits_gets_the_lock_between_two_holds_or_gives_up_in_time() {
+fn a_waiter_gets_the_lock_between_two_holds_or_gives_up_in_time() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let (a, b) = (open(file.path()), open(file.path()));
     let stop = std::sync::atomic::AtomicBool::new(false);

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::cli_cluster::write;
-use crate::harness::{Cluster, Node, Options, cannot_mount, free_ports, wait_for};
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 /// Returns the address at which the voters have a node.
 fn listed(at: &Node, of: usize) -> String {
@@ -19,10 +19,7 @@ fn listed(at: &Node, of: usize) -> String {
 /// Containers that are made anew get other names or addresses, maybe each other's.
 #[test]
 fn all_nodes_can_move_at_once() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     write(&cluster.nodes[cluster.primary()], 3);
     cluster.wait_until_level("a.db");
@@ -53,10 +50,7 @@ fn all_nodes_can_move_at_once() {
 
 #[test]
 fn a_primary_that_has_moved_is_followed_where_it_is() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     write(&cluster.nodes[0], 3);
     cluster.nodes[0].stop();
@@ -79,10 +73,7 @@ fn a_primary_that_has_moved_is_followed_where_it_is() {
 /// One that asks to be a member, and that the primary cannot reach, keeps no other from it.
 #[test]
 fn a_node_with_a_wrong_address_keeps_no_other_from_voting() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     let ports = free_ports(5);
     let first = cluster.nodes[0].port;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::harness::{Cluster, Node, Options, PATIENCE, cannot_mount, free_ports, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, free_ports, wait_for};
 
 /// A program, and what is said about it elsewhere.
 struct App {
@@ -56,14 +56,11 @@ fn a_json_api_in_node_survives_its_primary() {
 }
 
 fn survives(app: &App) {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps");
     for needed in ["python", "node"] {
         if !tools.join(needed).exists() {
-            eprintln!("skipped: no target/tools/apps/{needed}: see what `make tools` says");
-            return;
+            testkit::skip!("no target/tools/apps/{needed}: see what `make tools` says");
         }
     }
     let dir = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Options, cannot_mount, free_ports, wait_for};
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 /// Runs the program, asking a node; what it printed, and whether it ended with 0.
 fn litefs(at: &Node, words: &[&str]) -> (bool, String, String) {
@@ -72,10 +72,7 @@ pub(crate) fn write(node: &Node, rows: usize) {
 
 #[test]
 fn status_shows_all_nodes_and_those_that_do_not_answer() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         lease_keys: ", region: ams".into(),
         ..Options::default()
@@ -120,10 +117,7 @@ fn status_shows_all_nodes_and_those_that_do_not_answer() {
 
 #[test]
 fn status_works_with_a_fixed_primary() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     write(&primary, 2);
@@ -150,11 +144,8 @@ fn status_works_with_a_fixed_primary() {
 }
 
 #[test]
-fn the_role_is_handed_over_by_any_node() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_handoff_can_be_requested_on_any_node() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -188,10 +179,7 @@ fn the_role_is_handed_over_by_any_node() {
 
 #[test]
 fn durability_is_set_by_any_node() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -212,11 +200,8 @@ fn durability_is_set_by_any_node() {
 }
 
 #[test]
-fn the_role_goes_to_the_preferred_region_and_comes_back_to_it() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let error = fails(&cluster.nodes[0], &["cluster", "prefer", "ams"]);
     assert!(error.contains("set lease.region"), "{error}");
@@ -251,11 +236,8 @@ fn the_role_goes_to_the_preferred_region_and_comes_back_to_it() {
 }
 
 #[test]
-fn who_was_removed_follows_without_a_vote_until_it_is_added() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_removed_node_follows_without_a_vote_until_it_is_added() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -303,10 +285,7 @@ fn who_was_removed_follows_without_a_vote_until_it_is_added() {
 
 #[test]
 fn a_removal_that_leaves_no_majority_is_refused() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let [dead, alive] = cluster.others(primary)[..] else {
@@ -335,10 +314,7 @@ fn a_removal_that_leaves_no_majority_is_refused() {
 /// A node that runs and finds nobody is taken in; one that has a cluster is not.
 #[test]
 fn a_node_is_added_unless_it_belongs_to_another_cluster() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let ports = free_ports(4);
     let start = |i: usize, peers: &[u16]| {
         let url = |port: &u16| format!("\"http://127.0.0.1:{port}\"");
@@ -397,10 +373,7 @@ fn metric(text: &str, name: &str) -> Option<f64> {
 
 #[test]
 fn metrics_and_events_tell_of_elections_and_quorums() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -517,10 +490,7 @@ fn is_mounted_below(dir: &std::path::Path) -> bool {
 
 #[test]
 fn bench_failover_measures_and_leaves_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let words = ["--kills", "1", "--handoffs", "2", "--durability", "quorum"];
     let Output {
         status,
@@ -558,9 +528,7 @@ fn processes_of(text: &str) -> usize {
 
 #[test]
 fn bench_failover_that_is_interrupted_or_killed_ends_its_nodes() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for signal in [libc::SIGINT, libc::SIGKILL] {
         let dir = tempfile::tempdir().unwrap();
         let place = dir.path().display().to_string();
@@ -595,10 +563,7 @@ fn database_file(dir: &std::path::Path) -> String {
 
 #[test]
 fn import_works_on_every_node() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let source = database_file(dir.path());
     let text = dir.path().join("text");
     std::fs::write(&text, "x".repeat(300_000)).unwrap();
@@ -620,10 +585,7 @@ fn import_works_on_every_node() {
 /// It is more than the log holds, and programs have the database open.
 #[test]
 fn a_large_file_replaces_a_database_whose_commits_wait() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let large = dir.path().join("large.db");
     let db = Connection::open(&large).unwrap();
     db.execute_batch(
@@ -653,11 +615,8 @@ fn a_large_file_replaces_a_database_whose_commits_wait() {
 }
 
 #[test]
-fn settings_of_what_is_not_there_are_warned_of() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn settings_that_name_something_unknown_get_a_warning() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 1, &Options::default());
     let node = &cluster.nodes[0];
     write(node, 1);
@@ -675,10 +634,7 @@ fn settings_of_what_is_not_there_are_warned_of() {
 
 #[test]
 fn a_node_with_another_lease_says_that_it_is_refused() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let ports = free_ports(3);
     let start = |i: usize| {
         let lease_keys = [", ttl: 3s", "", ""][i].to_owned();

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::find_program;
-use crate::harness::{Node, PATIENCE, assert_same, assert_same_pages, cannot_mount, wait_for};
+use crate::harness::{Node, PATIENCE, assert_same, assert_same_pages, wait_for};
 
 const SCHEMA: &str = "CREATE TABLE a(id INTEGER PRIMARY KEY, n INT); CREATE TABLE b(id INTEGER PRIMARY KEY, n INT); \
      CREATE TABLE log(id INTEGER PRIMARY KEY, who TEXT, v BLOB); \
@@ -243,9 +243,7 @@ fn shell_python_and_rust_write_and_read_at_once_without_passthrough() {
 }
 
 fn together(fuse_keys: &str) {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let programs = Programs::find();
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), fuse_keys);
@@ -291,9 +289,7 @@ fn together(fuse_keys: &str) {
 
 #[test]
 fn a_client_that_dies_in_a_transaction_leaves_nothing() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Some(python) = Programs::find().python else {
         return;
     };
@@ -334,10 +330,7 @@ fn a_client_that_dies_in_a_transaction_leaves_nothing() {
 
 #[test]
 fn the_position_read_after_a_commit_is_that_of_the_commit() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     for mode in ["wal", "delete", "truncate", "persist"] {
         let name = format!("{mode}.db");
@@ -359,20 +352,18 @@ fn the_position_read_after_a_commit_is_that_of_the_commit() {
 }
 
 #[test]
-fn a_database_made_again_beside_what_a_killed_program_left() {
+fn a_database_can_be_recreated_beside_the_files_of_a_killed_program() {
     made_again("");
 }
 
 #[test]
-fn a_database_made_again_beside_what_a_killed_program_left_without_passthrough() {
+fn a_database_can_be_recreated_beside_the_files_of_a_killed_program_without_passthrough() {
     made_again(", passthrough: \"off\"");
 }
 
 /// The WAL-index of the former database is as long as a fresh one, and the kernel may have kept its pages.
 fn made_again(fuse_keys: &str) {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Some(sqlite3) = find_program("sqlite3", "SQLITE3") else {
         return;
     };

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, OpenFlags};
 
-use crate::harness::{Node, Options, PATIENCE, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, Options, PATIENCE, assert_same, wait_for};
 
 /// One database each, by name, and how it is written.
 /// How often a step is tried that was reached once.
@@ -874,9 +874,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
 
 #[test]
 fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let after = [
         ("log.open:remove", "log.seal:remove"),
         ("log.restart:remove", "log.restart:remove"),
@@ -888,9 +886,7 @@ fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
 
 #[test]
 fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never_was() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let after = [
         ("log.open:remove", "log.seal:remove"),
         ("log.restart:remove", "log.restart:remove"),
@@ -903,10 +899,7 @@ fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never
 
 #[test]
 fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -955,11 +948,8 @@ fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
 
 /// Half of a difference over the old state is no state at all, and the primary may be gone.
 #[test]
-fn a_replica_killed_while_a_difference_is_put_in_place_has_the_new_state() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_replica_killed_while_it_installs_a_delta_snapshot_has_the_new_state() {
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -1029,10 +1019,7 @@ fn every_crash_point_is_in_the_list_of_steps() {
 /// Retention removed what the written-down checksums stood at; then the WAL went on without the daemon.
 #[test]
 fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksums_are_known() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), small_logs());
     let db = primary.open("a.db");
     db.execute_batch(
@@ -1081,11 +1068,8 @@ fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksu
 
 /// Records that the primary has compacted do not say of which epoch they are.
 #[test]
-fn a_replica_that_was_away_is_led_on_by_compacted_records() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_replica_that_was_away_catches_up_from_compacted_records() {
+    let dir = testkit::fixture!();
     let keys = || Options {
         data_keys: ", segment-size: 64KiB, retention-monitor-interval: 20ms".into(),
         ..Options::default()
@@ -1176,10 +1160,7 @@ fn die_in_the_middle(node: &Node, name: &str, mode: &str) {
 
 #[test]
 fn a_program_killed_in_a_transaction_leaves_none_of_it() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete", "truncate", "persist"] {

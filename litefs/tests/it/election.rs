@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode};
 
-use crate::harness::{Cluster, Node, Options, PATIENCE, cannot_mount, checksum_of_pages, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, checksum_of_pages, wait_for};
 
 pub(crate) fn create(node: &Node, name: &str, mode: &str) -> Connection {
     let db = node.open(name);
@@ -71,25 +71,19 @@ fn survives_kills(options: &Options, mode: &str) {
 
 #[test]
 fn a_primary_that_is_killed_is_followed_by_another() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     survives_kills(&Options::default(), "wal");
 }
 
 #[test]
-fn so_it_is_in_a_rollback_mode() {
-    if cannot_mount() {
-        return;
-    }
+fn a_killed_primary_is_replaced_in_a_rollback_mode() {
+    testkit::require_mount!();
     survives_kills(&Options::default(), "delete");
 }
 
 #[test]
-fn so_it_is_without_passthrough() {
-    if cannot_mount() {
-        return;
-    }
+fn a_killed_primary_is_replaced_without_passthrough() {
+    testkit::require_mount!();
     let options = Options {
         fuse_keys: ", passthrough: \"off\"".into(),
         ..Options::default()
@@ -154,17 +148,13 @@ fn survives_handoffs(mode: &str) {
 
 #[test]
 fn a_handoff_loses_no_transaction_and_fails_none() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     survives_handoffs("wal");
 }
 
 #[test]
-fn nor_does_it_in_a_rollback_mode() {
-    if cannot_mount() {
-        return;
-    }
+fn a_handoff_loses_no_transaction_in_a_rollback_mode() {
+    testkit::require_mount!();
     survives_handoffs("delete");
 }
 
@@ -172,11 +162,8 @@ fn nor_does_it_in_a_rollback_mode() {
 /// alone, which only checkpoints bring on, was captured as a transaction of its own then: of an older state, or of half of
 /// one. (litefs-jepsen, partition-half, seed 2.)
 #[test]
-fn of_a_rollback_mode_nothing_but_commits_is_captured_after_a_change_of_roles() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn only_commits_are_captured_in_a_rollback_mode_after_a_change_of_roles() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -222,10 +209,8 @@ fn of_a_rollback_mode_nothing_but_commits_is_captured_after_a_change_of_roles() 
 /// Of a database in a rollback mode, what came while its node was a replica is in a WAL, which a program finds also if it opened the
 /// database before, and reads it only now.
 #[test]
-fn who_first_reads_after_a_change_of_roles_reads_all() {
-    if cannot_mount() {
-        return;
-    }
+fn the_first_reader_after_a_change_of_roles_sees_every_commit() {
+    testkit::require_mount!();
     for keys in ["", "durability: quorum\n"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -263,10 +248,7 @@ fn who_first_reads_after_a_change_of_roles_reads_all() {
 
 #[test]
 fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -294,11 +276,8 @@ fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
 /// A primary that stops, and whose role nobody can take, because a program sits in a transaction, lets the others elect one while it
 /// waits for its last requests.
 #[test]
-fn a_primary_that_stops_keeps_nobody_from_being_elected() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_stopping_primary_does_not_block_the_election() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -327,11 +306,8 @@ fn a_primary_that_stops_keeps_nobody_from_being_elected() {
 
 /// Who asked for it, and left, has kept nobody from writing.
 #[test]
-fn a_handoff_that_nobody_waits_for_any_more_is_seen_through() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_handoff_completes_after_its_caller_has_gone() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = &cluster.nodes[cluster.primary()];
     let db = create(primary, "a.db", "wal");
@@ -359,9 +335,7 @@ fn a_handoff_that_nobody_waits_for_any_more_is_seen_through() {
 /// handoff that held one database while it waited for the other kept the first program from ending.
 #[test]
 fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const HELD: Duration = Duration::from_millis(300);
     // Longer than SQLite's busy handler sleeps, or the first program waits for the second for ever.
     const PAUSE: Duration = Duration::from_millis(150);
@@ -424,10 +398,8 @@ fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
 /// A node that is told to stop while programs have its databases open: they must not be told that something is committed
 /// which then nobody has. (litefs-jepsen, rolling.)
 #[test]
-fn what_programs_write_while_their_node_stops_is_refused_or_kept() {
-    if cannot_mount() {
-        return;
-    }
+fn writes_on_a_stopping_node_are_refused_or_kept() {
+    testkit::require_mount!();
     for mode in ["delete", "wal"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -466,11 +438,8 @@ fn what_programs_write_while_their_node_stops_is_refused_or_kept() {
 
 /// A daemon that is stopped does not stop the programs on its node: what they write is another history by then.
 #[test]
-fn what_a_paused_primary_wrote_meanwhile_is_kept_apart() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn diverged_transactions_of_a_paused_primary_are_kept() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -551,10 +520,7 @@ fn turns(node: &Node) -> std::collections::BTreeMap<String, usize> {
 
 #[test]
 fn a_node_that_is_elected_again_keeps_its_role_while_a_program_is_in_a_write_transaction() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     // The node that was the primary need not be the one that is elected.
     for round in 0..12 {
@@ -602,10 +568,7 @@ fn a_node_that_is_elected_again_keeps_its_role_while_a_program_is_in_a_write_tra
 
 #[test]
 fn one_node_alone_is_a_cluster() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     drop(create(&cluster.nodes[0], "a.db", "wal"));
     for clean in [true, false] {
@@ -623,9 +586,7 @@ fn one_node_alone_is_a_cluster() {
 /// Everything is killed at once, again and again; what a program was told is there afterwards.
 #[test]
 fn a_commit_of_a_quorum_survives_the_primary() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -659,9 +620,7 @@ fn a_commit_of_a_quorum_survives_the_primary() {
 /// Without a majority a commit is refused, and takes place everywhere or nowhere once there is one again.
 #[test]
 fn a_commit_without_a_quorum_is_in_doubt_until_there_is_one() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete", "truncate", "persist"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -718,10 +677,7 @@ fn a_commit_without_a_quorum_is_in_doubt_until_there_is_one() {
 /// SQLite commits several databases by removing a file that all their journals name, and ignores what comes of removing those.
 #[test]
 fn a_commit_of_several_databases_waits_for_a_quorum_of_all() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -771,10 +727,7 @@ fn a_commit_of_several_databases_waits_for_a_quorum_of_all() {
 /// What it wrote to the WAL for its readers is in its log, and no news once it is the primary.
 #[test]
 fn a_primary_killed_before_its_first_commit_captures_nothing_again() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let first = cluster.primary();
     let db = create(&cluster.nodes[first], "a.db", "wal");
@@ -798,10 +751,7 @@ fn a_primary_killed_before_its_first_commit_captures_nothing_again() {
 /// Its daemon was killed after the commit of several databases, before SQLite had removed the journals: nobody can on a replica.
 #[test]
 fn the_journal_of_a_commit_of_several_databases_keeps_no_reader_of_a_replica_out() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "delete");
@@ -831,10 +781,7 @@ fn the_journal_of_a_commit_of_several_databases_keeps_no_reader_of_a_replica_out
 /// SQLite's `incrvacuum3.test` copies a WAL before its database.
 #[test]
 fn a_wal_that_is_copied_before_its_database_is_no_commit_that_waits() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -859,10 +806,8 @@ fn a_wal_that_is_copied_before_its_database_is_no_commit_that_waits() {
 
 /// The daemon dies when a commit is logged and not yet in the WAL: what the node says it has is what it has.
 #[test]
-fn a_held_commit_whose_daemon_dies_is_not_half_there() {
-    if cannot_mount() {
-        return;
-    }
+fn a_pending_commit_stays_atomic_when_its_daemon_dies() {
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -927,11 +872,9 @@ pub(crate) fn signal(node: &Node, signal: i32) {
 
 /// With a bound on what others lack, a primary that is alone stops, and no more is lost with it than that.
 #[test]
-fn no_more_is_lost_than_the_bound_allows() {
+fn bounded_durability_loses_no_more_than_its_bound() {
     const BOUND: i64 = 5;
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -983,11 +926,8 @@ fn no_more_is_lost_than_the_bound_allows() {
 
 /// Programs that opened a WAL before commits had to wait are named, for as long as they have it open.
 #[test]
-fn who_opened_a_database_before_commits_wait_is_named() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_program_that_opened_its_database_before_quorum_was_set_is_reported() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 1, &Options::default());
     let node = &cluster.nodes[0];
     let db = create(node, "a.db", "wal");

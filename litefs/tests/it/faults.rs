@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use crate::harness::{Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, Options, assert_same, wait_for};
 
 /// Small enough that a second of writing leaves a stopped replica behind.
 const LITTLE_LOG: &str =
@@ -106,11 +106,8 @@ fn flip_middle(path: &Path) {
 // ---- a replica that was away
 
 #[test]
-fn a_replica_behind_the_log_gets_the_difference_beside_its_readers() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_replica_behind_the_log_gets_a_delta_snapshot_beside_its_readers() {
+    let dir = testkit::fixture!();
     let options = Options {
         data_keys: LITTLE_LOG.into(),
         ..Options::default()
@@ -307,10 +304,8 @@ fn through(fates: &'static [Fate]) {
 }
 
 #[test]
-fn a_stream_cut_anywhere_goes_on() {
-    if cannot_mount() {
-        return;
-    }
+fn replication_resumes_after_the_stream_is_cut_anywhere() {
+    testkit::require_mount!();
     through(&[
         Fate::Cut(0),
         Fate::Cut(1),
@@ -331,9 +326,7 @@ fn a_stream_cut_anywhere_goes_on() {
 
 #[test]
 fn a_byte_that_changed_on_the_way_is_noticed_and_nothing_of_it_applied() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     through(&[
         // The answer to the upgrade has no checksum; what follows has.
         Fate::Corrupt(240),
@@ -347,10 +340,8 @@ fn a_byte_that_changed_on_the_way_is_noticed_and_nothing_of_it_applied() {
 }
 
 #[test]
-fn a_stream_that_stalls_or_crawls_goes_on() {
-    if cannot_mount() {
-        return;
-    }
+fn replication_survives_a_stalled_or_slow_stream() {
+    testkit::require_mount!();
     static FATES: &[Fate] = &[Fate::Stall(400_000)];
     through(FATES);
     let dir = tempfile::tempdir().unwrap();
@@ -386,9 +377,7 @@ fn resident_mib(node: &Node) -> u64 {
 
 #[test]
 fn a_hostile_primary_harms_nothing() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     through(&[
         Fate::Inject(0, NOISE),
         Fate::Inject(0, HUGE),
@@ -402,10 +391,7 @@ fn a_hostile_primary_harms_nothing() {
 
 #[test]
 fn hostile_clients_harm_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db");
@@ -560,9 +546,7 @@ fn damage(what: &str, mode: &str, harm: impl Fn(&Node), says: &[&str], kept: Opt
 
 #[test]
 fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let harm = |node: &Node| {
         let segments = files(&node.meta(NAME).join("log"), ".seg");
         flip_middle(segments.last().unwrap());
@@ -574,9 +558,7 @@ fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
 
 #[test]
 fn flipped_bits_in_page_checksums_are_noticed() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let harm = |node: &Node| {
         for file in ["page-checksums.0", "page-checksums.1"] {
             let path = node.meta(NAME).join(file);
@@ -594,10 +576,8 @@ fn flipped_bits_in_page_checksums_are_noticed() {
 }
 
 #[test]
-fn a_damaged_name_of_a_database_is_told_and_its_directory_kept() {
-    if cannot_mount() {
-        return;
-    }
+fn a_damaged_database_name_is_reported_and_its_directory_kept() {
+    testkit::require_mount!();
     let mut pair = Pair::new("wal");
     for on_primary in [true, false] {
         pair.stop(false);
@@ -617,9 +597,7 @@ fn a_damaged_name_of_a_database_is_told_and_its_directory_kept() {
 
 #[test]
 fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for file in ["session", "epoch"] {
         let harm = |node: &Node| fs::write(node.data().join(file), b"\xff\xfe\x00{").unwrap();
         let path = format!("/{file}");
@@ -629,9 +607,7 @@ fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
 
 #[test]
 fn a_damaged_database_file_is_healed_from_the_log_or_the_primary() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let mut pair = Pair::new(mode);
         for is_killed in [false, true] {
@@ -650,9 +626,7 @@ fn a_damaged_database_file_is_healed_from_the_log_or_the_primary() {
 
 #[test]
 fn a_primary_notices_that_its_database_was_replaced_while_it_was_stopped() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let mut pair = Pair::new(mode);
         pair.stop(false);
@@ -673,10 +647,8 @@ fn a_primary_notices_that_its_database_was_replaced_while_it_was_stopped() {
 }
 
 #[test]
-fn a_damaged_sealed_file_is_replaced_by_a_page_copy() {
-    if cannot_mount() {
-        return;
-    }
+fn a_snapshot_is_sent_instead_of_a_damaged_sealed_file() {
+    testkit::require_mount!();
     let mut pair = Pair::new("wal");
     for restart_primary in [false, true] {
         let was = txid(&pair.replica, NAME);
@@ -725,10 +697,7 @@ fn a_damaged_sealed_file_is_replaced_by_a_page_copy() {
 
 #[test]
 fn another_cluster_is_refused_and_says_so() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     add(&create(&primary, "a.db"), 5, 100);
@@ -764,10 +733,7 @@ fn another_cluster_is_refused_and_says_so() {
 
 #[test]
 fn a_primary_that_lost_its_databases_does_not_take_them_from_replicas() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     for name in ["a.db", "b.db"] {
@@ -804,11 +770,8 @@ fn a_primary_that_lost_its_databases_does_not_take_them_from_replicas() {
 }
 
 #[test]
-fn what_a_node_wrote_while_it_was_primary_is_kept_when_it_follows_another() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_former_primary_keeps_its_diverged_transactions() {
+    let dir = testkit::fixture!();
     // Its log does not tell any more that the other wrote something else.
     let options = Options {
         data_keys: LITTLE_LOG.into(),
@@ -857,10 +820,7 @@ fn what_a_node_wrote_while_it_was_primary_is_kept_when_it_follows_another() {
 
 #[test]
 fn a_replica_whose_primary_is_down_serves_what_it_has() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db");
@@ -887,10 +847,7 @@ fn a_replica_whose_primary_is_down_serves_what_it_has() {
 
 #[test]
 fn a_replica_follows_the_databases_that_its_patterns_name() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let options = Options {
         lease_keys: ", databases: [app.db, \"tenants/*.db\", \"**/x?.db\"]".into(),

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::harness::{Cluster, Node, Options, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, wait_for};
 use crate::survivors::is_on_ext4;
 
 /// Stops a daemon without its programs, until another node is the primary.
@@ -46,8 +46,8 @@ fn kept_rows(node: &Node, name: &str) -> Vec<String> {
 
 #[test]
 fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -110,8 +110,8 @@ fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
 /// One commit without a majority must not be the end of the program's commits.
 #[test]
 fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let options = Options {
@@ -155,10 +155,7 @@ fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum()
 /// Its journal would undo what the next primary commits.
 #[test]
 fn a_handoff_waits_for_a_transaction_without_posix_locks() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let old = cluster.primary();
     let next = cluster.others(old)[0];
@@ -188,9 +185,9 @@ fn a_handoff_waits_for_a_transaction_without_posix_locks() {
 }
 
 #[test]
-fn what_a_program_commits_after_its_wal_was_removed_goes_with_the_role() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn commits_into_a_removed_wal_reach_the_next_primary() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -224,8 +221,8 @@ fn what_a_program_commits_after_its_wal_was_removed_goes_with_the_role() {
 fn a_program_that_does_not_see_the_mount_cannot_write_below_it() {
     use rustix::fs::{Mode, OFlags};
     use rustix::mount::OpenTreeFlags;
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let mut node = Node::primary(dir.path(), "");

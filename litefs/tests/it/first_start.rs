@@ -1,7 +1,7 @@
 //! Nodes that are started for the first time, with lists of peers that differ: one cluster comes of
 //! it, or a reason.
 
-use crate::harness::{Node, Options, cannot_mount, free_ports, wait_for};
+use crate::harness::{Node, Options, free_ports, wait_for};
 
 /// A node that names those at some ports of this machine.
 fn node(dir: &std::path::Path, name: &str, port: u16, peers: &[u16]) -> Node {
@@ -23,9 +23,7 @@ fn begins(nodes: &[&Node]) -> usize {
 
 #[test]
 fn a_node_that_is_not_named_by_its_peer_joins_that_one_whichever_starts_first() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     // Which of them would begin was a matter of their random ids.
     for round in 0..4 {
         let dir = tempfile::tempdir().unwrap();
@@ -50,10 +48,7 @@ fn a_node_that_is_not_named_by_its_peer_joins_that_one_whichever_starts_first() 
 
 #[test]
 fn nodes_that_name_each_other_in_a_ring_are_one_cluster() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let ports = free_ports(3);
     let mut nodes: Vec<Node> = (0..3)
         .map(|i| {
@@ -72,10 +67,7 @@ fn nodes_that_name_each_other_in_a_ring_are_one_cluster() {
 
 #[test]
 fn a_node_whose_peers_are_of_two_clusters_says_so_and_joins_neither() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let ports = free_ports(3);
     let mut clusters = [0, 1].map(|i| node(dir.path(), &format!("n{i}"), ports[i], &[]));
     clusters.iter_mut().for_each(Node::spawn);

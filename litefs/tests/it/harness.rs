@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use litefs::ltx::{Checksum, PageSize, Pgno, page_checksum};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+pub(crate) use testkit::cannot_mount;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -22,17 +23,6 @@ pub(crate) fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "waited in vain for: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
-}
-
-/// Says why nodes cannot be run here, if so.
-pub(crate) fn cannot_mount() -> bool {
-    let is_root =
-        fs::metadata("/proc/self").is_ok_and(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0);
-    if !is_root || !Path::new("/dev/fuse").exists() {
-        eprintln!("skipped: mounting needs root and /dev/fuse");
-        return true;
-    }
-    false
 }
 
 pub(crate) const NOBODY: u32 = 65534;

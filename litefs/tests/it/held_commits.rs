@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::election::{create, signal};
-use crate::harness::{Cluster, Options, PATIENCE, cannot_mount, wait_for};
+use crate::harness::{Cluster, Options, PATIENCE, wait_for};
 use crate::loans::{count, insert};
 
 fn start(dir: &Path) -> (Cluster, usize) {
@@ -41,14 +41,11 @@ pub(crate) fn recover(cluster: &mut Cluster) -> i64 {
 
 /// The wal-index never shows its commit, and the next transaction begins in its place.
 #[test]
-fn who_is_killed_while_his_commit_waits_takes_no_other_with_him() {
+fn a_writer_killed_during_a_pending_commit_harms_no_other_commit() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (mut cluster, primary) = start(dir.path());
     let other = create(&cluster.nodes[primary], "a.db", "wal");
     insert(&other, "first").unwrap();
@@ -86,9 +83,7 @@ fn who_is_killed_while_his_commit_waits_takes_no_other_with_him() {
 
 #[test]
 fn a_checkpoint_while_a_commit_is_in_doubt_leaves_the_database_to_be_written() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for is_closed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary) = start(dir.path());
@@ -120,9 +115,7 @@ fn a_checkpoint_while_a_commit_is_in_doubt_leaves_the_database_to_be_written() {
 /// With `locking_mode=EXCLUSIVE`, and for the first commit of PERSIST, SQLite makes a journal and ends it by a write.
 #[test]
 fn a_new_journal_that_ends_by_a_write_waits_for_a_majority() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for pragma in ["locking_mode=exclusive", "journal_mode=persist"] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary) = start(dir.path());
@@ -147,9 +140,7 @@ fn a_commit_after_a_savepoint_that_was_rolled_back_waits_for_a_majority() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let double = "INSERT INTO t(v) SELECT randomblob(900) FROM t;";
     let transaction = format!(
         "BEGIN; {double} SAVEPOINT s; {} ROLLBACK TO s; {double}",
@@ -190,11 +181,8 @@ fn a_commit_after_a_savepoint_that_was_rolled_back_waits_for_a_majority() {
 
 /// In a plain directory it writes to a file that nobody else has.
 #[test]
-fn who_has_a_removed_database_open_writes_nothing_into_its_successor() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_connection_to_a_removed_database_writes_nothing_into_its_successor() {
+    let dir = testkit::fixture!();
     let (cluster, primary) = start(dir.path());
     let node = &cluster.nodes[primary];
     let old = create(node, "a.db", "wal");

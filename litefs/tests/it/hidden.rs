@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::election::{StopOnDrop, count, create, pause};
-use crate::harness::{Cluster, Node, Options, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, wait_for};
 
 fn quorum() -> Options {
     Options {
@@ -50,9 +50,7 @@ fn start_again(node: &mut Node) {
 /// seed 5113.)
 #[test]
 fn a_replica_that_is_alone_with_its_primary_shows_no_commit() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 5, &quorum());
@@ -113,11 +111,8 @@ fn a_replica_that_is_alone_with_its_primary_shows_no_commit() {
 
 /// Nothing follows it that would say that it took place.
 #[test]
-fn the_last_commit_comes_to_be_seen_by_itself() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn the_last_commit_becomes_visible_without_a_further_write() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &quorum());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -144,9 +139,7 @@ fn the_last_commit_comes_to_be_seen_by_itself() {
 /// The transaction that makes a database is in doubt: to everybody there is none yet, and later there is one or not.
 #[test]
 fn the_first_commit_of_a_database_can_be_in_doubt() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["delete", "wal"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -178,11 +171,8 @@ fn the_first_commit_of_a_database_can_be_in_doubt() {
 
 /// jepsen, `large+schema+vacuum`, `power-disk-primary`, seed 13069: the others needed longer than the node waited for them.
 #[test]
-fn who_lost_its_power_shows_no_less_while_it_waits_for_the_others() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_node_shows_no_older_state_after_a_power_cut_while_it_waits_for_its_peers() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");

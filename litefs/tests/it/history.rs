@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::harness::{Node, Options, assert_same, cannot_mount, first_in_log, wait_for};
+use crate::harness::{Node, Options, assert_same, first_in_log, wait_for};
 
 fn primary(at: &Path, data_keys: &str) -> Node {
     let data_keys = format!(", segment-size: 64KiB{data_keys}");
@@ -39,11 +39,8 @@ fn count(node: &Node) -> i64 {
 }
 
 #[test]
-fn a_lone_primary_lets_history_go_and_keeps_every_commit() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_lone_primary_resets_its_log_and_keeps_every_commit() {
+    let dir = testkit::fixture!();
     let mut primary = primary(dir.path(), "");
     let mut commits = 0;
     for _ in 0..3 {
@@ -71,11 +68,8 @@ fn a_lone_primary_lets_history_go_and_keeps_every_commit() {
 }
 
 #[test]
-fn history_is_kept_for_a_replica_that_was_here() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn history_is_kept_for_a_disconnected_replica() {
+    let dir = testkit::fixture!();
     let mut primary = primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary);
@@ -98,10 +92,7 @@ fn history_is_kept_for_a_replica_that_was_here() {
 
 #[test]
 fn history_is_kept_without_replicas_where_that_is_asked_for() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = primary(dir.path(), ", retain-without-replicas: true");
     burst(&create(&primary));
     assert_eq!(first_in_log(&primary.meta("a.db")), 1);

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use crate::doubts::{Immutable, others};
 use crate::election::{create, signal};
-use crate::harness::{Cluster, Options, cannot_mount, wait_for};
+use crate::harness::{Cluster, Options, wait_for};
 use crate::held_commits::recover;
 use crate::loans::{count, insert, patient};
 use crate::power::Image;
@@ -41,9 +41,7 @@ fn larges(db: &Connection) -> i64 {
 
 #[test]
 fn a_large_commit_that_returned_outlives_its_primary() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     // In the last one, SQLite writes a page in the WAL again, and then the checksums of all that follow.
     let again = format!("BEGIN; {LARGE}; UPDATE t SET v='again' WHERE id=1; COMMIT");
     for sql in [LARGE, "VACUUM", &again] {
@@ -73,13 +71,11 @@ fn a_large_commit_that_returned_outlives_its_primary() {
 
 /// The wal-index never shows its commit.
 #[test]
-fn who_is_killed_while_a_large_commit_waits_leaves_a_database_that_can_be_written() {
+fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for is_watched in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary, db) = start(dir.path(), "wal", None);
@@ -116,9 +112,9 @@ fn who_is_killed_while_a_large_commit_waits_leaves_a_database_that_can_be_writte
 
 /// When the log begins anew and the files are as before; when the commit is in the WAL, and nobody was told; when it is taken back.
 #[test]
-fn a_large_commit_whose_daemon_dies_is_there_or_not() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn a_large_commit_stays_atomic_when_its_daemon_dies() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     for step in ["large:logged", "large:written", "large:taken_back"] {
@@ -138,9 +134,9 @@ fn a_large_commit_whose_daemon_dies_is_there_or_not() {
 
 /// Its journal undoes the commit with which the log begins.
 #[test]
-fn who_dies_while_a_large_commit_of_a_journal_waits_has_what_came_before() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn a_node_killed_during_a_large_journal_commit_keeps_earlier_commits() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let (mut cluster, primary, db) = start(dir.path(), "truncate", None);
@@ -159,11 +155,8 @@ fn who_dies_while_a_large_commit_of_a_journal_waits_has_what_came_before() {
 /// Its wal-index is in its own memory: no other program ever sees the commit there. In large pages, since all that is written so far is looked
 /// through at each of its writes.
 #[test]
-fn a_large_commit_of_who_locks_all_others_out_stays() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_large_commit_under_an_exclusive_lock_is_kept() {
+    let dir = testkit::fixture!();
     let (cluster, primary, _) = start(dir.path(), "wal", None);
     let node = &cluster.nodes[primary];
     let db = node.open("b.db");
@@ -188,10 +181,7 @@ fn a_large_commit_of_who_locks_all_others_out_stays() {
 /// The log lets go of what came before, which no program has synced.
 #[test]
 fn a_power_cut_at_a_large_commit_takes_nothing_that_was_acknowledged() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 512) else {
         return;
     };

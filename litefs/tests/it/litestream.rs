@@ -40,10 +40,10 @@ impl Litestream {
             .map_while(|n| n.parse().ok())
             .collect();
         if numbers[..] < OLDEST[..] {
-            eprintln!(
-                "skipped: litestream {} is older than {OLDEST:?}",
+            testkit::note_skip(&format!(
+                "litestream {} is older than {OLDEST:?}",
                 version.trim()
-            );
+            ));
             return None;
         }
         Some(litestream)

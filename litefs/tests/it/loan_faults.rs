@@ -12,9 +12,7 @@ use std::time::Duration;
 use rusqlite::ErrorCode;
 
 use crate::election::{create, signal};
-use crate::harness::{
-    Cluster, Node, Options, PATIENCE, assert_same, cannot_mount, free_ports, wait_for,
-};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 use crate::loans::{HaltLock, count, insert, patient};
 use crate::power::Image;
 
@@ -78,11 +76,8 @@ fn behind_a_link(dir: &Path) -> (Node, Node, Link) {
 
 /// A renewal that comes late does not begin another loan: the borrower would go on from where it was.
 #[test]
-fn a_renewal_that_comes_after_the_end_lends_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_late_renewal_does_not_revive_a_loan() {
+    let dir = testkit::fixture!();
     let (primary, replica, link) = behind_a_link(dir.path());
     let lock = HaltLock::take(&replica, "a.db");
     let db = replica.open("a.db");
@@ -108,10 +103,7 @@ fn a_renewal_that_comes_after_the_end_lends_nothing() {
 #[test]
 fn the_same_change_on_two_nodes_is_two_transactions() {
     const STEP: &str = "UPDATE t SET v=v+1";
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (primary, replica, link) = behind_a_link(dir.path());
     let _lock = HaltLock::take(&replica, "a.db");
     let db = replica.open("a.db");
@@ -133,10 +125,7 @@ fn the_same_change_on_two_nodes_is_two_transactions() {
 /// Its second half is larger than what can be sent.
 #[test]
 fn a_failed_transaction_of_several_databases_leaves_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     drop(create(&primary, "a.db", "delete"));
     drop(create(&primary, "b.db", "delete"));
@@ -167,10 +156,7 @@ fn a_failed_transaction_of_several_databases_leaves_nothing() {
 /// The primary has it, and streams it back; a majority has not.
 #[test]
 fn a_commit_without_a_majority_fails_on_a_borrower_too() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = patient(Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -200,11 +186,8 @@ fn a_commit_without_a_majority_fails_on_a_borrower_too() {
 
 /// With `synchronous=NORMAL` a connection from before the lock commits at once, and the primary hears of it afterwards.
 #[test]
-fn who_commits_what_cannot_be_sent_is_stopped() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_program_whose_commits_cannot_be_forwarded_is_stopped() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &patient(Options::default()));
     let primary = cluster.primary();
     drop(create(&cluster.nodes[primary], "a.db", "wal"));
@@ -226,10 +209,8 @@ fn who_commits_what_cannot_be_sent_is_stopped() {
 
 /// The kernel writes back whatever it likes before the power goes.
 #[test]
-fn what_was_committed_elsewhere_outlives_the_power_of_a_fixed_primary() {
-    if cannot_mount() {
-        return;
-    }
+fn forwarded_commits_survive_a_power_cut_of_a_fixed_primary() {
+    testkit::require_mount!();
     for (mode, reads) in [("wal", true), ("wal", false), ("delete", false)] {
         let dir = tempfile::tempdir().unwrap();
         let Some(image) = Image::new(dir.path(), "disk", 128) else {

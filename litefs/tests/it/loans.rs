@@ -10,9 +10,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode};
 
 use crate::election::create;
-use crate::harness::{
-    Cluster, Node, Options, PATIENCE, assert_same, cannot_mount, free_ports, wait_for,
-};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 use crate::roles::far_away;
 
 /// Longer than a primary waits for a borrower that it does not hear of.
@@ -161,9 +159,7 @@ impl Drop for Program {
 
 #[test]
 fn a_program_with_the_halt_lock_writes_on_a_replica() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for (lease, mode) in [
         ("static", "wal"),
         ("static", "delete"),
@@ -201,9 +197,7 @@ fn a_program_with_the_halt_lock_writes_on_a_replica() {
 
 #[test]
 fn litefs_run_takes_the_halt_lock_for_a_program() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let insert = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.execute('INSERT INTO t(v) VALUES(1)'); db.commit()";
     // On the primary too.
@@ -238,9 +232,7 @@ fn run_with_lock(node: &Node, script: &str) -> Command {
 
 #[test]
 fn the_halt_lock_ends_with_the_program_whatever_that_leaves_running() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let on_primary = nodes[0].open("a.db");
     for (node, code) in [(&nodes[1], 7), (&nodes[0], 0)] {
@@ -261,9 +253,7 @@ fn the_halt_lock_ends_with_the_program_whatever_that_leaves_running() {
 
 #[test]
 fn signals_reach_the_program_that_has_the_halt_lock() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let script = "trap 'exit 9' TERM; echo ready; while :; do sleep 0.02; done";
     let ran = run_with_lock(&nodes[1], script);
@@ -281,9 +271,7 @@ fn signals_reach_the_program_that_has_the_halt_lock() {
 
 #[test]
 fn the_primary_writes_again_once_the_holder_is_killed() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, mut nodes } = Nodes::start("static", "wal");
     let on_primary = nodes[0].open("a.db");
     let mut program = Program::python(&nodes[1], "wal");
@@ -310,9 +298,7 @@ fn the_primary_writes_again_once_the_holder_is_killed() {
 
 #[test]
 fn a_loan_lasts_as_long_as_its_program() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     let mut program = Program::python(&nodes[1], "wal");
     let began = Instant::now();
@@ -328,9 +314,7 @@ fn a_loan_lasts_as_long_as_its_program() {
 /// Each reads a number and writes the next, under the lock, as only one at a time may.
 #[test]
 fn nodes_that_want_the_lock_at_the_same_time_take_turns() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     insert(&nodes[0].open("a.db"), "0").unwrap();
     assert_same(&nodes[0], &nodes[1], "a.db");
@@ -359,10 +343,8 @@ fn nodes_that_want_the_lock_at_the_same_time_take_turns() {
 }
 
 #[test]
-fn who_waits_for_the_lock_waits_as_long_as_another_has_it() {
-    if cannot_mount() {
-        return;
-    }
+fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     create(&nodes[0], "b.db", "wal");
     assert_same(&nodes[0], &nodes[2], "b.db");
@@ -382,10 +364,8 @@ fn who_waits_for_the_lock_waits_as_long_as_another_has_it() {
 }
 
 #[test]
-fn what_a_borrower_committed_outlives_the_primary() {
-    if cannot_mount() {
-        return;
-    }
+fn commits_of_a_borrower_survive_a_failover() {
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let Nodes { _dir, mut nodes } = Nodes::start("raft", mode);
         let lock = HaltLock::take(&nodes[1], "a.db");
@@ -413,10 +393,8 @@ fn what_a_borrower_committed_outlives_the_primary() {
 
 /// A fixed primary that dies has in its log what the borrower committed, and perhaps not in its files.
 #[test]
-fn a_fixed_primary_that_is_killed_has_what_was_committed_elsewhere() {
-    if cannot_mount() {
-        return;
-    }
+fn forwarded_commits_survive_a_kill_of_a_fixed_primary() {
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let Nodes { _dir, mut nodes } = Nodes::start("static", mode);
         let reader = nodes[0].open("a.db");
@@ -467,27 +445,21 @@ fn count_everywhere(lease: &str, mode: &str) {
 
 #[test]
 fn with_write_forwarding_any_program_writes_on_any_node() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     count_everywhere("static", "wal");
     count_everywhere("static", "delete");
 }
 
 #[test]
-fn so_it_does_where_the_primary_is_elected() {
-    if cannot_mount() {
-        return;
-    }
+fn write_forwarding_works_with_an_elected_primary() {
+    testkit::require_mount!();
     count_everywhere("raft", "wal");
 }
 
 /// The kernel serves what such a connection writes; SQLite syncs the WAL at each commit, which we see.
 #[test]
 fn a_connection_from_before_the_lock_commits_on_the_primary_too() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     let db = nodes[1].open("a.db");
     db.pragma_update(None, "synchronous", "full").unwrap();
@@ -506,9 +478,7 @@ fn a_connection_from_before_the_lock_commits_on_the_primary_too() {
 /// The first asks for the loan and then sends its transaction; those that follow at once only send theirs.
 #[test]
 fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(150);
     const ROUND_TRIP: Duration = Duration::from_millis(300);
     let dir = tempfile::tempdir().unwrap();
@@ -542,10 +512,7 @@ fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
 /// A handoff waits for transactions on other nodes, as for those on the primary.
 #[test]
 fn a_handoff_fails_no_forwarded_transaction() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = patient(Options {
         keys: "write-forwarding: sqlite\n".into(),
         ..Options::default()

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use crate::election::create;
-use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, wait_for};
 use crate::power::Image;
 
 /// Runs `litefs lost` against a node.
@@ -146,8 +146,7 @@ fn killed_primary(mode: &str) {
     let survived = values(&cluster.nodes[primary].open("a.db"));
     let gone: BTreeSet<String> = acknowledged.difference(&survived).cloned().collect();
     if acknowledged.is_empty() {
-        eprintln!("skipped: the lease ended before a commit");
-        return;
+        testkit::skip!("the lease ended before a commit");
     }
     assert_eq!(gone, acknowledged, "{mode}: the others had none of it");
     let node = &cluster.nodes[primary];
@@ -171,26 +170,19 @@ fn killed_primary(mode: &str) {
 
 #[test]
 fn commits_of_a_killed_primary_are_listed_one_by_one_and_exported() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     killed_primary("wal");
 }
 
 #[test]
-fn so_are_those_in_a_rollback_mode() {
-    if cannot_mount() {
-        return;
-    }
+fn diverged_transactions_in_a_rollback_mode_are_listed_and_exported() {
+    testkit::require_mount!();
     killed_primary("delete");
 }
 
 #[test]
 fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let node = &cluster.nodes[primary];
@@ -382,11 +374,8 @@ impl Former {
 }
 
 #[test]
-fn a_node_killed_at_each_step_of_keeping_has_the_branch_or_the_entry() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn diverged_transactions_survive_a_kill_at_each_step_of_saving_them() {
+    let dir = testkit::fixture!();
     let mut pair = Former::start(dir.path(), Options::default(), "wal", "");
     let steps: Vec<&str> = litefs::steps()
         .into_iter()
@@ -427,11 +416,8 @@ fn a_node_killed_at_each_step_of_keeping_has_the_branch_or_the_entry() {
 }
 
 #[test]
-fn what_is_kept_survives_a_power_cut() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn diverged_transactions_survive_a_power_cut() {
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -458,10 +444,8 @@ fn what_is_kept_survives_a_power_cut() {
 }
 
 #[test]
-fn a_node_whose_history_lost_takes_the_pages_that_differ_and_no_others() {
-    if cannot_mount() {
-        return;
-    }
+fn a_diverged_node_fetches_only_the_pages_that_differ() {
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let more = "CREATE TABLE big(v); INSERT INTO big VALUES(zeroblob(20000000))";
@@ -482,11 +466,8 @@ fn a_node_whose_history_lost_takes_the_pages_that_differ_and_no_others() {
 
 /// The winner's one range covers the numbers of the transactions that lost, and all pages that they changed.
 #[test]
-fn a_range_that_spans_where_the_histories_part_hides_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_range_across_the_point_of_divergence_hides_no_diverged_transaction() {
+    let dir = testkit::fixture!();
     let mut pair = Former::start(dir.path(), Options::default(), "wal", "");
     let wrote = {
         let db = pair.primary.open("a.db");
@@ -518,10 +499,7 @@ fn a_range_that_spans_where_the_histories_part_hides_nothing() {
 /// A replica follows another primary, and has commits of the former one that nobody else has any more.
 #[test]
 fn a_replica_keeps_commits_of_a_primary_that_is_gone() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut gone = Node::primary(dir.path(), "");
     let mut next = Node::replica(dir.path(), "next", &gone, "");
     let mut third = Node::replica(dir.path(), "third", &gone, "");

@@ -54,7 +54,9 @@ fn find_program(name: &str, variable: &str) -> Option<PathBuf> {
     );
     let found = found.into_iter().find(|path| path.is_file());
     if found.is_none() {
-        eprintln!("skipped: no {name} in ${variable}, $PATH or target/tools/bin");
+        testkit::note_skip(&format!(
+            "no {name} in ${variable}, $PATH or target/tools/bin"
+        ));
     }
     found
 }

@@ -4,8 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::cannot_mount;
-
 /// Runs a script with a network, mounts and processes of its own: ports of the manual are free
 /// there, and nothing stays.
 fn alone(script: &str, dir: &Path) -> Command {
@@ -33,16 +31,12 @@ fn alone(script: &str, dir: &Path) -> Command {
 
 #[test]
 fn the_quick_start_works_as_it_stands_in_the_manual() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     if !alone("ip link show lo", dir.path())
         .output()
         .is_ok_and(|done| done.status.success())
     {
-        eprintln!("skipped: needs unshare and ip");
-        return;
+        testkit::skip!("needs unshare and ip");
     }
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/quick-start.md");
     let page = fs::read_to_string(page).unwrap();

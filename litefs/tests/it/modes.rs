@@ -16,7 +16,7 @@ use litefs::sqlite::page_sum;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Connection, OpenFlags};
 
-use crate::harness::{Node, assert_same, assert_same_pages, cannot_mount, wait_for};
+use crate::harness::{Node, assert_same, assert_same_pages, wait_for};
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v BLOB)";
 
@@ -28,11 +28,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(passthrough: bool) -> Option<Pair> {
-        if cannot_mount() {
-            return None;
-        }
-        let dir = tempfile::tempdir().unwrap();
+    fn start(dir: tempfile::TempDir, passthrough: bool) -> Pair {
         let keys = if passthrough {
             ""
         } else {
@@ -40,11 +36,11 @@ impl Pair {
         };
         let primary = Node::primary(dir.path(), keys);
         let replica = Node::replica(dir.path(), "replica", &primary, keys);
-        Some(Pair {
+        Pair {
             primary,
             replica,
             _dir: dir,
-        })
+        }
     }
 
     fn same(&self, db: &mut Connection, name: &str) -> String {
@@ -155,9 +151,7 @@ fn read_on(path: PathBuf, stop: &AtomicBool, begun: &std::sync::mpsc::Sender<()>
 
 #[test]
 fn journal_modes_without_a_file_reach_a_replica() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["memory", "off"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -193,9 +187,7 @@ fn journal_modes_without_a_file_reach_a_replica() {
 
 #[test]
 fn exclusive_locking_reaches_a_replica() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     exclusive(
         &pair,
         &["wal", "delete", "truncate", "persist", "memory", "off"],
@@ -203,10 +195,8 @@ fn exclusive_locking_reaches_a_replica() {
 }
 
 #[test]
-fn exclusive_locking_without_passthrough() {
-    let Some(pair) = Pair::start(false) else {
-        return;
-    };
+fn exclusive_locking_reaches_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
     exclusive(&pair, &["wal", "delete", "persist"]);
 }
 
@@ -215,10 +205,8 @@ fn exclusive_locking_without_passthrough() {
 #[test]
 fn a_commit_whose_frames_have_no_checksums_reaches_a_replica() {
     for passthrough in [true, false] {
-        let (Some(pair), Some(shell)) = (
-            Pair::start(passthrough),
-            crate::find_program("sqlite3", "SQLITE3"),
-        ) else {
+        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
             return;
         };
         let double = "INSERT INTO t(v) SELECT randomblob(900) FROM t;";
@@ -267,9 +255,7 @@ fn a_commit_whose_frames_have_no_checksums_reaches_a_replica() {
 #[test]
 fn a_wal_that_was_copied_and_then_damaged_is_taken_back() {
     for passthrough in [true, false] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         let plain = tempfile::tempdir().unwrap();
         let [main, wal] = ["db", "db-wal"].map(|name| plain.path().join(name));
         let db = Connection::open(&main).unwrap();
@@ -305,9 +291,7 @@ fn a_wal_that_was_copied_and_then_damaged_is_taken_back() {
 #[test]
 fn a_database_that_is_copied_slowly_after_its_wal_is_whole_on_the_replica() {
     for passthrough in [true, false] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         let plain = tempfile::tempdir().unwrap();
         let [main, wal] = ["db", "db-wal"].map(|name| plain.path().join(name));
         let db = Connection::open(&main).unwrap();
@@ -399,9 +383,7 @@ fn exclusive(pair: &Pair, modes: &[&str]) {
 
 #[test]
 fn persist_with_a_size_limit_reaches_a_replica() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     let name = "a.db";
     let mut db = pair.primary.open(name);
     run(&db, "PRAGMA journal_mode=persist");
@@ -428,17 +410,15 @@ fn persist_with_a_size_limit_reaches_a_replica() {
 }
 
 #[test]
-fn changing_the_journal_mode_all_the_time() {
-    if let Some(pair) = Pair::start(true) {
-        change_modes(&pair);
-    }
+fn a_replica_follows_repeated_changes_of_the_journal_mode() {
+    let pair = Pair::start(testkit::fixture!(), true);
+    change_modes(&pair);
 }
 
 #[test]
-fn changing_the_journal_mode_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        change_modes(&pair);
-    }
+fn a_replica_follows_changes_of_the_journal_mode_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    change_modes(&pair);
 }
 
 fn change_modes(pair: &Pair) {
@@ -469,19 +449,17 @@ fn change_modes(pair: &Pair) {
 
 #[test]
 fn every_page_size_reaches_a_replica() {
-    if let Some(pair) = Pair::start(true) {
-        for shift in 9..=16 {
-            page_size(&pair, 1 << shift);
-        }
+    let pair = Pair::start(testkit::fixture!(), true);
+    for shift in 9..=16 {
+        page_size(&pair, 1 << shift);
     }
 }
 
 #[test]
-fn page_sizes_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        for size in [512, 65536] {
-            page_size(&pair, size);
-        }
+fn every_page_size_reaches_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    for size in [512, 65536] {
+        page_size(&pair, size);
     }
 }
 
@@ -508,16 +486,14 @@ fn page_size(pair: &Pair, size: u32) {
 
 #[test]
 fn a_changed_page_size_reaches_a_replica() {
-    if let Some(pair) = Pair::start(true) {
-        change_page_size(&pair);
-    }
+    let pair = Pair::start(testkit::fixture!(), true);
+    change_page_size(&pair);
 }
 
 #[test]
-fn a_changed_page_size_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        change_page_size(&pair);
-    }
+fn a_changed_page_size_reaches_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    change_page_size(&pair);
 }
 
 fn change_page_size(pair: &Pair) {
@@ -561,9 +537,7 @@ fn change_page_size(pair: &Pair) {
 #[test]
 fn files_of_a_wal_database_are_put_in_place_one_after_the_other() {
     for passthrough in [true, false] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         // A database of which a part is in its WAL alone, and the same after more of it.
         let source = tempfile::tempdir().unwrap();
         let from = Connection::open(source.path().join("s.db")).unwrap();
@@ -616,9 +590,7 @@ fn files_of_a_wal_database_are_put_in_place_one_after_the_other() {
 #[test]
 fn a_program_alone_with_its_database_never_finds_it_busy() {
     for passthrough in [true, false] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         for mode in ["memory", "off", "persist", "truncate"] {
             let name = format!("{mode}.db");
             let mut db = pair.primary.open(&name);
@@ -642,9 +614,7 @@ fn a_program_alone_with_its_database_never_finds_it_busy() {
 #[test]
 fn local_files_with_the_names_of_companions_are_moved_away() {
     for passthrough in [true, false] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         for suffix in ["-journal", "-wal", "-shm"] {
             let path = pair.replica.path(&format!("a.db{suffix}"));
             fs::write(path, "a note of this node").unwrap();
@@ -670,9 +640,7 @@ fn local_files_with_the_names_of_companions_are_moved_away() {
 #[test]
 fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
     for (passthrough, mode) in [(true, "delete"), (false, "truncate"), (true, "wal")] {
-        let Some(pair) = Pair::start(passthrough) else {
-            return;
-        };
+        let pair = Pair::start(testkit::fixture!(), passthrough);
         let mut db = pair.primary.open("a.db");
         run(&db, &format!("PRAGMA journal_mode={mode}"));
         run(&db, TABLE);
@@ -695,10 +663,8 @@ fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
 }
 
 #[test]
-fn a_reader_in_a_transaction_while_the_page_size_changes_is_told_at_its_next() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn a_reader_across_a_page_size_change_gets_an_error_in_its_next_transaction() {
+    let pair = Pair::start(testkit::fixture!(), true);
     let db = pair.primary.open("a.db");
     run(&db, TABLE);
     run(&db, &insert(300, 300));
@@ -723,9 +689,7 @@ fn a_reader_in_a_transaction_while_the_page_size_changes_is_told_at_its_next() {
 
 #[test]
 fn a_replica_can_be_opened_at_any_moment_while_its_files_are_replaced() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     let name = "a.db";
     let mut db = pair.primary.open(name);
     run(&db, TABLE);
@@ -757,9 +721,7 @@ fn a_replica_can_be_opened_at_any_moment_while_its_files_are_replaced() {
 #[test]
 fn a_file_that_ends_in_the_middle_of_a_page_is_written_and_replicated() {
     use std::os::unix::fs::FileExt;
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     let plain = pair.primary.dir.join("plain.db");
     let db = rusqlite::Connection::open(&plain).unwrap();
     run(&db, TABLE);
@@ -789,9 +751,7 @@ fn a_file_that_ends_in_the_middle_of_a_page_is_written_and_replicated() {
 
 #[test]
 fn auto_vacuum_shrinks_a_replica() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete"] {
         for vacuum in ["full", "incremental"] {
             let name = format!("{mode}-{vacuum}.db");
@@ -824,19 +784,17 @@ fn auto_vacuum_shrinks_a_replica() {
 
 #[test]
 fn a_large_database_shrinks_and_grows_again() {
-    if let Some(pair) = Pair::start(true) {
-        for mode in ["wal", "delete"] {
-            shrink_and_grow(&pair, mode);
-        }
+    let pair = Pair::start(testkit::fixture!(), true);
+    for mode in ["wal", "delete"] {
+        shrink_and_grow(&pair, mode);
     }
 }
 
 #[test]
 fn a_large_database_shrinks_and_grows_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        for mode in ["wal", "delete"] {
-            shrink_and_grow(&pair, mode);
-        }
+    let pair = Pair::start(testkit::fixture!(), false);
+    for mode in ["wal", "delete"] {
+        shrink_and_grow(&pair, mode);
     }
 }
 
@@ -860,10 +818,8 @@ fn shrink_and_grow(pair: &Pair, mode: &str) {
 }
 
 #[test]
-fn transactions_across_two_databases() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn transactions_across_two_databases_reach_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["delete", "wal", "truncate", "persist"] {
         let names = [format!("{mode}-a.db"), format!("{mode}-b.db")];
         for name in &names {
@@ -917,10 +873,8 @@ fn transactions_across_two_databases() {
 }
 
 #[test]
-fn a_rolled_back_transaction_is_nothing() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn a_rolled_back_transaction_is_not_replicated() {
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -957,20 +911,18 @@ fn a_rolled_back_transaction_is_nothing() {
 }
 
 #[test]
-fn storms_of_savepoints() {
-    if let Some(pair) = Pair::start(true) {
-        for mode in ["wal", "delete", "truncate", "persist"] {
-            savepoints(&pair, mode);
-        }
+fn a_replica_follows_many_savepoints() {
+    let pair = Pair::start(testkit::fixture!(), true);
+    for mode in ["wal", "delete", "truncate", "persist"] {
+        savepoints(&pair, mode);
     }
 }
 
 #[test]
-fn storms_of_savepoints_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        for mode in ["wal", "delete", "persist"] {
-            savepoints(&pair, mode);
-        }
+fn a_replica_follows_many_savepoints_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    for mode in ["wal", "delete", "persist"] {
+        savepoints(&pair, mode);
     }
 }
 
@@ -1042,10 +994,8 @@ impl Dice {
 }
 
 #[test]
-fn a_database_made_again_with_another_page_size() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn a_database_recreated_with_another_page_size_reaches_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
     let name = "a.db";
     for (round, mode) in ["wal", "delete", "wal", "persist"].into_iter().enumerate() {
         let size = 1024 << round;
@@ -1099,10 +1049,8 @@ fn a_database_made_again_with_another_page_size() {
 }
 
 #[test]
-fn renamed_databases_and_directories() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn a_replica_follows_renamed_databases_and_directories() {
+    let pair = Pair::start(testkit::fixture!(), true);
     fs::create_dir_all(pair.primary.path("x/y")).unwrap();
     for mode in ["wal", "delete"] {
         let name = format!("x/y/{mode}.db");
@@ -1149,14 +1097,11 @@ fn renamed_databases_and_directories() {
 }
 
 #[test]
-fn a_database_past_the_lock_page() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn a_database_that_grows_past_the_lock_page_reaches_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
     let free = rustix::fs::statvfs(pair.primary.dir.as_path()).unwrap();
     if free.f_bavail * free.f_frsize < 12 << 30 {
-        eprintln!("skipped: a database over 1 GiB on two nodes needs 12 GiB of free disk");
-        return;
+        testkit::skip!("a database over 1 GiB on two nodes needs 12 GiB of free disk");
     }
     let name = "a.db";
     let mut db = pair.primary.open(name);
@@ -1184,10 +1129,8 @@ fn a_database_past_the_lock_page() {
 
 /// What is committed without a trace just before a journal begins is in no journal.
 #[test]
-fn commits_without_a_trace_between_others() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn commits_without_a_journal_between_other_commits_reach_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["delete", "truncate", "persist", "wal"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -1235,20 +1178,18 @@ fn commits_without_a_trace_between_others() {
 }
 
 #[test]
-fn random_histories() {
-    if let Some(pair) = Pair::start(true) {
-        for seed in [1, 2, 3, 4, 5, 6] {
-            random_history(&pair, seed);
-        }
+fn random_histories_reach_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
+    for seed in [1, 2, 3, 4, 5, 6] {
+        random_history(&pair, seed);
     }
 }
 
 #[test]
-fn random_histories_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        for seed in [7, 8, 9] {
-            random_history(&pair, seed);
-        }
+fn random_histories_reach_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    for seed in [7, 8, 9] {
+        random_history(&pair, seed);
     }
 }
 
@@ -1302,10 +1243,8 @@ fn random_history(pair: &Pair, seed: u64) {
 }
 
 #[test]
-fn changes_of_the_header_alone() {
-    let Some(pair) = Pair::start(true) else {
-        return;
-    };
+fn changes_of_the_header_alone_reach_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist", "memory", "off"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -1327,17 +1266,15 @@ fn changes_of_the_header_alone() {
 }
 
 #[test]
-fn a_wal_that_grows_large_before_a_checkpoint() {
-    if let Some(pair) = Pair::start(true) {
-        large_wal(&pair);
-    }
+fn a_large_wal_reaches_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
+    large_wal(&pair);
 }
 
 #[test]
-fn a_wal_that_grows_large_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        large_wal(&pair);
-    }
+fn a_large_wal_reaches_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    large_wal(&pair);
 }
 
 fn large_wal(pair: &Pair) {
@@ -1367,17 +1304,15 @@ fn large_wal(pair: &Pair) {
 }
 
 #[test]
-fn vacuum_into_and_backup_into_the_mount() {
-    if let Some(pair) = Pair::start(true) {
-        copies(&pair);
-    }
+fn vacuum_into_and_backup_reach_a_replica() {
+    let pair = Pair::start(testkit::fixture!(), true);
+    copies(&pair);
 }
 
 #[test]
-fn vacuum_into_and_backup_without_passthrough() {
-    if let Some(pair) = Pair::start(false) {
-        copies(&pair);
-    }
+fn vacuum_into_and_backup_reach_a_replica_without_passthrough() {
+    let pair = Pair::start(testkit::fixture!(), false);
+    copies(&pair);
 }
 
 fn copies(pair: &Pair) {
@@ -1433,9 +1368,7 @@ fn all_have_sums(path: &std::path::Path) -> bool {
 /// file, and not into those of the WAL.
 #[test]
 fn pages_with_checksums_have_them_in_the_files_of_replicas() {
-    let Some(mut pair) = Pair::start(true) else {
-        return;
-    };
+    let mut pair = Pair::start(testkit::fixture!(), true);
     let source = tempfile::tempdir().unwrap();
     let path = source.path().join("s.db");
     let made = Connection::open(&path).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Cluster, Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
 
 fn make(node: &Node, name: &str) {
     let db = node.open(name);
@@ -19,11 +19,8 @@ fn rows(node: &Node, name: &str) -> i64 {
 }
 
 #[test]
-fn a_database_that_has_the_name_of_anothers_position_or_lock_is_there_on_all_nodes() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_named_like_a_position_or_lock_file_reaches_all_nodes() {
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -68,10 +65,7 @@ fn a_database_that_has_the_name_of_anothers_position_or_lock_is_there_on_all_nod
 
 #[test]
 fn a_name_that_shows_a_position_cannot_be_taken_and_the_log_says_why() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     make(&primary, "shop");
@@ -119,11 +113,8 @@ fn chattr(flag: &str, file: &Path) -> bool {
 }
 
 #[test]
-fn a_database_that_cannot_be_opened_does_not_keep_the_role() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_that_cannot_be_opened_does_not_block_a_handoff() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -133,8 +124,7 @@ fn a_database_that_cannot_be_opened_does_not_keep_the_role() {
     }
     let file = cluster.nodes[primary].data().join("files/frozen.db");
     if !chattr("+i", &file) {
-        eprintln!("skipped: the file system has no immutable files");
-        return;
+        testkit::skip!("the file system has no immutable files");
     }
     let frozen = Frozen(file);
     cluster.promote(other);

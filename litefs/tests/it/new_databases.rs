@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode};
 
 use crate::election::{StopOnDrop, create};
-use crate::harness::{Cluster, Node, Options, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, wait_for};
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)";
 
@@ -17,9 +17,7 @@ fn is_busy(result: rusqlite::Result<()>) -> bool {
 /// An application that starts on all nodes, and makes its tables where they are missing.
 #[test]
 fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_made() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 2, &Options::default());
@@ -49,10 +47,7 @@ fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_ma
 /// Programs on all nodes make one database after the other; each waits for its node's turn.
 #[test]
 fn databases_are_made_throughout_handoffs() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let (stop, ended) = (AtomicBool::new(false), AtomicUsize::new(0));
     let made: Vec<AtomicUsize> = (0..3).map(|_| AtomicUsize::new(0)).collect();
@@ -128,11 +123,8 @@ fn status(node: &Node) -> String {
 /// The program opens and closes the file while litefs fills it, which is not to be taken for a copy
 /// that somebody made here.
 #[test]
-fn a_database_that_a_program_waits_for_is_not_said_to_be_this_nodes_own() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_that_a_program_waits_for_is_not_reported_as_local() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = &cluster.nodes[cluster.others(primary)[0]];
@@ -167,11 +159,8 @@ fn a_database_that_a_program_waits_for_is_not_said_to_be_this_nodes_own() {
 
 /// A database of more than 64 MiB begins its log anew, so that other nodes get it as a page copy.
 #[test]
-fn a_page_copy_comes_into_the_file_that_programs_have_open() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -202,10 +191,7 @@ fn a_page_copy_comes_into_the_file_that_programs_have_open() {
 /// What programs have open is filled in place, not renamed into place: a node that dies meanwhile has a part of it.
 #[test]
 fn a_node_that_dies_while_it_fills_an_open_file_has_all_of_it_later() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let source = file_with_rows(dir.path(), 3000);
     let steps = ["apply:logged", "apply.file:write", "apply:written"];
@@ -238,10 +224,7 @@ fn a_node_that_dies_while_it_fills_an_open_file_has_all_of_it_later() {
 /// A database that was copied to a replica is named until its node is the primary, and the cluster's from then on.
 #[test]
 fn a_database_copied_to_a_replica_is_named_and_taken_in_later() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -274,11 +257,8 @@ fn a_database_copied_to_a_replica_is_named_and_taken_in_later() {
 
 /// Copies come in while the role goes back and forth: each is on all nodes, or named.
 #[test]
-fn no_copy_is_forgotten_by_a_handoff() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_handoff_loses_no_database_that_was_copied_into_the_mount() {
+    let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let source = file_with_rows(dir.path(), 200);
     let (stop, copied) = (AtomicBool::new(false), AtomicUsize::new(0));

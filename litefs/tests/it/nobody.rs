@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::find_program;
-use crate::harness::{Cluster, NOBODY, Node, Options, cannot_mount, wait_for};
+use crate::harness::{Cluster, NOBODY, Node, Options, wait_for};
 
 const TOOLS: [&str; 5] = ["unshare", "nsenter", "setpriv", "fusermount3", "sqlite3"];
 
@@ -56,12 +56,9 @@ fn sh(node: &Node, script: &str) -> String {
 
 #[test]
 fn nodes_without_root_replicate_and_survive_their_daemon() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        eprintln!("skipped: {missing} is not installed");
-        return;
+        testkit::skip!("{missing} is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -117,12 +114,9 @@ fn nodes_without_root_replicate_and_survive_their_daemon() {
 /// What came by replication is theirs too once their node is the primary.
 #[test]
 fn programs_of_another_user_than_the_daemon_write_on_every_node() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        eprintln!("skipped: {missing} is not installed");
-        return;
+        testkit::skip!("{missing} is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 
 use rusqlite::Connection;
 
-use crate::harness::{Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, Options, assert_same, wait_for};
 
 const ROWS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x+1 FROM c WHERE x<2000) \
                     INSERT INTO t(v) SELECT randomblob(300) FROM c";
@@ -39,10 +39,7 @@ fn exercise(primary: &Node, replica: &Node, mode: &str) {
 
 #[test]
 fn every_journal_mode_reaches_a_replica() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -51,11 +48,8 @@ fn every_journal_mode_reaches_a_replica() {
 }
 
 #[test]
-fn the_same_without_passthrough() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn every_journal_mode_reaches_a_replica_without_passthrough() {
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), ", passthrough: \"off\"");
     let replica = Node::replica(dir.path(), "replica", &primary, ", passthrough: \"off\"");
     for mode in ["wal", "delete"] {
@@ -65,10 +59,7 @@ fn the_same_without_passthrough() {
 
 #[test]
 fn a_killed_primary_and_a_killed_replica_come_back_with_everything() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete"] {
@@ -109,10 +100,7 @@ fn a_killed_primary_and_a_killed_replica_come_back_with_everything() {
 
 #[test]
 fn a_reader_on_a_replica_keeps_its_snapshot_and_cannot_write() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let writer = primary.open("a.db");
@@ -148,10 +136,7 @@ fn a_reader_on_a_replica_keeps_its_snapshot_and_cannot_write() {
 
 #[test]
 fn dropped_renamed_copied_and_resized_databases_follow() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -179,9 +164,7 @@ fn dropped_renamed_copied_and_resized_databases_follow() {
 
 #[test]
 fn a_transaction_larger_than_a_range_reaches_a_replica() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let primary = Node::primary(dir.path(), "");
@@ -208,10 +191,7 @@ fn a_transaction_larger_than_a_range_reaches_a_replica() {
 
 #[test]
 fn a_new_replica_does_not_wait_for_a_transaction_under_way() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let db = primary.open("a.db");
     db.execute_batch(
@@ -240,10 +220,7 @@ fn a_new_replica_does_not_wait_for_a_transaction_under_way() {
 
 #[test]
 fn a_database_made_again_with_another_page_size_is_compacted() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary_with(
         dir.path(),
         Options {
@@ -296,10 +273,7 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn a_replica_that_cannot_take_a_database_asks_ever_less_often() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     std::os::unix::fs::symlink("nowhere", replica.data().join("files/x.db")).unwrap();
@@ -320,10 +294,7 @@ fn a_replica_that_cannot_take_a_database_asks_ever_less_often() {
 
 #[test]
 fn directories_that_came_with_databases_go_with_the_last_one() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     fs::create_dir(replica.path("own")).unwrap();

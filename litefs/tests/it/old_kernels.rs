@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::election::create;
-use crate::harness::{Cluster, Node, Options, PATIENCE, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, wait_for};
 use crate::loans::insert;
 
 const OFF: &str = ", passthrough: \"off\"";
@@ -28,9 +28,7 @@ fn a_mapped_checkpoint_takes_no_replica_back() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const ROWS: i64 = 2000;
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), OFF);
@@ -83,10 +81,7 @@ fn a_mapped_checkpoint_takes_no_replica_back() {
 /// The wal-index that shows it is in memory that the kernel writes back up to half a minute later.
 #[test]
 fn a_commit_that_waited_is_seen_at_once() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         fuse_keys: OFF.into(),
         keys: "durability: quorum\n".into(),

@@ -35,7 +35,7 @@ impl Image {
             .arg(&file)
             .output();
         if !made.is_ok_and(|o| o.status.success()) {
-            eprintln!("skipped: no mkfs.ext4");
+            testkit::note_skip("no mkfs.ext4");
             return None;
         }
         let attached = Command::new("losetup")
@@ -45,7 +45,7 @@ impl Image {
         let device = match attached {
             Ok(o) if o.status.success() => String::from_utf8(o.stdout).unwrap().trim().to_owned(),
             _ => {
-                eprintln!("skipped: no losetup, or no loop device is free");
+                testkit::note_skip("no losetup, or no loop device is free");
                 return None;
             }
         };
@@ -481,9 +481,7 @@ fn sync_below(dir: &Path) {
 }
 
 fn cuts(seed: u64, count: u32, data_keys: &str, longest_ms: u64, with_write_back: bool) {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let seed = std::env::var("LITEFS_SEED")
         .ok()
         .and_then(|s| s.parse().ok())
@@ -537,11 +535,8 @@ fn power_cuts_while_segments_are_sealed_lose_nothing_promised() {
 }
 
 #[test]
-fn power_cuts_of_a_lone_primary_that_lets_history_go_lose_nothing_promised() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn power_cuts_of_a_lone_primary_that_resets_its_log_lose_nothing_promised() {
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 256) else {
         return;
     };
@@ -643,10 +638,7 @@ fn commits_that_only_the_log_has_survive_a_power_cut_in_a_wal_that_was_truncated
 /// What damage left of the log ends before the file, in LTX files that say nothing of a WAL.
 #[test]
 fn a_checkpoint_stays_where_power_was_lost_and_the_segments_of_the_log_are_damaged() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -736,9 +728,7 @@ fn a_power_cut_right_after_a_checkpoint_loses_nothing_before_it() {
 
 #[test]
 fn a_replica_whose_power_is_cut_becomes_the_same_again() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let mut dice = Dice(5);
     let dir = tempfile::tempdir().unwrap();
     let Some(image) = Image::new(dir.path(), "disk", 256) else {
@@ -786,11 +776,8 @@ fn a_replica_whose_power_is_cut_becomes_the_same_again() {
 
 /// The log of a replica that got a page copy begins with it, and has what came since.
 #[test]
-fn what_follows_a_page_copy_survives_a_power_cut_of_the_replica() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn commits_after_a_snapshot_survive_a_power_cut_of_the_replica() {
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -841,11 +828,8 @@ fn what_follows_a_page_copy_survives_a_power_cut_of_the_replica() {
 /// jepsen, `large+schema+vacuum`, `power-all`, seed 21002: with a reader, a copy and what follows come by a WAL, which begins again
 /// once the file has what is in it.
 #[test]
-fn a_page_copy_that_readers_got_by_a_wal_survives_a_power_cut_of_the_replica() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_snapshot_applied_through_the_wal_survives_a_power_cut_of_the_replica() {
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -896,10 +880,7 @@ fn a_page_copy_that_readers_got_by_a_wal_survives_a_power_cut_of_the_replica() {
 /// A replica writes its files without a sync, because its log has everything; a primary is believed for its files.
 #[test]
 fn a_power_cut_right_after_a_change_of_roles_damages_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -976,10 +957,7 @@ const FULL_MODES: [Mode; 4] = [MODES[0], MODES[1], MODES[3], MODES[5]];
 
 #[test]
 fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -1051,10 +1029,7 @@ fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
 
 #[test]
 fn a_full_disk_of_a_replica_disturbs_nobody_and_ends_without_a_restart() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -1137,10 +1112,7 @@ fn a_full_disk_of_a_replica_disturbs_nobody_and_ends_without_a_restart() {
 
 #[test]
 fn a_commit_that_nobody_saw_is_captured_with_the_next() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for i in 0..20 {
@@ -1165,10 +1137,7 @@ fn a_commit_that_nobody_saw_is_captured_with_the_next() {
 
 #[test]
 fn a_commit_of_a_program_that_locks_for_good_survives_a_power_cut() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -1207,10 +1176,7 @@ fn a_commit_of_a_program_that_locks_for_good_survives_a_power_cut() {
 
 #[test]
 fn a_database_that_was_removed_and_made_again_survives_a_power_cut() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, Node, Options, cannot_mount, free_ports, wait_for};
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 fn exec(command: &str) -> Options {
     Options {
@@ -15,11 +15,8 @@ fn exec(command: &str) -> Options {
 }
 
 #[test]
-fn what_a_program_has_started_ends_with_its_node_however_that_ends() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn children_of_a_program_end_with_the_node_however_it_stops() {
+    let dir = testkit::fixture!();
     let worker = dir.path().join("worker");
     // A server whose worker has a session and a user of its own, and keeps its port.
     let port = free_ports(1)[0];
@@ -47,10 +44,7 @@ fn what_a_program_has_started_ends_with_its_node_however_that_ends() {
 
 #[test]
 fn a_program_has_the_limit_of_open_files_that_litefs_was_started_with() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let at = dir.path().display();
     let config = format!(
         "data: {{dir: {at}/data}}\nfuse: {{dir: {at}/mnt}}\nhttp: {{addr: \"127.0.0.1:0\"}}\nlease: {{type: static, candidate: true}}\n"
@@ -72,10 +66,7 @@ fn a_program_has_the_limit_of_open_files_that_litefs_was_started_with() {
 
 #[test]
 fn a_program_that_fails_does_not_take_its_nodes_vote() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let may_run = dir.path().join("may-run");
     let command = format!(
         "sh -c 'test -e {} || exit 7; sleep 1000'",
@@ -102,10 +93,7 @@ fn a_program_that_fails_does_not_take_its_nodes_vote() {
 
 #[test]
 fn a_node_that_elects_itself_alone_ends_with_its_program_and_its_code() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut node = Node::elector(dir.path(), 0, &free_ports(1), exec("sh -c 'exit 5'"));
     node.spawn();
     let code = node.child.take().unwrap().wait().unwrap().code();

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Node, Options, cannot_mount, free_ports, wait_for};
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 use app::{App, runtime};
 use client::{Answer, Relay, ask, connect, get, parse, raw, read_answer};
 
@@ -88,10 +88,7 @@ fn rows(node: &Node, sql: &str) -> i64 {
 
 #[test]
 fn a_client_reads_its_writes_on_a_replica_that_is_late() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (primary, relay, replica) = pair(dir.path(), ", wait-timeout: 10s");
     let port = replica.proxy;
     let first = get(port, "/count", "");
@@ -151,11 +148,8 @@ fn a_client_reads_its_writes_on_a_replica_that_is_late() {
 }
 
 #[test]
-fn a_read_goes_to_the_primary_when_waiting_is_in_vain() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_read_goes_to_the_primary_when_the_replica_does_not_catch_up() {
+    let dir = testkit::fixture!();
     let (primary, relay, replica) = pair(
         dir.path(),
         ", wait-timeout: 300ms, primary-redirect-timeout: 500ms",
@@ -212,11 +206,8 @@ fn a_read_goes_to_the_primary_when_waiting_is_in_vain() {
 }
 
 #[test]
-fn a_token_of_a_branch_that_was_lost_locks_nobody_out() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
+    let dir = testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     let here = get(primary.proxy, "/count", "").cookie().unwrap();
     for lost in [
@@ -249,10 +240,7 @@ fn a_token_of_a_branch_that_was_lost_locks_nobody_out() {
 
 #[test]
 fn a_get_that_writes_is_noticed_and_a_read_is_followed() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     let before = get(primary.proxy, "/count", "").cookie().unwrap();
     // Nothing is new to who is level.
@@ -295,11 +283,8 @@ fn a_get_that_writes_is_noticed_and_a_read_is_followed() {
 }
 
 #[test]
-fn requests_arrive_as_they_were_sent_but_for_what_is_of_a_connection() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn requests_arrive_unchanged_except_for_hop_by_hop_headers() {
+    let dir = testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     let sent = "X-Secret: 1\r\nConnection: X-Secret\r\nKeep-Alive: 5\r\nLitefs-Forward: LFSC0\r\nX-Forwarded-For: 9.9.9.9\r\nX-Own: a\r\nX-Own: b\r\n";
     for method in ["GET", "POST"] {
@@ -332,11 +317,8 @@ fn requests_arrive_as_they_were_sent_but_for_what_is_of_a_connection() {
 }
 
 #[test]
-fn a_request_may_have_as_many_headers_where_it_is_forwarded() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_forwarded_request_may_have_as_many_headers_as_a_local_one() {
+    let dir = testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     let many: String = (0..190).map(|i| format!("H{i}: x\r\n")).collect();
     let answer = ask(replica.proxy, "POST", "/upload", &many, "x");
@@ -345,13 +327,10 @@ fn a_request_may_have_as_many_headers_where_it_is_forwarded() {
 
 #[test]
 fn nodes_reach_a_primary_that_clients_keep_busy() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const MOST: usize = 4096;
     if raise_files(11_000).is_none_or(|files| files < 11_000) {
-        eprintln!("skipped: too few files may be open");
-        return;
+        testkit::skip!("too few files may be open");
     }
     let dir = tempfile::tempdir().unwrap();
     let primary = Site::primary(dir.path(), "");
@@ -382,9 +361,7 @@ fn cluster_of(node: &Node) -> String {
 
 #[test]
 fn large_bodies_are_streamed_and_refused_before_they_are_sent() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const CHUNK: usize = 256 << 10;
     const CHUNKS: usize = 256;
     let dir = tempfile::tempdir().unwrap();
@@ -456,11 +433,8 @@ fn peak_kb(node: &Node) -> i64 {
 }
 
 #[test]
-fn websockets_go_where_they_should() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn websockets_reach_the_node_that_the_rules_name() {
+    let dir = testkit::fixture!();
     let (mut primary, _relay, replica) = pair(dir.path(), "");
     let open = |path: &str, name: &str| {
         let mut tcp = connect(replica.proxy);
@@ -507,10 +481,7 @@ fn websockets_go_where_they_should() {
 
 #[test]
 fn events_arrive_one_by_one_and_trailers_at_the_end() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     for (path, site, name) in [
         ("/events", &replica, "replica"),
@@ -551,13 +522,10 @@ fn events_arrive_one_by_one_and_trailers_at_the_end() {
 }
 
 #[test]
-fn http2_by_prior_knowledge() {
+fn http2_by_prior_knowledge_is_served() {
     use http_body_util::{BodyExt, Full};
     use hyper_util::rt::{TokioExecutor, TokioIo};
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     runtime().block_on(async {
         let tcp = tokio::net::TcpStream::connect(("127.0.0.1", replica.proxy))
@@ -609,11 +577,8 @@ fn http2_by_prior_knowledge() {
 }
 
 #[test]
-fn what_is_no_request_is_refused_and_harms_nobody() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn malformed_requests_are_refused_and_harm_no_other_client() {
+    let dir = testkit::fixture!();
     let (primary, _relay, replica) =
         pair(dir.path(), ", read-header-timeout: 500ms, idle-timeout: 1s");
     let requests = || primary.app.state.requests.load(Ordering::Acquire);
@@ -789,9 +754,7 @@ fn what_is_no_request_is_refused_and_harms_nobody() {
 
 #[test]
 fn thousands_of_silent_clients_cost_little() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let clients = match raise_files(11_000) {
         Some(11_000..) => 10_000,
         _ => 500,
@@ -838,10 +801,7 @@ fn raise_files(want: u64) -> Option<i64> {
 
 #[test]
 fn a_write_that_is_cut_off_is_not_done_twice() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let (mut primary, _relay, replica) = pair(dir.path(), ", primary-redirect-timeout: 2s");
     // A GET counts as a write where its path is always forwarded.
     let answers = std::thread::scope(|scope| {
@@ -865,10 +825,7 @@ fn a_write_that_is_cut_off_is_not_done_twice() {
 
 #[test]
 fn a_program_that_comes_later_is_waited_for() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let ports = free_ports(2);
     let options = Options {
         keys: format!(
@@ -900,10 +857,7 @@ fn a_program_that_comes_later_is_waited_for() {
 
 #[test]
 fn nodes_without_a_program_say_so() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     primary
         .open("app.db")
@@ -955,11 +909,8 @@ fn nodes_without_a_program_say_so() {
 }
 
 #[test]
-fn waiting_without_the_proxy() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_client_can_wait_for_a_position_without_the_proxy() {
+    let dir = testkit::fixture!();
     let (primary, relay, replica) = pair(dir.path(), "");
     let wait = |site: &Site, query: &str| -> Answer {
         get(site.node.port, &format!("/v1/wait?{query}"), "")
@@ -1085,10 +1036,7 @@ fn three(dir: &Path, more: &str) -> Sites {
 
 #[test]
 fn writes_wait_for_the_next_primary() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut sites = three(dir.path(), ", primary-redirect-timeout: 20s");
     let old = sites.cluster.primary();
     let others = sites.cluster.others(old);

@@ -7,9 +7,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::harness::{
-    Node, Options, assert_same, assert_same_pages, cannot_mount, first_in_log, wait_for,
-};
+use crate::harness::{Node, Options, assert_same, assert_same_pages, first_in_log, wait_for};
 use crate::modes::text;
 
 #[expect(clippy::disallowed_methods, reason = "what a user does in the mount")]
@@ -59,10 +57,7 @@ fn make_other(path: &Path, rows: u32) {
 
 /// A replica dies while it applies, and becomes the primary.
 fn replica_dies_and_becomes_primary(step: &str, power_is_cut: bool) {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, dies_at(step, &armed));
@@ -110,9 +105,7 @@ fn replica_dies_and_becomes_primary(step: &str, power_is_cut: bool) {
 
 #[test]
 fn exclusive_commit_survives_kill_of_daemon() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["delete", "persist", "truncate"] {
         let dir = tempfile::tempdir().unwrap();
         let armed = dir.path().join("armed");
@@ -155,10 +148,7 @@ fn exclusive_commit_survives_kill_of_daemon() {
 /// A replica whose disk lost the end of the file, and the log with it.
 #[test]
 fn a_database_of_a_replica_that_cannot_be_opened_comes_from_the_primary() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -190,11 +180,8 @@ fn a_database_of_a_replica_that_cannot_be_opened_comes_from_the_primary() {
 
 /// An older copy of a database in a rollback mode takes its place, and the daemon is killed.
 #[test]
-fn rollback_database_renamed_over_another_and_the_daemon_dies() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_rollback_database_renamed_over_another_survives_a_kill() {
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary_with(dir.path(), dies_at("capture.scan:commit", &armed));
     let db = primary.open("a.db");
@@ -219,26 +206,23 @@ fn rollback_database_renamed_over_another_and_the_daemon_dies() {
 }
 
 #[test]
-fn replica_dies_before_it_writes_and_becomes_primary() {
+fn a_replica_killed_before_it_applies_pages_recovers_as_primary() {
     replica_dies_and_becomes_primary("apply:logged", false);
 }
 
 #[test]
-fn replica_dies_while_it_writes_and_becomes_primary() {
+fn a_replica_killed_while_it_applies_pages_recovers_as_primary() {
     replica_dies_and_becomes_primary("apply.file:write:10", false);
 }
 
 #[test]
-fn replica_loses_power_while_it_writes_and_becomes_primary() {
+fn a_replica_that_loses_power_while_it_applies_pages_recovers_as_primary() {
     replica_dies_and_becomes_primary("apply.file:write:10", true);
 }
 
 #[test]
-fn exclusive_wal_beside_the_index_of_a_program_that_was_killed() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn an_exclusive_wal_beside_a_stale_index_is_captured() {
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let path = primary.path("a.db");
@@ -272,11 +256,8 @@ fn exclusive_wal_beside_the_index_of_a_program_that_was_killed() {
 }
 
 #[test]
-fn exclusive_wal_beside_the_index_of_a_program_that_was_killed_then_kill() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn an_exclusive_wal_beside_a_stale_index_survives_a_kill() {
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let path = primary.path("a.db");
@@ -317,11 +298,8 @@ fn exclusive_wal_beside_the_index_of_a_program_that_was_killed_then_kill() {
 
 /// The journal of a transaction over several databases is hot.
 #[test]
-fn hot_journal_with_a_super_journal() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_hot_journal_with_a_super_journal_is_recovered() {
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let options = dies_at("capture.journal:commit", &armed);
     let mut primary = Node::primary_with(dir.path(), options);
@@ -387,10 +365,7 @@ fn hot_journal_with_a_super_journal() {
 /// The daemon dies when it has captured one of two databases that a transaction wrote.
 #[test]
 fn a_transaction_of_several_databases_is_in_all_or_none_after_a_kill() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let options = dies_at("capture.journal:done", &armed);
     let mut primary = Node::primary_with(dir.path(), options);
@@ -425,11 +400,8 @@ fn a_transaction_of_several_databases_is_in_all_or_none_after_a_kill() {
 
 /// A database and its WAL were put in place after a clean end, and the start dies.
 #[test]
-fn replaced_with_its_wal_after_a_clean_end_and_the_start_dies() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_and_wal_replaced_while_stopped_survive_a_crash_at_the_start() {
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -466,11 +438,8 @@ fn replaced_with_its_wal_after_a_clean_end_and_the_start_dies() {
 
 /// A database that was put in place after a clean end, and a start that dies.
 #[test]
-fn replaced_after_a_clean_end_and_the_start_dies() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_replaced_while_stopped_survives_a_crash_at_the_start() {
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -494,11 +463,8 @@ fn replaced_after_a_clean_end_and_the_start_dies() {
 
 /// A database is renamed over another, and the daemon is killed.
 #[test]
-fn renamed_over_another_and_the_daemon_dies() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_database_renamed_over_another_survives_a_kill() {
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary_with(dir.path(), dies_at("capture.scan:commit", &armed));
     let replica = Node::replica(dir.path(), "replica", &primary, "");
@@ -524,10 +490,7 @@ fn renamed_over_another_and_the_daemon_dies() {
 /// A former primary has transactions of its own of a database that the new one dropped.
 #[test]
 fn own_transactions_of_a_dropped_database_are_kept() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut old = Node::primary(dir.path(), "");
     let mut new = Node::replica(dir.path(), "replica", &old, "");
     let db = old.open("a.db");
@@ -568,10 +531,7 @@ fn own_transactions_of_a_dropped_database_are_kept() {
 /// A former primary has transactions that it did not capture any more.
 #[test]
 fn own_transactions_not_captured_are_kept() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut old = Node::primary_with(dir.path(), dies_at("capture.wal:commit", &armed));
     let mut new = Node::replica(dir.path(), "replica", &old, "");
@@ -610,10 +570,7 @@ fn own_transactions_not_captured_are_kept() {
 /// A former primary has a database of its own that the new one makes later.
 #[test]
 fn own_database_is_kept_when_the_new_primary_makes_it_as_well() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut old = Node::primary(dir.path(), "");
     let mut new = Node::replica(dir.path(), "replica", &old, "");
     let db = old.open("a.db");
@@ -659,10 +616,7 @@ fn own_database_is_kept_when_the_new_primary_makes_it_as_well() {
 /// Databases swap their names, and one is written without a trace.
 #[test]
 fn database_that_took_anothers_name_is_watched() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for name in ["app.db", "new.db"] {
@@ -689,11 +643,8 @@ fn database_that_took_anothers_name_is_watched() {
 
 /// As `rsync` brings back a backup after its program was killed: the database, then the WAL beside it.
 #[test]
-fn a_wal_that_is_renamed_into_place_is_captured_on() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn capture_continues_in_a_wal_that_is_renamed_into_place() {
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let killed = "import sqlite3, os, sys; db = sqlite3.connect(sys.argv[1]); db.execute('PRAGMA journal_mode=wal'); \
@@ -731,10 +682,7 @@ fn a_wal_that_is_renamed_into_place_is_captured_on() {
 /// What cannot be read is not gone: replicas keep what they have.
 #[test]
 fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let options = Options {
         data_keys: ", retention: 100ms, retention-size: 64KiB, segment-size: 64KiB, retention-monitor-interval: 20ms".into(),
         ..Options::default()
@@ -771,10 +719,7 @@ fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
 /// jepsen, `large+schema+vacuum`, `disk-damaged`, seed 16001.
 #[test]
 fn a_replica_without_power_and_log_shows_no_half_written_file() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     make_other(&primary.path("a.db"), 3);

@@ -4,7 +4,7 @@ use std::fs;
 
 use rusqlite::Connection;
 
-use crate::harness::{Cluster, Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
 
 /// History is kept for a moment.
 fn brief() -> Options {
@@ -43,11 +43,8 @@ fn wait_until_forgotten(node: &Node) {
 }
 
 #[test]
-fn a_removed_database_leaves_a_line_and_its_name_goes_on_after_it() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_recreated_database_continues_after_the_position_of_the_removed_one() {
+    let dir = testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), brief());
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, brief());
     make(&primary, "stays.db");
@@ -83,10 +80,7 @@ fn a_removed_database_leaves_a_line_and_its_name_goes_on_after_it() {
 
 #[test]
 fn a_replica_that_was_away_for_longer_than_history_is_kept_loses_what_was_removed() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), brief());
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, brief());
     for name in ["stays.db", "gone.db", "again.db"] {
@@ -113,9 +107,7 @@ fn a_replica_that_was_away_for_longer_than_history_is_kept_loses_what_was_remove
 /// A node that never heard of the databases becomes the primary, and a name is used again there.
 #[test]
 fn a_new_node_leads_after_databases_were_removed() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for options in [Options::default(), brief()] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &options);
@@ -145,10 +137,7 @@ fn a_new_node_leads_after_databases_were_removed() {
 
 #[test]
 fn a_node_killed_while_it_forgets_a_database_knows_where_it_ended() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut node = Node::primary_with(dir.path(), brief());
     let steps = litefs::steps().into_iter();
     let steps = steps.filter(|step| step.starts_with("store.removed:") && !step.ends_with(":load"));

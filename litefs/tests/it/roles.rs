@@ -11,7 +11,7 @@ use std::time::Duration;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use crate::election::create;
-use crate::harness::{Cluster, Node, Options, PATIENCE, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, wait_for};
 
 const POOL_SIZE: u32 = 4;
 const THREADS: usize = 3;
@@ -137,9 +137,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn pools_go_on_across_handoffs_without_an_error() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -192,9 +190,7 @@ fn pools_go_on_across_handoffs_without_an_error() {
 /// node that had opened these a moment before served its readers by files that nobody could open any more.
 #[test]
 fn programs_that_come_and_go_find_the_database_across_handoffs() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -288,7 +284,7 @@ impl SqlAlchemy {
             command.status().is_ok_and(|status| status.success())
         };
         let Some(python) = [tools, "python3".into()].into_iter().find(has) else {
-            eprintln!("skipped: no Python with sqlalchemy in target/tools/venv or $PATH");
+            testkit::note_skip("no Python with sqlalchemy in target/tools/venv or $PATH");
             return None;
         };
         let mut child = Command::new(python)
@@ -316,10 +312,8 @@ impl Drop for SqlAlchemy {
 }
 
 #[test]
-fn a_pool_replaces_by_itself_what_a_killed_daemon_left() {
-    if cannot_mount() {
-        return;
-    }
+fn a_pool_replaces_its_connections_after_the_daemon_is_killed() {
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -461,9 +455,7 @@ fn dies_in_a_handoff(step: &str, is_primary: bool, mode: &str) {
 
 #[test]
 fn a_handoff_survives_the_death_of_either_side() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     for mode in ["wal", "delete"] {
         dies_in_a_handoff("role.fence:locked", true, mode);
         dies_in_a_handoff("role.fence:captured", true, mode);
@@ -518,9 +510,7 @@ fn pass_on(mut from: std::net::TcpStream, mut to: std::net::TcpStream, delay: Du
 /// Voters on three continents: an answer takes 160 ms, more than the default lease lets it.
 #[test]
 fn voters_far_away_from_each_other_elect_by_a_longer_lease() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(80);
     let dir = tempfile::tempdir().unwrap();
     let ports = crate::harness::free_ports(6);

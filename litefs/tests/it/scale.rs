@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use crate::harness::{Node, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, assert_same, wait_for};
 
 fn create(node: &Node, name: &str) -> Connection {
     let db = node.open(name);
@@ -53,12 +53,9 @@ fn cpu(node: &Node) -> Duration {
 }
 
 #[test]
-fn hundreds_of_databases_on_one_node() {
+fn one_node_serves_hundreds_of_databases() {
     const COUNT: usize = 200;
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let names: Vec<String> = (0..COUNT).map(|n| format!("d{n}.db")).collect();
@@ -136,10 +133,7 @@ fn hundreds_of_databases_on_one_node() {
 fn idle_nodes_use_next_to_no_processor_time() {
     const COUNT: usize = 50;
     const SPAN: Duration = Duration::from_secs(5);
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let names: Vec<String> = (0..COUNT).map(|n| format!("d{n}.db")).collect();
@@ -167,10 +161,7 @@ fn idle_nodes_use_next_to_no_processor_time() {
 
 #[test]
 fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let db = create(&primary, "large.db");
     for _ in 0..8 {
@@ -234,9 +225,7 @@ fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() 
 /// The page copy of what changed goes from its file into the WAL of the readers, not through memory.
 #[test]
 fn a_large_change_comes_to_a_replica_in_use_without_taking_memory() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     const MIB: i64 = 300;
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), "");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::{Connection, OpenFlags};
 
-use crate::harness::{Cluster, Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
 
 const TABLE: &str = "CREATE TABLE t(x)";
 
@@ -65,10 +65,7 @@ fn rename(node: &Node, from: &str, to: &str) {
 
 #[test]
 fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let (old, new) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -102,10 +99,7 @@ fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
 
 #[test]
 fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let (old, new) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -133,9 +127,7 @@ fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
 
 #[test]
 fn a_file_that_sqlite_cannot_read_takes_the_place_of_a_database_and_stays() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let foreign: Vec<u8> = (0..100_000)
         .map(|i: u32| i.to_le_bytes()[1] ^ 0x5a)
         .collect();
@@ -176,9 +168,7 @@ fn a_file_that_sqlite_cannot_read_takes_the_place_of_a_database_and_stays() {
 
 #[test]
 fn a_restart_at_once_leaves_the_file_that_took_the_place_of_a_database() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let foreign = vec![7; 50_000];
     for is_killed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
@@ -199,9 +189,7 @@ fn a_restart_at_once_leaves_the_file_that_took_the_place_of_a_database() {
 /// In a cluster the file stays where it is, or is kept, whichever way the role goes.
 #[test]
 fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let foreign = vec![7; 50_000];
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -233,10 +221,7 @@ fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database
 
 #[test]
 fn a_handoff_waits_for_a_copy_under_way_and_a_failover_leaves_no_part_of_it() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let old = cluster.primary();
     let (first, second) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -261,10 +246,7 @@ fn a_handoff_waits_for_a_copy_under_way_and_a_failover_leaves_no_part_of_it() {
 
 #[test]
 fn connections_on_replicas_read_what_an_emptied_database_is_filled_with() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     fs::write(primary.path("a.db"), made(dir.path(), "old")).unwrap();
@@ -298,10 +280,7 @@ fn connections_on_replicas_read_what_an_emptied_database_is_filled_with() {
 /// A writer is killed, and the next start removes its WAL, as many start scripts do.
 #[test]
 fn transactions_that_go_with_a_removed_wal_are_kept() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let killed = "import sqlite3, os, sys; db = sqlite3.connect(sys.argv[1], isolation_level=None); \

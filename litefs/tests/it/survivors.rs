@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::harness::{Node, Options, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, Options, assert_same, wait_for};
 
 fn rows(db: &Connection) -> i64 {
     db.query_row("SELECT count(*) FROM t", [], |r| r.get(0))
@@ -26,15 +26,15 @@ fn create(node: &Node, name: &str, journal_mode: &str) -> Connection {
 pub(crate) fn is_on_ext4(dir: &std::path::Path) -> bool {
     let is_so = rustix::fs::statfs(dir).is_ok_and(|s| s.f_type == 0xef53);
     if !is_so {
-        eprintln!("skipped: {} is not on ext4", dir.display());
+        testkit::note_skip(&format!("{} is not on ext4", dir.display()));
     }
     is_so
 }
 
 #[test]
-fn what_is_committed_without_a_daemon_is_kept_and_then_no_more_can_be() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn commits_without_a_daemon_are_kept_and_the_next_daemon_cuts_the_writer_off() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let mut primary = Node::primary(dir.path(), "");
@@ -95,8 +95,8 @@ fn what_is_committed_without_a_daemon_is_kept_and_then_no_more_can_be() {
 
 #[test]
 fn a_transaction_under_way_when_the_daemon_dies_is_rolled_back() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     for mode in ["delete", "truncate", "persist"] {
@@ -126,9 +126,9 @@ fn a_transaction_under_way_when_the_daemon_dies_is_rolled_back() {
 /// A journal that is not hot is no transaction, so no start removes it. Who outlived the daemon found it, wrote it, and could
 /// never remove it: no commit on that node any more. (litefs-jepsen, kill-all, seed 1.)
 #[test]
-fn a_journal_that_was_left_behind_does_not_lock_out_who_outlived_the_daemon() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn a_leftover_journal_does_not_lock_out_a_program_that_outlived_the_daemon() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     let mut primary = Node::primary(dir.path(), "");
@@ -146,10 +146,7 @@ fn a_journal_that_was_left_behind_does_not_lock_out_who_outlived_the_daemon() {
 
 #[test]
 fn a_reader_that_outlives_the_daemon_of_a_replica_keeps_a_whole_snapshot() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() {
-        return;
-    }
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let writer = create(&primary, "a.db", "wal");
@@ -176,13 +173,10 @@ fn a_reader_that_outlives_the_daemon_of_a_replica_keeps_a_whole_snapshot() {
 
 #[test]
 fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
-    if cannot_mount() {
-        return;
-    }
+    testkit::require_mount!();
     let shm = std::path::Path::new("/dev/shm");
     if !rustix::fs::statfs(shm).is_ok_and(|s| s.f_type == 0x0102_1994) {
-        eprintln!("skipped: /dev/shm is not a tmpfs");
-        return;
+        testkit::skip!("/dev/shm is not a tmpfs");
     }
     let dir = tempfile::tempdir().unwrap();
     let data = tempfile::tempdir_in(shm).unwrap();
@@ -193,8 +187,7 @@ fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
     let mut primary = Node::primary_with(dir.path(), options);
     let old = create(&primary, "a.db", "wal");
     if !primary.log().contains("passthrough=true") {
-        eprintln!("skipped: no passthrough, so nothing is open without the daemon");
-        return;
+        testkit::skip!("no passthrough, so nothing is open without the daemon");
     }
     primary.kill();
     let more = insert(&old).unwrap_or(0);
@@ -212,10 +205,7 @@ fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
 
 #[test]
 fn programs_never_find_the_bare_directory_while_a_daemon_is_replaced() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let path = primary.path("a.db");
     let stop = std::sync::atomic::AtomicBool::new(false);
@@ -274,11 +264,8 @@ fn programs_never_find_the_bare_directory_while_a_daemon_is_replaced() {
 }
 
 #[test]
-fn what_comes_while_a_replica_stops_is_not_written_past_the_wal_of_its_readers() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_stopping_replica_does_not_write_past_the_wal_of_its_readers() {
+    let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db", "wal");
@@ -330,8 +317,8 @@ fn is_told_to_open_again(error: &rusqlite::Error) -> bool {
 
 #[test]
 fn after_a_restart_no_connection_is_told_that_a_healthy_database_is_damaged() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     for (name, fuse_keys) in [("kernel", ""), ("daemon", ", passthrough: \"off\"")] {
@@ -381,9 +368,9 @@ fn after_a_restart_no_connection_is_told_that_a_healthy_database_is_damaged() {
 
 /// What a program would read on from files that are no longer those of the database is the past: it gets an error.
 #[test]
-fn who_outlived_the_daemon_reads_no_past() {
-    let dir = tempfile::tempdir().unwrap();
-    if cannot_mount() || !is_on_ext4(dir.path()) {
+fn a_program_that_outlived_the_daemon_reads_no_older_state() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
         return;
     }
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -423,10 +410,7 @@ fn who_outlived_the_daemon_reads_no_past() {
 /// On a busy machine the process that watches over a daemon may learn of its death after the next one has mounted.
 #[test]
 fn a_guard_that_comes_late_does_not_end_the_next_mount() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut node = Node::primary(dir.path(), "");
     drop(create(&node, "a.db", "wal"));
     let pid = node.pid();

@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::harness::{Node, assert_same, cannot_mount, wait_for};
+use crate::harness::{Node, assert_same, wait_for};
 
 /// What was done to a directory, and what came of it.
 struct Transcript(String);
@@ -734,10 +734,7 @@ PY
 }
 
 fn compare(fuse_keys: &str) {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let node = Node::primary(dir.path(), fuse_keys);
     type Part = (&'static str, fn(&Path, &mut Transcript));
     let parts: [Part; 4] = [
@@ -831,10 +828,8 @@ const TRIES: &str = r#"
     echo no >here; mkdir nodir; rm -f f666; mv f666 f667; ln f666 own/hard; truncate -s 0 f644; : >own/new; ls own"#;
 
 #[test]
-fn other_users_get_what_the_modes_say() {
-    if cannot_mount() {
-        return;
-    }
+fn file_permissions_apply_to_other_users() {
+    testkit::require_mount!();
     for fuse_keys in [
         ", allow-other: true",
         ", allow-other: true, passthrough: \"off\"",
@@ -860,7 +855,7 @@ fn other_users_get_what_the_modes_say() {
         }
         assert_eq!(want, got);
         if Command::new("sqlite3").arg("-version").output().is_err() {
-            eprintln!("skipped: sqlite3 is not here");
+            testkit::note_skip("sqlite3 is not here");
             continue;
         }
         let said = as_nobody(
@@ -895,10 +890,7 @@ fn other_users_get_what_the_modes_say() {
 
 #[test]
 fn without_allow_other_the_mount_is_its_users_alone() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     open_to_all(dir.path());
     let node = Node::primary(dir.path(), "");
     fs::write(node.path("f"), "x").unwrap();
@@ -921,10 +913,7 @@ fn without_allow_other_the_mount_is_its_users_alone() {
 
 #[test]
 fn a_pipe_in_the_mount_stops_nothing() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let mut t = Transcript(String::new());
@@ -968,11 +957,8 @@ fn litefs(dir: &Path, args: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn what_keeps_a_node_from_starting_is_told() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn a_node_that_cannot_start_says_why() {
+    let dir = testkit::fixture!();
     let at = dir.path();
     let node = Node::primary(at, "");
     fs::write(at.join("file"), "").unwrap();
@@ -1051,11 +1037,8 @@ fn what_keeps_a_node_from_starting_is_told() {
 }
 
 #[test]
-fn databases_go_in_and_out_by_the_command_line() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+fn databases_are_imported_and_exported_by_the_command_line() {
+    let dir = testkit::fixture!();
     let at = dir.path();
     let primary = Node::primary(at, "");
     let replica = Node::replica(at, "replica", &primary, "");
@@ -1222,10 +1205,7 @@ fn databases_go_in_and_out_by_the_command_line() {
 
 #[test]
 fn programs_start_when_the_node_is_ready_and_end_it_with_their_code() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let out = dir.path().join("out");
     let app = dir.path().join("app");
     fs::write(
@@ -1298,10 +1278,7 @@ fn terminate(pid: i32) {
 
 #[test]
 fn a_node_ends_while_files_are_open_and_keeps_what_was_written() {
-    if cannot_mount() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let db = primary.open("a.db");
     db.query_row("PRAGMA journal_mode=wal", [], |_| Ok(()))

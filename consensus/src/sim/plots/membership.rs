@@ -193,7 +193,7 @@ fn a_leader_does_not_count_on_being_alone_while_members_change() {
 }
 
 #[test]
-fn who_is_listed_where_another_is_now_has_moved_too() {
+fn two_members_can_swap_their_addresses() {
     with_cluster(3, 5, |world| async move {
         let (mut two, mut three) = (member(2), member(3));
         std::mem::swap(&mut two.url, &mut three.url);

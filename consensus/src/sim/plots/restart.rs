@@ -105,7 +105,7 @@ fn a_vote_survives_a_power_cut() {
 }
 
 #[test]
-fn it_does_not_campaign_either() {
+fn a_restarted_node_waits_before_it_campaigns() {
     with_cluster(3, 2, |mut world| async move {
         world.kill(3);
         world.kill(1);

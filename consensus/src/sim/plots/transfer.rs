@@ -44,7 +44,7 @@ fn the_lease_is_gone_when_a_transfer_begins_and_stays_gone_if_it_fails() {
 }
 
 #[test]
-fn who_is_stopped_does_not_take_over_and_another_election_follows() {
+fn a_transfer_to_a_paused_node_fails_and_an_election_follows() {
     with_cluster(3, 2, |mut world| async move {
         world.set_paused(3, true);
         let result = world.on(1, |c| async move { c.transfer(3).await }).await;

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_read_all_that_it_has_says_so() {
+    fn one_damaged_report_marks_the_round_as_damaged() {
         let mut round = Round::new(report(1, 3, &[]));
         assert!(!round.is_damaged());
         round.heard(Report {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn who_did_not_accept_the_newest_tenure_has_no_say() {
+    fn a_node_that_did_not_accept_the_newest_epoch_is_ignored() {
         let own = report(1, 5, &[("a", 5, 10)]);
         let stale = report(2, 4, &[("a", 4, 900), ("own", 4, 3)]);
         assert_eq!(fetched(&own, &[stale]), []);

@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_is_told_from_who_holds() {
+    fn waiters_are_distinguished_from_holders_in_proc_locks() {
         let held = "1: OFDLCK ADVISORY  WRITE -1 00:2f:7 72 72\n2: POSIX  ADVISORY  READ 5 08:01:7 0 EOF\n";
         assert!(!has_waiter(held, " 00:2f:7 "));
         let waited = format!("{held}1: -> OFDLCK ADVISORY  WRITE -1 00:2f:7 72 72\n");
