@@ -1,11 +1,14 @@
 #!/usr/bin/env python3
-"""Measures commits that wait for a majority: three nodes on this machine, `durability: quorum`, one connection.
+"""Measures commits that wait for a majority: three nodes on this machine, `durability: quorum`, one
+connection.
 
-Each node syncs its log before it acknowledges. Prints for each workload of sqlbench how many transactions of one row a second
-there were, how long they took, and how much of that was the wait for the others (`litefs_quorum_wait_seconds`).
+Each node syncs its log before it acknowledges. Prints for each workload of sqlbench how many
+transactions of one row a second there were, how long they took, and how much of that was the wait
+for the others (`litefs_quorum_wait_seconds`).
 
 usage: quorum.py [-n ROUNDS] [-s SECONDS] [-w WORKLOAD,...] LITEFS [DIR]
 """
+
 import argparse
 import json
 import os
@@ -21,12 +24,12 @@ PATIENCE = 30  # seconds
 WAIT = "litefs_quorum_wait_seconds"
 
 
-def ask(port, path):
+def ask(port: int, path: str) -> str:
     with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as answer:
         return answer.read().decode()
 
 
-def start(litefs, top):
+def start(litefs: str, top: str) -> tuple[list[subprocess.Popen[bytes]], str, int]:
     """Starts the nodes. Returns their processes and the primary's mount and port, once all vote."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(NODES)]
     ports = [s.getsockname()[1] for s in sockets]
@@ -40,9 +43,17 @@ def start(litefs, top):
         with open(os.path.join(home, "litefs.yml"), "w") as config:
             config.write(
                 f'data: {{dir: "{home}/data"}}\nfuse: {{dir: "{home}/mnt"}}\nhttp: {{addr: "127.0.0.1:{port}"}}\ndurability: quorum\n'
-                f"lease: {{type: raft, hostname: node{i}, advertise-url: {urls[i]}, peers: [{', '.join(urls)}]}}\n")
+                f"lease: {{type: raft, hostname: node{i}, advertise-url: {urls[i]}, peers: [{', '.join(urls)}]}}\n"
+            )
         with open(os.path.join(home, "log"), "w") as log:
-            running.append(subprocess.Popen([litefs, "mount", "-config", config.name], stdout=log, stderr=log, stdin=subprocess.DEVNULL))
+            running.append(
+                subprocess.Popen(
+                    [litefs, "mount", "-config", config.name],
+                    stdout=log,
+                    stderr=log,
+                    stdin=subprocess.DEVNULL,
+                )
+            )
     deadline = time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
         for i, port in enumerate(ports):
@@ -58,24 +69,31 @@ def start(litefs, top):
     sys.exit(f"quorum: the nodes did not come up; see {top}/node*/log")
 
 
-def stop(running):
+def stop(running: list[subprocess.Popen[bytes]]) -> None:
     for node in running:
         node.terminate()
     for node in running:
         node.wait()
 
 
-def waited(port):
+def waited(port: int) -> list[float]:
     """Returns how many commits have waited, and for how many seconds."""
     lines = [line.split() for line in ask(port, "/metrics").splitlines() if line.startswith(WAIT)]
-    return [sum(float(value) for name, value in lines if name.startswith(f"{WAIT}_{what}")) for what in ("count", "sum")]
+    return [
+        sum(float(value) for name, value in lines if name.startswith(f"{WAIT}_{what}"))
+        for what in ("count", "sum")
+    ]
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description="measures commits that wait for a majority")
     parser.add_argument("-n", type=int, default=3, metavar="ROUNDS")
     parser.add_argument("-s", type=float, default=5, metavar="SECONDS", help="of each run")
-    parser.add_argument("-w", default="ins1-wal-normal,ins1-wal-normal@1000,ins1-wal-full,ins1-delete", metavar="WORKLOAD,...")
+    parser.add_argument(
+        "-w",
+        default="ins1-wal-normal,ins1-wal-normal@1000,ins1-wal-full,ins1-delete",
+        metavar="WORKLOAD,...",
+    )
     parser.add_argument("litefs")
     parser.add_argument("dir", nargs="?")
     args = parser.parse_args()
@@ -85,16 +103,27 @@ def main():
         subprocess.run(["cc", "-O2", "-o", exe, source, "-lsqlite3"], check=True)
         running, mount, port = start(os.path.abspath(args.litefs), top)
         try:
-            print(f"{'workload':22}{'a second':>9}   microseconds: {'50 %':>6}{'90 %':>7}{'99 %':>7}{'99.9 %':>8}{'most':>8}{'mean wait':>11}")
+            print(
+                f"{'workload':22}{'a second':>9}   microseconds: {'50 %':>6}{'90 %':>7}{'99 %':>7}{'99.9 %':>8}{'most':>8}{'mean wait':>11}"
+            )
             for workload in args.w.split(","):
                 for _ in range(args.n):
                     before = waited(port)
-                    done = subprocess.run([exe, mount, workload, str(args.s)], stdout=subprocess.PIPE, text=True, check=True)
-                    count, seconds = (b - a for a, b in zip(before, waited(port)))
+                    done = subprocess.run(
+                        [exe, mount, workload, str(args.s)],
+                        stdout=subprocess.PIPE,
+                        text=True,
+                        check=True,
+                    )
+                    count, seconds = (b - a for a, b in zip(before, waited(port), strict=True))
                     _, rate, p50, p99, p90, p999, most = done.stdout.split()
                     numbers = (float(x) for x in (p50, p90, p99, p999, most))
-                    print(f"{workload:22}{float(rate):9.0f}{'':17}" + "{:6.0f}{:7.0f}{:7.0f}{:8.0f}{:8.0f}".format(*numbers)
-                          + f"{seconds / max(count, 1) * 1e6:11.0f}", flush=True)
+                    print(
+                        f"{workload:22}{float(rate):9.0f}{'':17}"
+                        + "{:6.0f}{:7.0f}{:7.0f}{:8.0f}{:8.0f}".format(*numbers)
+                        + f"{seconds / max(count, 1) * 1e6:11.0f}",
+                        flush=True,
+                    )
         finally:
             stop(running)
 

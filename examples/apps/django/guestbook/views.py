@@ -1,7 +1,10 @@
 """A guestbook: all may read it, who is logged in may write."""
+
 from django.contrib.auth import views as auth
 from django.contrib.auth.forms import UserCreationForm
 from django.contrib.auth.mixins import LoginRequiredMixin
+from django.forms import ModelForm
+from django.http import HttpResponse
 from django.urls import path
 from django.views.generic import CreateView
 
@@ -12,7 +15,7 @@ class Guestbook(LoginRequiredMixin, CreateView):
     model, fields, template_name, success_url = Entry, ["text"], "guestbook.html", "/"
     extra_context = {"entries": Entry.objects.select_related("author").order_by("id")}
 
-    def form_valid(self, form):
+    def form_valid(self, form: ModelForm) -> HttpResponse:
         form.instance.author = self.request.user
         return super().form_valid(form)
 

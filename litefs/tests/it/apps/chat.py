@@ -1,6 +1,9 @@
 """Clients of examples/apps/chat: some talk, some listen, and all hear the same."""
+
 import asyncio
 import time
+from collections.abc import Callable
+from typing import Any
 
 import aiohttp
 from clients import PATIENCE, Client, play
@@ -9,19 +12,22 @@ from clients import PATIENCE, Client, play
 class Member(Client):
     """Stays in a room: comes back when the WebSocket is closed, and asks for what was missed."""
 
-    def __init__(self, path, name):
+    def __init__(self, path: str, name: str) -> None:
         super().__init__()
         self.path, self.name = path, name
-        self.socket, self.said, self.heard, self.unheard, self.news = None, 0, [], {}, asyncio.Condition()
+        self.said, self.news = 0, asyncio.Condition()
+        self.socket: aiohttp.ClientWebSocketResponse | None = None
+        self.heard: list[Any] = []
+        self.unheard: dict[str, str] = {}
         self.staying = asyncio.create_task(self.stay())
 
-    async def stay(self):
+    async def stay(self) -> None:
         while True:
             after = self.heard[-1][0] if self.heard else 0
             try:
                 async with self.http.ws_connect(f"{self.path}?after={after}") as self.socket:
-                    for message in list(self.unheard.items()):
-                        await self.socket.send_json(message)
+                    for unheard in list(self.unheard.items()):
+                        await self.socket.send_json(unheard)
                     async for message in self.socket:
                         self.heard.append(message.json())
                         self.unheard.pop(self.heard[-1][1], None)
@@ -34,18 +40,23 @@ class Member(Client):
             self.socket = None
             await asyncio.sleep(0.1)
 
-    async def until(self, is_so):
-        async def wait():
+    async def until(self, is_so: Callable[[], bool]) -> None:
+        async def wait() -> None:
             async with self.news:
                 await self.news.wait_for(is_so)
 
         waiting = asyncio.create_task(wait())
-        await asyncio.wait([waiting, self.staying], timeout=PATIENCE, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(
+            [waiting, self.staying], timeout=PATIENCE, return_when=asyncio.FIRST_COMPLETED
+        )
         if self.staying.done():
             self.staying.result()
         assert waiting.done(), f"{self.name} waited in vain, having heard {self.heard[-3:]}"
 
-    async def round(self):
+    async def hear(self, count: int) -> None:
+        await self.until(lambda: len(self.heard) >= count)
+
+    async def round(self) -> None:
         """Says something, and waits until it is heard."""
         began = time.monotonic()
         key, text = f"{self.name}-{self.said}", f"{self.said} of {self.name}"
@@ -60,17 +71,21 @@ class Member(Client):
         self.longest = max(self.longest, time.monotonic() - began)
 
 
-async def main():
+async def main() -> None:
     talkers = [Member("/live/lobby", f"talker{i}") for i in range(3)]
     listeners = [Member("/watch/lobby", f"listener{i}") for i in range(3)]
 
-    async def check():
+    async def check() -> None:
         said = sum(talker.said for talker in talkers)
         late = Member("/watch/lobby", "late")
         for member in [late, *talkers, *listeners]:
-            await member.until(lambda: len(member.heard) >= said)
-            assert member.heard == late.heard, f"{member.name} heard {member.heard}, and not {late.heard}"
-        assert len(late.heard) == said == len({key for _, key, _ in late.heard}), f"{said} were said: {late.heard}"
+            await member.hear(said)
+            assert member.heard == late.heard, (
+                f"{member.name} heard {member.heard}, and not {late.heard}"
+            )
+        assert len(late.heard) == said == len({key for _, key, _ in late.heard}), (
+            f"{said} were said: {late.heard}"
+        )
         for talker in talkers:
             own = [text for _, _, text in late.heard if text.endswith(talker.name)]
             assert own == [f"{n} of {talker.name}" for n in range(talker.said)], own

@@ -1,6 +1,9 @@
-"""Clients of examples/apps/node: they keep no cookies, and carry the position of what they saw in a header."""
+"""Clients of examples/apps/node: they keep no cookies, and carry the position of what they saw in a
+header."""
+
 import asyncio
 import json
+from typing import Any
 
 import aiohttp
 from clients import Client, Unknown, play
@@ -9,20 +12,24 @@ APPLES = 1000
 
 
 class Buyer(Client):
-    def __init__(self, name):
+    def __init__(self, name: str) -> None:
         super().__init__(cookie_jar=aiohttp.DummyCookieJar())
-        self.name, self.orders, self.stock, self.seen = name, [], APPLES, {}
+        self.name, self.stock = name, APPLES
+        self.orders: list[str] = []
+        self.seen: dict[str, str] = {}
 
-    async def call(self, method, path, **options):
+    async def call(self, method: str, path: str, **options: Any) -> tuple[int, Any]:
         answer, text = await self.ask(method, path, headers=self.seen, **options)
         self.seen["Litefs-Position"] = answer.headers["Litefs-Position"]
         return answer.status, json.loads(text)
 
-    async def round(self):
+    async def round(self) -> None:
         key = f"{self.name}-{len(self.orders)}"
         while True:
             try:
-                answer = await self.call("PUT", f"/orders/{key}", json={"item": "apple", "count": 1})
+                answer = await self.call(
+                    "PUT", f"/orders/{key}", json={"item": "apple", "count": 1}
+                )
                 break
             except Unknown:
                 continue  # the key keeps it from being done twice
@@ -34,18 +41,23 @@ class Buyer(Client):
         self.stock = stock
 
 
-async def main():
+async def main() -> None:
     buyers = [Buyer(f"buyer{i}") for i in range(4)]
 
-    async def check():
+    async def check() -> None:
         sold = sum(len(buyer.orders) for buyer in buyers)
         for buyer in buyers:
             for key in buyer.orders:
                 assert (await buyer.call("GET", f"/orders/{key}"))[0] == 200, f"{key} is missing"
             stock = (await buyer.call("GET", "/items"))[1][0]["stock"]
-            assert stock == APPLES - sold, f"{stock} apples are left of {APPLES} after {sold} orders"
+            assert stock == APPLES - sold, (
+                f"{stock} apples are left of {APPLES} after {sold} orders"
+            )
         # More than there is, is not sold.
-        pears = [buyer.call("PUT", f"/orders/pears-{buyer.name}", json={"item": "pear", "count": 4}) for buyer in buyers]
+        pears = [
+            buyer.call("PUT", f"/orders/pears-{buyer.name}", json={"item": "pear", "count": 4})
+            for buyer in buyers
+        ]
         assert sorted(status for status, _ in await asyncio.gather(*pears)) == [200, 200, 409, 409]
 
     await play(buyers, check)
