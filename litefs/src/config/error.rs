@@ -33,6 +33,18 @@ pub enum ConfigError {
         #[source]
         source: Box<ConfigError>,
     },
+    /// The file has bytes that are not text.
+    #[error("line {line}: the text is neither UTF-8 nor UTF-16: save the file as UTF-8")]
+    Encoding {
+        /// Line of the first such byte, from 1.
+        line: usize,
+    },
+    /// The parser stopped at a line that is indented with a tab.
+    #[error("line {line}: indented with a tab, which YAML does not allow: indent with spaces")]
+    Tab {
+        /// Line in the file, from 1.
+        line: usize,
+    },
     /// A `${...}` that is not one of the known forms.
     #[error(
         "line {line}: cannot expand `{expr}`: write $NAME, ${{NAME}}, ${{NAME == 'text'}} or \

@@ -170,7 +170,7 @@ fn explain(text: &str, error: &serde_yaml_ng::Error) -> ConfigError {
     let document = match serde_yaml_ng::from_str(text) {
         Ok(document) => document,
         // Not even YAML: better than what the typed reader stumbled over first.
-        Err(syntax) => return yaml(&syntax),
+        Err(syntax) => return tab(text, &syntax).unwrap_or_else(|| yaml(&syntax)),
     };
     let Some(key) = keys::first_unknown(&document) else {
         return yaml(error);
@@ -183,6 +183,15 @@ fn explain(text: &str, error: &serde_yaml_ng::Error) -> ConfigError {
         .map(|location| location.line());
     let nearest = keys::nearest(&key);
     ConfigError::UnknownKey { key, line, nearest }
+}
+
+/// Blames a tab if the parser stopped at one in the indentation. Tabs elsewhere are valid YAML.
+fn tab(text: &str, error: &serde_yaml_ng::Error) -> Option<ConfigError> {
+    let at = error.location()?;
+    let line = text.lines().nth(at.line().checked_sub(1)?)?;
+    let mut indentation = line.chars().take_while(|c| matches!(c, ' ' | '\t' | '-'));
+    let is_tab = indentation.nth(at.column().checked_sub(1)?)? == '\t';
+    is_tab.then(|| ConfigError::Tab { line: at.line() })
 }
 
 /// Moves the line from the end of the parser's words to the front, where it stands there.
@@ -286,6 +295,21 @@ mod tests {
 
     fn error(text: &str) -> String {
         File::parse(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn indentation_with_a_tab_is_refused_with_its_line_and_the_remedy() {
+        for (text, line) in [
+            ("lease:\n\ttype: static\n", 2),
+            ("lease:\r\n  type: static\r\n\tcandidate: true\r\n", 3),
+            ("exec:\n  \t- cmd: a\n", 2),
+            ("exec: |\n\ta\n", 2),
+        ] {
+            let want = "indented with a tab, which YAML does not allow: indent with spaces";
+            assert_eq!(error(text), format!("line {line}: {want}"));
+        }
+        assert!(File::parse("lease: {\n\ttype:\tstatic}\t# valid\n").is_ok());
+        assert!(!error("lease: {\n\ttype: static]\n").contains("tab"));
     }
 
     #[test]

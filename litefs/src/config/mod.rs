@@ -10,6 +10,7 @@
 mod addr;
 mod durability;
 mod duration;
+mod encoding;
 mod env;
 mod error;
 mod file;
@@ -120,9 +121,13 @@ fn find(searched: &[PathBuf]) -> Result<(PathBuf, String), ConfigError> {
 }
 
 fn read(path: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+    let bytes = std::fs::read(path).map_err(|source| ConfigError::Read {
         path: path.to_owned(),
         source,
+    })?;
+    encoding::decode(&bytes).map_err(|source| ConfigError::InFile {
+        path: path.to_owned(),
+        source: source.into(),
     })
 }
 
