@@ -171,7 +171,7 @@ def snapshot(litefs: str, top: str, mib: int) -> None:
             replica = Node(litefs, os.path.join(top, f"replica{i}"), primary)
             begin = time.monotonic()
             with replica:
-                replica.wait_for_line("page copy is in place")
+                replica.wait_for_line("snapshot is in place")
                 end = time.monotonic()
                 writer.stop = True
                 writer.join()

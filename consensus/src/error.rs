@@ -26,8 +26,8 @@ pub enum Error {
     },
     /// A file of the raft directory is not what was written, so what this node promised is not known any more.
     #[error(
-        "{} at byte {offset}: {fault}; move the raft directory away, start this node under a new id, and replace \
-         the old one (litefs cluster add --replaces)",
+        "{} at byte {offset}: {fault}; move this node's data directory away and start it again: \
+         it then joins under a new id, in place of the old one",
         path.display()
     )]
     Corrupt {
@@ -56,7 +56,7 @@ pub enum Error {
         cluster_id: String,
     },
     /// Only the leader can do this.
-    #[error("node {node_id} does not lead{}", match leader { Some((id, m)) => format!("; node {id} at {} does", m.url), None => "; nobody does now, try again".to_owned() })]
+    #[error("node {node_id} does not lead{}", match leader { Some((id, m)) => format!("; node {id} at {} does", m.url), None => "; there is no leader now, try again".to_owned() })]
     NotLeader {
         /// This node.
         node_id: NodeId,
@@ -86,7 +86,7 @@ pub enum Error {
         id: NodeId,
     },
     /// Another change of the members is not finished yet.
-    #[error("another change of the members is going on; try again")]
+    #[error("another membership change is in progress; try again")]
     ChangeInProgress,
     /// A leader cannot take itself out; it has to hand over first.
     #[error("node {id} leads and cannot be removed; transfer leadership first")]
@@ -121,7 +121,7 @@ pub enum Error {
         waited: Duration,
     },
     /// There is nobody to hand over to.
-    #[error("this node is the only voter; nobody could take over")]
+    #[error("this node is the only voter, so no other node can take over")]
     OnlyVoter,
     /// The node has been shut down, or stopped by an error it could not go on with.
     #[error("raft has stopped: {why}")]

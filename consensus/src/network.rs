@@ -55,7 +55,7 @@ impl Network {
             true => tracing::warn!(
                 url,
                 refusal = text,
-                "another node refuses what this one says in elections"
+                "another node refuses this node's election messages"
             ),
             false => tracing::debug!(url, refusal = text, "peer refused"),
         }

@@ -74,17 +74,18 @@ pub(crate) enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
-    #[error("message version {theirs} is not spoken here, {ours} is")]
+    #[error("message version {theirs} is not supported; this node uses version {ours}")]
     Version { ours: u32, theirs: u32 },
     #[error("unreadable message: {why}")]
     Unreadable { why: String },
     #[error(
-        "this is cluster {ours:?}, the message is of {theirs:?}; check the peers in the configuration"
+        "this is cluster {ours:?}, but the message is from cluster {theirs:?}; check the peers in \
+         the configuration"
     )]
     WrongCluster { ours: String, theirs: String },
     #[error("this is node {ours}, the message is for node {theirs}; did an address change hands?")]
     WrongNode { ours: NodeId, theirs: NodeId },
-    #[error("node {node_id} has started just now and is bound by what it may have promised before")]
+    #[error("node {node_id} has just started and must wait until its earlier promises expire")]
     Bound { node_id: NodeId },
     #[error(
         "node {node_id} promises its vote for {promise_ms} ms, too short for a lease of {lease_ms} ms: set the same lease.ttl on \
@@ -101,7 +102,7 @@ pub(crate) enum Refusal {
         "node {node_id} is a voter and has lost its raft log; start it under a new id and replace the old one"
     )]
     LostLog { node_id: NodeId },
-    #[error("node {node_id} does not get to it; is its disk stuck?")]
+    #[error("node {node_id} did not handle the request in time; is its disk stuck?")]
     Busy { node_id: NodeId },
     #[error("node {node_id} has stopped: {why}")]
     Stopped { node_id: NodeId, why: String },

@@ -525,7 +525,7 @@ impl Cluster {
             crate::interrupt::check()?;
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "waited {patience:?} in vain for {what}"
+                "timed out after {patience:?} waiting for {what}"
             );
             self.see_to_daemons();
             std::thread::sleep(Duration::from_millis(50));

@@ -199,7 +199,7 @@ impl Supervisor {
         all.iter().for_each(|program| program.ask_to_end());
         for program in all {
             if !program.wait_gone(deadline.saturating_duration_since(Instant::now())) {
-                tracing::warn!("what a program has started does not end, though it was killed");
+                tracing::warn!("a child process of a program was killed and has not ended");
             }
         }
     }

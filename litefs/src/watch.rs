@@ -191,7 +191,8 @@ impl Watcher {
                 drop(marks);
                 tracing::error!(
                     file = %path.display(), %error,
-                    "cannot watch a file, it is looked at every second; raise fs.inotify.max_user_watches"
+                    "cannot watch a file, so it is polled every second; raise \
+                     fs.inotify.max_user_watches"
                 );
                 self.ask(look.clone(), BUSY_WAIT.1);
                 false
@@ -370,7 +371,7 @@ impl Watcher {
             }
             Ok(bytes @ 1..) => {
                 if let Err(error) = db.forget_history() {
-                    tracing::error!(db = %db.name(), error = chain(&error), "begin the log anew");
+                    tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
                 }
                 self.queue.lock().busy.remove(&look);
                 let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);

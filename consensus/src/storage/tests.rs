@@ -155,7 +155,7 @@ async fn a_torn_append_is_cut_off_and_damage_is_refused_with_a_remedy() {
     let error = open(Arc::new(RealDisk), temp.path()).await.unwrap_err();
     let text = error.to_string();
     assert!(
-        text.contains("/log at byte ") && text.contains("start this node under a new id"),
+        text.contains("/log at byte ") && text.contains("joins under a new id"),
         "{text}"
     );
     assert_eq!(

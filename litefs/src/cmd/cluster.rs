@@ -21,7 +21,7 @@ const ELECTION: Duration = Duration::from_secs(10);
 /// How long one request may take.
 const REQUEST: Duration = Duration::from_secs(60);
 
-/// Show and change who belongs to the cluster.
+/// Show and change the cluster's members and settings.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -47,38 +47,42 @@ struct ListArgs {
     json: bool,
 }
 
-/// Take a node in, and wait until it votes.
+/// Add a node, and wait until it votes.
 ///
-/// The node must run with `lease.type: raft` and belong to no other cluster: two clusters are never merged. Nodes whose
-/// `lease.peers` name one of this cluster come by themselves; a node that was removed comes back only by this.
+/// The node must run with `lease.type: raft` and belong to no other cluster: two clusters are never
+/// merged. A node joins by itself if its `lease.peers` names a member. A removed node rejoins only
+/// through this command.
 #[derive(Debug, clap::Args)]
 struct AddArgs {
-    /// URL of the node to take in.
+    /// URL of the node to add.
     #[arg(value_name = "URL")]
     added: NodeUrl,
     #[command(flatten)]
     node: NodeArgs,
-    /// How long to wait for it to be level and vote, such as 30s or 10m.
+    /// How long to wait for the node to catch up and vote, such as 30s or 10m.
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_WAIT, value_parser = crate::config::parse_duration)]
     wait: Duration,
 }
 
-/// Take a node out: it has no vote any more, and does not come back by itself.
+/// Remove a node. It loses its vote, and does not rejoin by itself.
 ///
-/// The primary hands its role over first. Refused if those that remain and can be reached would be no majority.
+/// A primary hands its role over first. The command is refused unless a majority of the remaining
+/// voters can be reached.
 #[derive(Debug, clap::Args)]
 struct RemoveArgs {
-    /// Node to take out, by host name, id or URL.
+    /// Node to remove, by host name, id or URL.
     #[arg(value_name = "NODE")]
     removed: String,
     #[command(flatten)]
     node: NodeArgs,
 }
 
-/// Set when commits return: async, quorum, or bounded:500ms,100; for one database also default, the cluster's.
+/// Set when commits return: async, quorum, or bounded:500ms,100.
+///
+/// With --db, the value `default` returns that database to the cluster's setting.
 #[derive(Debug, clap::Args)]
 struct DurabilityArgs {
-    /// What commits wait for.
+    /// The durability: async, quorum, bounded:TIME,COUNT, or default.
     value: String,
     /// Only for this database, by its name relative to the mount.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -87,10 +91,13 @@ struct DurabilityArgs {
     node: NodeArgs,
 }
 
-/// Set the region whose voters are to be primary: one that is level gets the role by handoff, and gets it back.
+/// Keep the primary in a region.
+///
+/// A voter in that region becomes the primary by a handoff once it has caught up, also when it
+/// returns after a failure.
 #[derive(Debug, clap::Args)]
 struct PreferArgs {
-    /// Region, as `lease.region` of a voter says.
+    /// Region to prefer: the `lease.region` of a voter.
     #[arg(
         value_name = "REGION",
         required_unless_present = "none",
@@ -98,7 +105,7 @@ struct PreferArgs {
         value_parser = NonEmptyStringValueParser::new()
     )]
     region: Option<String>,
-    /// Prefer no region; priorities alone count.
+    /// Prefer no region; only `lease.priority` counts.
     #[arg(long)]
     none: bool,
     #[command(flatten)]
@@ -146,7 +153,8 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
         };
         if Instant::now() >= deadline {
             bail!(
-                "{} was told to join and has no vote after {:?} ({why}); it goes on trying: see its log",
+                "{} was told to join and has no vote after {:?} ({why}); it keeps trying: see its \
+                 log",
                 label(&added.node),
                 args.wait
             );
@@ -170,7 +178,7 @@ fn progress(status: &Status, node: &Peer) -> String {
         copy.behind
     };
     match status.nodes.iter().find(|row| row.node.id == node.id) {
-        None => "the primary does not hear it yet".to_owned(),
+        None => "the primary has not heard from it yet".to_owned(),
         Some(row) => match &row.error {
             Some(error) => error.clone(),
             None => format!(
@@ -233,7 +241,7 @@ fn unknown<'a>(db: &str, names: impl Iterator<Item = &'a str> + Clone) -> Option
     let near = near.min().filter(|(edits, _)| *edits <= db.len() / 2);
     let meant = near.map(|(_, name)| format!("; did you mean {name}?"));
     Some(format!(
-        "warning: there is no database {db} yet; this holds once it is made{}",
+        "warning: there is no database {db} yet; the setting applies once it is created{}",
         meant.unwrap_or_default()
     ))
 }
@@ -245,7 +253,7 @@ async fn prefer(args: &PreferArgs) -> anyhow::Result<i32> {
     let _: serde_json::Value = post(&client, &path).await?;
     match region {
         "" => println!("no region is preferred"),
-        region => println!("the primary is to be in region {region}"),
+        region => println!("the preferred region of the primary is {region}"),
     }
     Ok(0)
 }
@@ -260,13 +268,14 @@ pub(super) async fn post<T: DeserializeOwned>(client: &Client, path: &str) -> an
                 if status == StatusCode::SERVICE_UNAVAILABLE && Instant::now() < deadline => {}
             Ok(Err(ClientError::Status { status, .. })) if status == StatusCode::NOT_FOUND => {
                 bail!(
-                    "the node at {} elects no primary (lease.type: static): its cluster is what litefs.yml says",
+                    "the node at {} elects no primary (lease.type: static): litefs.yml defines \
+                     its cluster",
                     client.url()
                 )
             }
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => {
-                bail!("no answer within {REQUEST:?}: see `litefs status` for what became of it")
+                bail!("no answer within {REQUEST:?}: see `litefs status` for the outcome")
             }
         }
         tokio::time::sleep(POLL).await;
@@ -285,12 +294,12 @@ mod tests {
         let text = told("user.db").unwrap();
         assert!(
             text.ends_with(
-                "no database user.db yet; this holds once it is made; did you mean users.db?"
+                "no database user.db yet; the setting applies once it is created; did you mean users.db?"
             ),
             "{text}"
         );
         let text = told("nothing-like-it").unwrap();
-        assert!(text.ends_with("once it is made"), "{text}");
+        assert!(text.ends_with("once it is created"), "{text}");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 
 /// Copy a database out of the cluster.
 ///
-/// Replaces PATH, and removes the journal, WAL and shared memory of what was there.
+/// Replaces PATH, and removes the old file's journal, WAL and shared memory.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]

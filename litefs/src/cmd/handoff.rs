@@ -21,14 +21,15 @@ const POLL: Duration = Duration::from_millis(5);
 pub(super) struct HandoffArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Node that is to be primary, by host name, id or URL. Without it, the voter with the highest priority.
+    /// The new primary, by host name, id or URL. The default is the voter with the highest
+    /// priority.
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
 }
 
-/// Make the node that is asked the primary.
+/// Make the node at --url the primary.
 ///
-/// No transaction is lost: the primary brings it level, then hands its role over.
+/// No transaction is lost: the node catches up first, and then the primary hands its role over.
 #[derive(Debug, clap::Args)]
 pub(super) struct PromoteArgs {
     #[command(flatten)]
@@ -83,7 +84,7 @@ async fn change(client: &Client, path: &str, before: &Status) -> anyhow::Result<
     let began = Instant::now();
     let asked = tokio::time::timeout(HANDOFF, client.post_json::<Peer>(path)).await;
     let Ok(to) = asked else {
-        bail!("no answer within {HANDOFF:?}: see `litefs status` for who is primary");
+        bail!("no answer within {HANDOFF:?}: `litefs status` shows which node is the primary");
     };
     let to = to?;
     let handed = began.elapsed();

@@ -10,9 +10,10 @@ use http_body_util::BodyExt as _;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncWriteExt as _;
 
-/// Transactions of a node that lost an election, or its history: list, look into, take out, discard.
+/// List, inspect, export or discard diverged transactions.
 ///
-/// A node whose history is not the primary's takes the primary's, and keeps its own apart. It is asked itself: see --url.
+/// After a failover, a node may have commits that the new primary lacks. The node keeps them on its
+/// own disk, so point --url at that node.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -21,24 +22,24 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// All entries of the node.
+    /// List the node's entries of diverged transactions.
     List {
         #[command(flatten)]
         node: NodeArgs,
-        /// As the node's API says it.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// One entry, with its transactions one by one.
+    /// Show one entry and its transactions.
     Show {
         #[command(flatten)]
         node: NodeArgs,
-        /// Id, or how it begins.
+        /// Id of the entry, or its first digits.
         id: String,
-        /// Also the pages in which the database is another now; reads all of the copy.
+        /// Also list the pages that differ from the current database. This reads the whole copy.
         #[arg(long)]
         pages: bool,
-        /// As the node's API says it.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
@@ -46,22 +47,22 @@ enum Command {
     Export {
         #[command(flatten)]
         node: NodeArgs,
-        /// Id, or how it begins.
+        /// Id of the entry, or its first digits.
         id: String,
-        /// File to write, which must not be there; with --ltx a directory. Named after the entry unless given.
+        /// File to create, or a directory with --ltx. The default is named after the entry.
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
-        /// The transactions instead of the database, a file for each record of the log.
+        /// Export the transactions instead of the database, one file for each record of the log.
         #[arg(long)]
         ltx: bool,
     },
-    /// Remove an entry for good. Nothing else does.
+    /// Delete an entry permanently. Entries are never deleted automatically.
     Discard {
         #[command(flatten)]
         node: NodeArgs,
-        /// Id, or how it begins.
+        /// Id of the entry, or its first digits.
         id: String,
-        /// It is meant.
+        /// Confirm the deletion.
         #[arg(long)]
         yes: bool,
     },
@@ -108,7 +109,8 @@ async fn run_command(command: &Command) -> anyhow::Result<i32> {
         Command::Discard { node, id, yes } => {
             anyhow::ensure!(
                 yes,
-                "this removes the only copy of transactions that were lost: look at `litefs lost show {id}`, and add --yes"
+                "this removes the only copy of these diverged transactions: check `litefs lost \
+                 show {id}`, then add --yes"
             );
             let client = Client::new(node.url.clone());
             client.delete(&entry_path(id)?).await?;
@@ -122,7 +124,7 @@ async fn run_command(command: &Command) -> anyhow::Result<i32> {
 fn entry_path(id: &str) -> anyhow::Result<String> {
     anyhow::ensure!(
         !id.is_empty() && id.bytes().all(|b| b.is_ascii_hexdigit()),
-        "{id:?} is no id of a lost branch: they are hexadecimal, see `litefs lost list`"
+        "{id:?} is not the id of an entry: ids are hexadecimal, see `litefs lost list`"
     );
     Ok(format!("/v1/lost/{id}"))
 }
@@ -147,7 +149,7 @@ async fn print<T: serde::de::DeserializeOwned>(
         return Ok(());
     }
     let read = serde_json::from_slice(&text);
-    show(&read.with_context(|| format!("{}{path} answers what is not expected", client.url()))?);
+    show(&read.with_context(|| format!("unexpected answer from {}{path}", client.url()))?);
     Ok(())
 }
 
@@ -165,7 +167,7 @@ async fn export_ltx(client: &Client, id: &str, output: Option<&Path>) -> anyhow:
     let entry = entry_path(id)?;
     let text = text_of(client, &entry).await?;
     let detail: Detail = serde_json::from_slice(&text)
-        .with_context(|| format!("{}{entry} answers what is not expected", client.url()))?;
+        .with_context(|| format!("unexpected answer from {}{entry}", client.url()))?;
     if detail.records.is_empty() {
         anyhow::bail!(
             "{id} has no transactions: the log did not have them{}; try without --ltx",
@@ -187,7 +189,7 @@ async fn export_ltx(client: &Client, id: &str, output: Option<&Path>) -> anyhow:
         dir.display()
     );
     if let Some(problem) = &detail.summary.problem {
-        eprintln!("litefs: not all of it: {problem}");
+        eprintln!("litefs: the export is incomplete: {problem}");
     }
     Ok(())
 }
@@ -244,7 +246,7 @@ fn lost_count(summary: &Summary) -> String {
 /// Lines up entries, one a line.
 fn table(lost: &[Summary]) -> String {
     if lost.is_empty() {
-        return "nothing is kept: no history of this node gave way to another\n".to_owned();
+        return "nothing is kept: this node has no diverged transactions\n".to_owned();
     }
     let head = [
         "ID",

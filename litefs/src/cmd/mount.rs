@@ -17,16 +17,16 @@ pub(super) struct Args {
     /// Do not replace environment variables in the config file.
     #[arg(long)]
     no_expand_env: bool,
-    /// Leave a mount that is found at the directory alone.
+    /// Do not unmount an existing mount at the directory.
     #[arg(long)]
     skip_unmount: bool,
     /// Log every request to the mount.
     #[arg(long = "fuse.debug")]
     fuse_debug: bool,
-    /// Log decisions.
+    /// Log at debug level: the node's decisions.
     #[arg(long)]
     debug: bool,
-    /// Log every step.
+    /// Log at trace level: every step.
     #[arg(long)]
     tracing: bool,
     /// Program to run instead of `exec` of the config file.

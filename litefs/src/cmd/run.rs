@@ -35,13 +35,14 @@ pub(super) struct Args {
     /// Do nothing unless this node may be the primary.
     #[arg(long)]
     if_candidate: bool,
-    /// Path of a database in the mount that the program is to write on this node, while programs on the primary pause.
+    /// Let the program write this database on this node, while other writers wait. Give its path in
+    /// the mount.
     #[arg(long, value_name = "PATH", conflicts_with = "promote")]
     with_halt_lock_on: Option<PathBuf>,
     /// How long to wait for the node to be ready, such as 30s or 2m.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::config::parse_duration)]
     wait: Duration,
-    /// Say what is being done.
+    /// Print each step.
     #[arg(short, long)]
     verbose: bool,
     /// Program to run, and its arguments.
@@ -100,8 +101,8 @@ fn take_halt_lock(args: &Args, db: &Path) -> anyhow::Result<File> {
             locked.with_context(|| format!("lock {}", path.display()))?;
         }
         Err(_) => bail!(
-            "-with-halt-lock-on: the lock of {} is not to be had within {:?}: another program has it, here or on another node, or there \
-             is no primary; see the log of this node",
+            "-with-halt-lock-on: cannot get the lock of {} within {:?}: another program has it, \
+             here or on another node, or there is no primary; see the log of this node",
             db.display(),
             args.wait
         ),

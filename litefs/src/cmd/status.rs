@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Show the cluster as a node sees it: nodes, primary, databases, lag.
 ///
-/// Ends with 0 whenever that node answers, whatever it says of others.
+/// Exits with 0 whenever that node answers, even if other nodes are down.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -157,8 +157,8 @@ pub(super) fn show_nodes(status: &Status) -> String {
         }
         for db in &row.replaced {
             out.push_str(&format!(
-                "not replicated: {db} on {}, where a file has its name that is no whole SQLite database: encrypted with its header, or a copy \
-                 that was broken off\n",
+                "not replicated: {db} on {}, where the file is not a whole SQLite database: its \
+                 header is encrypted, or a copy was interrupted\n",
                 label(&row.node)
             ));
         }
@@ -209,8 +209,9 @@ fn show_databases(status: &Status) -> String {
 /// Which databases do not do what was asked of them, and the remedy.
 pub(super) fn unheld(names: &[String]) -> String {
     format!(
-        "commits of {} do not wait for other nodes yet: restart the programs on the primary that have had them open since before, or have \
-         them open the databases again, all of them\n",
+        "commits of {} do not wait for other nodes yet: programs on the primary opened them \
+         before the durability changed; restart all of these programs, or have them all reopen \
+         the databases\n",
         names.join(", ")
     )
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 /// How much longer than the node the command waits for its answer.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Wait until a node has a position of a database.
+/// Wait until a database has reached a position on a node.
 ///
-/// For programs that do not come through the HTTP proxy: read NAME-pos after a write, and give it to whoever reads next.
+/// This is for programs that do not use the HTTP proxy. The writer reads NAME-pos after its commit,
+/// and passes the position to the reader.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -20,10 +21,11 @@ pub(super) struct Args {
     /// Database, by its path in the mount.
     #[arg(long, value_name = "NAME")]
     db: DbName,
-    /// Position to wait for: what NAME-pos says, its first 16 digits, or what the proxy's cookie or header says.
+    /// Position to wait for: the content of NAME-pos, its first 16 digits, or the value of the
+    /// proxy's cookie or header.
     #[arg(long, value_name = "POS", required_unless_present = "consistency")]
     pos: Option<String>,
-    /// Instead of a position: strong, or bounded=DURATION, by the word of the primary.
+    /// Wait for a consistency level instead of a position: strong, or bounded=DURATION.
     #[arg(long, value_name = "LEVEL", conflicts_with = "pos")]
     consistency: Option<Consistency>,
     /// How long to wait at most.

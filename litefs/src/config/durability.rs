@@ -24,7 +24,7 @@ pub enum DurabilityError {
     },
     /// Other nodes may be behind by no time or by no transaction.
     #[error(
-        "`{text}` is no bound: where other nodes may lack nothing, every commit waits for them, which is `quorum`"
+        "`{text}` is not a valid bound: with a bound of 0 every commit waits, which is `quorum`"
     )]
     Zero {
         /// What was written.

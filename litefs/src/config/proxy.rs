@@ -174,7 +174,7 @@ fn redirect(text: Option<&str>) -> Result<Redirect, ConfigError> {
         Some("fly-replay") => Ok(Redirect::FlyReplay),
         Some(other) => Err(ConfigError::setting(
             "proxy.redirect",
-            format!("`{other}` is not a way to the primary"),
+            format!("`{other}` is not a way to send writes to the primary"),
             "write forward or fly-replay",
         )),
     }
@@ -303,7 +303,7 @@ mod tests {
             ),
             (
                 "redirect: back",
-                "proxy.redirect: `back` is not a way to the primary: write forward or fly-replay",
+                "proxy.redirect: `back` is not a way to send writes to the primary: write forward or fly-replay",
             ),
             ("passthrough: ['']", "proxy.passthrough: an empty pattern"),
         ] {

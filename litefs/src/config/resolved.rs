@@ -355,7 +355,7 @@ impl Lease {
             peers,
             ttl: match file.ttl.and_then(|ttl| ttl.positive()) {
                 Some(ttl) if !TTL_RANGE.contains(&ttl) => {
-                    let problem = "it is not from 200ms to 1m";
+                    let problem = "it must be between 200ms and 1m";
                     let remedy = "write a bit more than five times the round trip between the voters that are farthest apart, \
                                   say 2s around the world; the same on all nodes";
                     return Err(ConfigError::setting("lease.ttl", problem, remedy));
@@ -553,7 +553,10 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
 
 fn exec_command(line: &file::ExecLine) -> Result<ExecCommand, ConfigError> {
     let argv = shlex::split(&line.cmd).ok_or_else(|| {
-        let problem = format!("`{}` has a quote or backslash that does not end", line.cmd);
+        let problem = format!(
+            "`{}` has an unclosed quote or a trailing backslash",
+            line.cmd
+        );
         ConfigError::setting("exec", problem, "close it")
     })?;
     if argv.first().is_none_or(String::is_empty) {

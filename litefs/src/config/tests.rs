@@ -290,7 +290,7 @@ fn refusals_say_what_where_and_what_to_do() {
         ),
         (
             "lease: {type: static}\nexec: \"sh -c 'x\"",
-            "exec: `sh -c 'x` has a quote or backslash that does not end: close it".to_owned(),
+            "exec: `sh -c 'x` has an unclosed quote or a trailing backslash: close it".to_owned(),
         ),
         (
             "lease: {type: static}\nexec: [{if-candidate: true}]",

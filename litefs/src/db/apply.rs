@@ -451,7 +451,7 @@ impl Db {
                 break;
             }
             self.install(inner, &merged, sums, last.pos(), last.timestamp_ms)?;
-            tracing::info!(db = %self.name, pos = %inner.pos, "the files have what the log has");
+            tracing::info!(db = %self.name, pos = %inner.pos, "the files have caught up with the log");
         }
         let end = self.log.end_pos();
         match &inner.trouble {

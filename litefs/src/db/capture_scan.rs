@@ -210,7 +210,7 @@ impl Db {
                 });
             });
             return Err(DbError::Locked {
-                what: "a program is about to write it without its WAL, which others read it through: the database",
+                what: "a program is about to write past the WAL that other programs read: the database",
                 path: self.paths.main.clone(),
             });
         }
@@ -282,12 +282,13 @@ impl Db {
             last: inner.pos,
             fork,
             winner: None,
-            note: Some("the WAL was removed or emptied, and the database file does not have what was in it alone"),
+            note: Some("the WAL was removed or emptied, and it had transactions that the database file lacks"),
         })?;
         tracing::warn!(
             db = %self.name, wal = %self.paths.wal.display(), pos = %inner.pos,
-            "a program removes or empties a WAL whose transactions are not in the database file: they are undone here and on all other nodes, \
-             and kept (`litefs lost list`); a start script should leave the files beside a database alone"
+            "a program is removing or emptying a WAL whose transactions are not in the database \
+             file: they are undone on all nodes, and kept (`litefs lost list`); a start script \
+             should leave the files beside a database alone"
         );
         Ok(())
     }

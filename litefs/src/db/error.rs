@@ -53,10 +53,21 @@ pub enum DbError {
         /// In which file.
         path: PathBuf,
     },
-    /// Somebody holds a lock for too long.
+    /// A borrower cannot send a transaction to the primary.
+    #[error(
+        "{}: a transaction that {why} cannot be sent to the primary: run it there",
+        path.display()
+    )]
+    NotForwardable {
+        /// Completes "a transaction that".
+        why: &'static str,
+        /// The database file.
+        path: PathBuf,
+    },
+    /// A program holds a lock for too long, or the database cannot be written now.
     #[error("{what} is locked: {}", path.display())]
     Locked {
-        /// Which lock.
+        /// The subject of "is locked": a lock, or a reason that ends in ": the database".
         what: &'static str,
         /// Of which file.
         path: PathBuf,

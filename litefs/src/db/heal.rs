@@ -43,8 +43,9 @@ impl Db {
             self.commit_drop(inner)?;
             tracing::warn!(
                 db = %self.name, path = %self.paths.main.display(), was = %pos,
-                "a file that SQLite cannot read, an encrypted one maybe, has taken the place of the database: the database is dropped on other \
-                 nodes, and the file stays here as an ordinary one, which is not replicated"
+                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
+                 the database: other nodes drop the database; the file stays here and is not \
+                 replicated"
             );
             return self.log.sync().map(drop).map_err(self.log_error());
         }
@@ -54,8 +55,7 @@ impl Db {
         }
         if is_there {
             return Err(DbError::Corrupt {
-                what: "it is no SQLite database any more: damaged, or encrypted with its header, which cannot be replicated \
-                       (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its place, and start the node again"
+                what: "it is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot be replicated (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its place, and start the node again"
                     .into(),
                 path: self.paths.main.clone(),
             });
@@ -75,8 +75,7 @@ impl Db {
         if inner.page_count == 0 || self.heal_from_log(inner, actual)? {
             return Ok(());
         }
-        let what = "it has fewer pages than its header says, as a copy that was broken off, and the log does not have the others: put a \
-                    whole database in its place";
+        let what = "it has fewer pages than its header says, like an interrupted copy, and the log does not have the missing ones: put a whole database in its place";
         if inner.checksums.total() != inner.pos.post_apply_checksum {
             return Err(DbError::Corrupt {
                 what: format!("{what}, and start the node again"),

@@ -225,7 +225,7 @@ impl Db {
         *self.durable.lock() = inner.pos;
         inner.hidden = None;
         self.note_hidden(inner);
-        tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "a commit that no majority had did not take place");
+        tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
         Ok(())
     }
 

@@ -127,8 +127,9 @@ impl Db {
         {
             tracing::warn!(
                 db = %self.name,
-                "the WAL of this database was removed while a program has it open: what the program commits is on no other node until it \
-                 closes the database; let it open the database again, and remove `-wal` and `-shm` only where no program runs"
+                "the WAL of this database was removed while a program has it open: the program's \
+                 commits are not replicated until it closes the database; have it reopen the \
+                 database, and remove `-wal` and `-shm` only while no program runs"
             );
         }
     }
@@ -173,7 +174,8 @@ impl Db {
         } else {
             tracing::error!(
                 db = %self.name, kept = %to.display(),
-                "two programs wrote this database by two logs, since one was removed: the removed one is kept, and not in the database"
+                "two programs wrote this database through different WALs, because one WAL was \
+                 removed: the removed WAL is kept, and its transactions are not in the database"
             );
         }
         *self.removed.lock() = None;
@@ -271,7 +273,7 @@ impl Db {
                 if let Some(index) = index.and_then(|index| index.removed())
                     && let Err(error) = index.write_all_at(&[0; 2 * HEADER_LEN], 0)
                 {
-                    tracing::warn!(db = %self.name, %error, "a program that was cut off reads on");
+                    tracing::warn!(db = %self.name, %error, "a program that was cut off can still read");
                 }
             }
             Err(_) => files.iter().for_each(|file| file.cut_off(false)),

@@ -246,12 +246,12 @@ impl Db {
             Ok(true) => {}
             Ok(false) => {
                 // Another program has found it, and put it into the file.
-                inner.trouble = Some("the WAL of a commit in doubt is another".into());
+                inner.trouble = Some("the WAL of a commit in doubt was replaced".into());
                 return;
             }
             Err(error) => tracing::error!(
                 db = %self.name, %error,
-                "a refused commit stays in the WAL: after a crash it may be there again"
+                "a refused commit stays in the WAL: it may reappear after a crash"
             ),
         }
         if self.log.base() <= ahead.before.txid {
@@ -266,7 +266,7 @@ impl Db {
             ..
         } = ahead;
         if let Err(error) = self.restart_at(inner, checksums, page_size, page_count, cursor) {
-            tracing::error!(db = %self.name, error = crate::store::chain(&error), "take a refused commit back: all pages will be compared");
+            tracing::error!(db = %self.name, error = crate::store::chain(&error), "cannot undo a refused commit: all pages will be compared");
             inner.trouble = Some("a commit was taken back".into());
         }
     }

@@ -104,11 +104,9 @@ impl Db {
         self.borrowed_in.store(0, Ordering::Release);
     }
 
-    pub(super) fn not_on_loan(&self, why: &str) -> DbError {
-        DbError::Corrupt {
-            what: format!(
-                "a transaction that {why} cannot be sent to the primary: run it there; it"
-            ),
+    pub(super) fn not_on_loan(&self, why: &'static str) -> DbError {
+        DbError::NotForwardable {
+            why,
             path: self.paths.main.clone(),
         }
     }

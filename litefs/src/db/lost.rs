@@ -426,15 +426,16 @@ impl Db {
             tracing::error!(
                 db = %self.name, was = last, now = winner, %reason, lost = entry.lost_count,
                 note = entry.note.as_deref(), dir = %path.display(),
-                "another history takes the place of ours, of which only the transactions are kept in the directory: see \
-                 `litefs lost show {id}`, and `litefs lost discard` for those that are not needed"
+                "this node's history has diverged and is replaced; only the transactions are \
+                 kept: see `litefs lost show {id}`, and use `litefs lost discard` on entries that \
+                 you do not need"
             );
             return;
         }
         tracing::warn!(
             db = %self.name, was = last, now = winner, %reason, lost = entry.lost_count, dir = %path.display(),
-            "another history takes the place of ours, which is kept in the directory: see `litefs lost show {id}`, and \
-             `litefs lost discard {id}` once nothing in it is needed"
+            "this node's history has diverged and is replaced; a copy is kept: see `litefs lost \
+             show {id}`, and run `litefs lost discard {id}` once you do not need it"
         );
     }
 
@@ -459,7 +460,8 @@ impl Db {
         {
             let last = losing.last;
             note = Some(format!(
-                "the copy has checksum {}, the branch ended at {last}: it was half written, or its pages were damaged",
+                "the copy has checksum {}, but the diverged history ended at {last}: it was half \
+                 written, or its pages were damaged",
                 copy.checksum
             ));
         }

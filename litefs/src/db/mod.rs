@@ -683,7 +683,7 @@ impl Db {
             self.log
                 .restart(&self.meta_here(&inner), log::Older::Quarantine)
                 .map_err(self.log_error())?;
-            tracing::warn!(db = %self.name, pos = %inner.pos, "log lost records and begins anew; replicas that are behind get a page copy");
+            tracing::warn!(db = %self.name, pos = %inner.pos, "log lost records and is reset; replicas that are behind get a snapshot");
         }
         Ok(true)
     }

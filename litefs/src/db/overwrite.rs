@@ -54,8 +54,8 @@ impl Db {
             copy(path, &kept).map_err(DbError::io("keep a copy of", path))?;
             tracing::error!(
                 db = %self.name, file = %path.display(), kept = %kept.display(),
-                "the file has bytes that were never replicated, and is about to be written over: a copy of it is kept; remove that once it \
-                 is not needed"
+                "the file has bytes that were never replicated, and is about to be overwritten: a \
+                 copy of it is kept; remove the copy once you do not need it"
             );
         }
         Ok(())

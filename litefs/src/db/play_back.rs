@@ -46,7 +46,7 @@ impl Db {
                 }
                 SuperJournal::NotSeen => return Ok(Rollback::None),
                 SuperJournal::Unknown => {
-                    tracing::warn!(db = %self.name, super_journal = %String::from_utf8_lossy(&name), "a transaction of several databases was under way, and where its super-journal is cannot be told here: left to sqlite, at the next open");
+                    tracing::warn!(db = %self.name, super_journal = %String::from_utf8_lossy(&name), "a transaction of several databases was under way, and litefs cannot locate its super-journal: SQLite recovers it at the next open");
                     return Ok(Rollback::Left);
                 }
             }

@@ -93,7 +93,8 @@ impl Db {
             if kind.is_ok_and(|kind| !kind.is_file() && !kind.is_dir()) {
                 // Opening a pipe would wait for its other end.
                 let what =
-                    "something that is no ordinary file has the name of a database (move it away)"
+                    "the name of a database is taken by something other than a regular file (move \
+                     it away)"
                         .to_owned();
                 let path = path.clone();
                 return Err(DbError::Corrupt { what, path });
@@ -125,15 +126,16 @@ impl Db {
                 {
                     // Pages that were not synced reach the disk in any order.
                     went_with_power = true;
-                    tracing::warn!(db = %name, ?finding, "power was lost and the log is damaged; what was damaged is kept aside, and all pages are compared");
+                    tracing::warn!(db = %name, ?finding, "power was lost and the log is damaged; the damaged files are kept aside, and all pages are compared");
                 }
                 Finding::Damaged { path, kept, .. } | Finding::Unreachable { path, kept } => {
                     is_damaged = true;
                     is_end_lost |= was_at_the_end(path, kept, opened.end.map(|end| end.max_txid));
                     tracing::error!(
                         db = %name, path = %path.display(), kept = %kept.display(), ?finding,
-                        "log is damaged, what was damaged is kept aside: all pages are compared; \
-                         replicas that need it get page copies; remove what is kept once it is not needed"
+                        "log is damaged: all pages are compared, and replicas get a snapshot if \
+                         they need one; the damaged files are kept aside, remove them once you do \
+                         not need them"
                     );
                 }
                 _ => tracing::debug!(db = %name, ?finding, "log"),
@@ -152,7 +154,7 @@ impl Db {
             Err(why) => {
                 tracing::error!(
                     db = %name, path = %paths.meta.join("page-checksums.*").display(), %why,
-                    "page checksums are damaged: all pages are read, and the file written anew"
+                    "page checksums are damaged: they are rebuilt from all pages"
                 );
                 None
             }
@@ -304,7 +306,7 @@ impl Db {
             wal: extra.cursor.map(cursor_from),
             ..end
         };
-        tracing::warn!(db = %self.name, was = %end.pos(), now = %table.at, "the log goes on where the page checksums are");
+        tracing::warn!(db = %self.name, was = %end.pos(), now = %table.at, "the log continues from the position of the page checksums");
         self.log
             .restart(&meta, Older::Quarantine)
             .map_err(self.log_error())
@@ -328,7 +330,7 @@ impl Db {
             .restart(&meta, Older::Quarantine)
             .map_err(self.log_error())?;
         inner.pos = meta.pos();
-        tracing::warn!(db = %self.name, was = %end.pos(), now = %inner.pos, "the end of the log is lost, its numbers are not used again");
+        tracing::warn!(db = %self.name, was = %end.pos(), now = %inner.pos, "the end of the log is lost; its TXIDs are not reused");
         Ok(())
     }
 
@@ -521,7 +523,7 @@ impl Db {
         }
         let why = match is_replaced || inner.is_replaced {
             true => "database was replaced, or changed while litefs was stopped",
-            false => "database holds what the log lost",
+            false => "database has transactions that the log lost",
         };
         tracing::warn!(
             db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, ?age,
@@ -712,7 +714,7 @@ impl Db {
         inner.page_count = actual.page_count();
         inner.pos.post_apply_checksum = actual.total();
         inner.checksums = actual;
-        tracing::warn!(db = %self.name, pos = %inner.pos, "database is not what the log says; the primary will send the difference");
+        tracing::warn!(db = %self.name, pos = %inner.pos, "database does not match the log; the primary will send the pages that differ");
         Ok(())
     }
 

@@ -126,7 +126,7 @@ impl Db {
             if let Some(difference) = difference {
                 let is_whole = self.put_over(inner, &copy, &difference)?;
                 if is_whole {
-                    tracing::info!(db = %self.name, pos = %target, "the difference that was being put in place is in place");
+                    tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted delta snapshot");
                     self.end_replacing()?;
                     let _ = std::fs::remove_file(&copy);
                 }
@@ -150,7 +150,7 @@ impl Db {
                 .disk
                 .rename(super::steps::REPLACE_AGAIN, &copy, main)
                 .map_err(DbError::io("rename", main))?;
-            tracing::info!(db = %self.name, pos = %target, "the page copy that was being put in place is in place");
+            tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted snapshot");
         }
         self.end_replacing()
     }
@@ -268,7 +268,7 @@ impl Db {
         };
         self.write_pages(inner, &pages)?;
         self.copy_is_written(inner, all, &end)?;
-        tracing::info!(db = %self.name, pos = %inner.pos, "the difference that could not be put in place is in place");
+        tracing::info!(db = %self.name, pos = %inner.pos, "installed the delta snapshot that had failed before");
         Ok(())
     }
 

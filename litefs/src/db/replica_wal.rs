@@ -741,7 +741,7 @@ impl ReplicaWal {
             .write_all_at(&nothing, 0)
             .and_then(|()| self.index.publish(&header).map_err(io::Error::other));
         if let Err(error) = ended {
-            tracing::warn!(path = %paths.main.display(), %error, "who has the replaced file open goes on reading it");
+            tracing::warn!(path = %paths.main.display(), %error, "programs that have the replaced file open keep reading the old one");
         }
     }
 

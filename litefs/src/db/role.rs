@@ -33,7 +33,9 @@ const ROUND: Duration = Duration::from_millis(10);
 const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 
 /// Why a database is not fenced that another file is about to replace.
-const NOT_WHOLE: &str = "a file that takes the place of the database is no whole database yet: it";
+const NOT_WHOLE: &str = "the file that replaces the database is not complete yet: the database";
+/// Why an attempt fails although no program holds a lock.
+const NOT_READY: &str = "its files are not ready for a change of the role: the database";
 
 /// What was found at one try to fence.
 pub(super) enum Try {
@@ -91,7 +93,7 @@ impl Db {
         let mut opened = None;
         if self.is_cutting_off.load(Ordering::Acquire) {
             return Err(DbError::Locked {
-                what: "everything",
+                what: "its programs are being cut off: the database",
                 path: self.paths.main.clone(),
             });
         }
@@ -125,7 +127,7 @@ impl Db {
             return self.try_fence(opened, until);
         };
         if self.removed_wal().is_some() {
-            return Ok(Try::Held("a WAL that was removed"));
+            return Ok(Try::Held("a removed WAL"));
         }
         let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
         if has_wal || super::capture_scan::is_wal_mode(&files.main) {
@@ -160,7 +162,7 @@ impl Db {
 
     fn try_fence_wal(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let io = || DbError::io("lock", &self.paths.shm);
         // Keeps whoever closes the database from removing its companions.
@@ -176,7 +178,7 @@ impl Db {
             files.shm.as_ref().map(|f| OfdLocks::new(f.as_fd())),
         );
         let Some(index) = index else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let give_back = || {
             let _ = index.unlock(shm::ALL_BUT_DMS);
@@ -215,10 +217,10 @@ impl Db {
             return self.fence_anew(opened, true);
         }
         let Some(files) = opened.take() else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let Some(shm) = files.shm else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let mut wal = ReplicaWal::adopt(&self.node, &self.paths, files.main, shm)?;
         let mut inner = self.lock();
@@ -237,7 +239,7 @@ impl Db {
             }
         }
         let Some(page_size) = inner.page_size else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let page_count = self.pages_in_file(&inner, doubtful.is_some());
         wal.take_over(&self.paths, page_size, page_count)?;
@@ -253,7 +255,7 @@ impl Db {
         until: Instant,
     ) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let main = OfdLocks::new(files.main.as_fd());
         let io = || DbError::io("lock", &self.paths.main);
@@ -288,11 +290,11 @@ impl Db {
             // Its first transaction is in doubt: to readers there is no database yet.
             main.unlock(db::SHARED).map_err(io())?;
             let Some(Opened { main, .. }) = opened.take() else {
-                return Ok(Try::Held("nothing"));
+                return Ok(Try::Held(NOT_READY));
             };
             return Ok(match self.hide_first(main)? {
                 true => Try::Fenced,
-                false => Try::Held("nothing"),
+                false => Try::Held(NOT_READY),
             });
         }
         if self.is_to_be_replaced()? {
@@ -321,7 +323,7 @@ impl Db {
             shm: Some(shm),
         }) = opened.take()
         else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         self.make_wal()?;
         // What the database has after this is known before the lock of `Inner` is taken: who could write is kept out.
@@ -352,7 +354,7 @@ impl Db {
             (inner.page_size, page_count, doubtful)
         };
         let Some(page_size) = page_size else {
-            return Ok(Try::Held("nothing"));
+            return Ok(Try::Held(NOT_READY));
         };
         let wal = ReplicaWal::anew(&self.node, &self.paths, main, shm, page_size, page_count)?;
         let mut inner = self.lock();
@@ -432,7 +434,7 @@ impl Db {
     /// Disk.
     pub fn prepare_for_writers(&self) -> Result<(), DbError> {
         if let Err(error) = self.settle_files() {
-            tracing::error!(db = %self.name, error = crate::store::chain(&error), "the files lack what the log has");
+            tracing::error!(db = %self.name, error = crate::store::chain(&error), "the files are behind the log");
             self.begin_healing()?;
         } else if self.hidden_pos().is_some() {
             self.begin_healing()?;

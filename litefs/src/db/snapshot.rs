@@ -686,7 +686,7 @@ impl PageCopyWriter {
                 return true;
             }
             Ok(false) => {
-                tracing::warn!(db = %db.name, "a reader has been in one transaction while the page size changed: it gets SQLITE_NOTADB at its next, and has to open the database again");
+                tracing::warn!(db = %db.name, "the page size changed during a reader's transaction: the reader gets SQLITE_NOTADB in its next transaction, and has to reopen the database");
             }
             Err(error) => {
                 tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");

@@ -146,8 +146,8 @@ impl Db {
             since.is_told = true;
             tracing::error!(
                 db = %self.name, path = %self.paths.main.display(), bytes = stamp.size, pos = %inner.pos,
-                "the file has fewer pages than its header says, as a copy that was broken off: it is not replicated, and other nodes keep \
-                 the database that they have; copy it again"
+                "the file has fewer pages than its header says, like an interrupted copy: it is \
+                 not replicated, and other nodes keep their database; copy it again"
             );
         }
         inner.stand_in = Some(since);
@@ -159,8 +159,9 @@ impl Db {
         if what == StandIn::Foreign {
             tracing::warn!(
                 db = %self.name, path = %self.paths.main.display(), was = %pos,
-                "a file that SQLite cannot read, an encrypted one maybe, has taken the place of the database: the database is dropped on \
-                 other nodes, and the file stays here as an ordinary one, which is not replicated"
+                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
+                 the database: other nodes drop the database; the file stays here and is not \
+                 replicated"
             );
         }
         inner.stamp = Some(stamp);

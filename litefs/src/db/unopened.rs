@@ -29,7 +29,7 @@ impl Db {
             Ok(is_settled) => is_settled,
             Err(why) => {
                 let why = crate::store::chain(&why);
-                tracing::error!(db = %self.name, why, "the database cannot be opened, and what it has cannot be captured");
+                tracing::error!(db = %self.name, why, "the database cannot be opened, so its changes cannot be captured");
                 false
             }
         }
@@ -54,8 +54,9 @@ impl Db {
         }
         tracing::error!(
             db = %self.name, path = %self.paths.main.display(),
-            "the database cannot be opened for writing, and nobody has it open: it is given away with the others; see to its file \
-             (permissions, chattr -i), or this node does not get what others write"
+            "the database cannot be opened for writing, and no program has it open: it is handed \
+             over with the others; fix its file (permissions, chattr -i), or this node will not \
+             receive its changes"
         );
         Ok(true)
     }

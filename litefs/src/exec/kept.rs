@@ -82,7 +82,7 @@ impl Kept {
                     state.started = Some(Err(io::Error::from_raw_os_error(errno)));
                 }
                 Some(Report::Ended(status)) => state.ended = Some(ExitStatus::from_raw(status)),
-                None => tracing::error!(?report, "a keeper says what is not known here"),
+                None => tracing::error!(?report, "a keeper process sent an unknown message"),
             }
             self.changed.notify_all();
         }

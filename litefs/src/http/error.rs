@@ -76,7 +76,7 @@ pub enum NodeError {
         source: rusqlite::Error,
     },
     /// Not the identity of a node.
-    #[error("{0:?} is no node id")]
+    #[error("{0:?} is not a node id")]
     BadNodeId(String),
     /// It does not fit with how the cluster is.
     #[error("{what}")]
@@ -167,7 +167,7 @@ impl NodeError {
                     .to_owned()
             }
             NodeError::Lost(_) => {
-                "see `litefs lost list` on the node whose history lost (GET /v1/lost)".to_owned()
+                "see `litefs lost list` on the node that diverged (GET /v1/lost)".to_owned()
             }
             NodeError::NoEndpoint(_) => {
                 "there are GET /info, /export, /events, /metrics, /v1/status, /debug/vars, and POST /import"
@@ -184,7 +184,8 @@ impl NodeError {
                 "send a SQLite database file that passes `PRAGMA integrity_check`".to_owned()
             }
             NodeError::Locked { .. } => {
-                "programs have the database open; try again, and close it in them first to bring in another page size, which no WAL can take"
+                "programs have the database open; try again; to import another page size, close \
+                 the database in all programs first"
                     .to_owned()
             }
             NodeError::UpgradeRequired => {

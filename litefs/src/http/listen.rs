@@ -62,7 +62,7 @@ impl Clients {
         let last = self.failed_at.replace(Instant::now());
         if last.is_none_or(|at| at.elapsed() > QUIET) {
             let port = self.listener.local_addr().map_or(0, |addr| addr.port());
-            tracing::warn!(port, %error, "cannot take a client in; trying again until it works");
+            tracing::warn!(port, %error, "cannot accept a connection, will try again");
         }
     }
 }

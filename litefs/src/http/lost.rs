@@ -159,7 +159,7 @@ async fn export(
     let Some((first, last)) = range else {
         return Err(NodeError::NotKept {
             id,
-            what: format!("{records:?} is no range of transactions"),
+            what: format!("{records:?} is not a range of transactions"),
             remedy:
                 "give one as `litefs lost show --json` shows it, FIRST-LAST, 16 hex digits each"
                     .to_owned(),

@@ -521,7 +521,7 @@ fn metrics_text(server: &Server) -> String {
     text.family(
         name,
         gauge,
-        "Transactions that a replica has not shown yet.",
+        "Transactions that are not yet visible on a replica.",
     );
     for replica in listed.iter().filter(|r| r.is_connected) {
         for (db, state) in &replica.dbs {

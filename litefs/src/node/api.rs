@@ -95,9 +95,9 @@ const MAX_PART_LEN: usize = 255 - "-journal".len();
 fn check_name(name: &DbName, target: &std::path::Path) -> Result<(), NodeError> {
     let is_of = |suffix| name.as_str().ends_with(suffix);
     let why = if ["-wal", "-shm", "-journal"].into_iter().any(is_of) {
-        "files of this ending belong to another database"
+        "files with this suffix belong to another database"
     } else if is_of("-pos") || [".lag", ".primary"].contains(&name.as_str()) {
-        "files of this name tell how the replication is"
+        "this name is reserved for a file that shows the state of replication"
     } else if name
         .as_str()
         .split('/')
@@ -304,8 +304,7 @@ impl NodeApi for Api {
         if self.tenure() != tenure {
             return Err(NodeError::Conflict {
                 what: format!("the primary changed during the import of {name}"),
-                remedy: "look whether the cluster has it, and import it again otherwise; what was written on this node alone is kept \
-                         (litefs lost list)"
+                remedy: "check whether the cluster has it, and if not, import it again; writes that reached only this node are kept (litefs lost list)"
                     .to_owned(),
             });
         }
@@ -343,12 +342,12 @@ impl NodeApi for Api {
         );
         text.count(
             "litefs_role_changes_total",
-            "How often this node became primary, or ceased to be.",
+            "Times that this node became the primary or stopped being the primary.",
             self.ports.role_changes.load(Ordering::Relaxed),
         );
         #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
         let epoch = self.ports.role.borrow().epoch as f64;
-        let help = "Newest tenure of a primary that this node heard of.";
+        let help = "Newest epoch that this node has seen.";
         text.single("litefs_epoch", MetricKind::Gauge, help, epoch);
         if let Some(election) = &self.election {
             election.metrics(text);

@@ -37,8 +37,9 @@ impl Below {
             if !self.known.contains(&name) && path.is_some_and(|path| is_database(&path)) {
                 tracing::error!(
                     mount = %self.node.mount.display(), database = %name.to_string_lossy(),
-                    "a program wrote a database into the directory below the mount, where nobody else sees it: the program does not see the \
-                     mount. A container has to start after litefs, or with the parent directory bound as `rslave`"
+                    "a program wrote a database into the directory below the mount, where no \
+                     other program sees it: the program does not see the mount. Start its \
+                     container after litefs, or bind the parent directory as `rslave`"
                 );
                 self.known.insert(name);
             }

@@ -39,7 +39,7 @@ fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
 
 fn another_cluster(node: &str, theirs: &str, ours: &str) -> NodeError {
     NodeError::Conflict {
-        what: format!("{node} belongs to cluster {theirs}, the request is of cluster {ours}"),
+        what: format!("{node} belongs to cluster {theirs}, but the request is from cluster {ours}"),
         remedy: "two clusters are never merged: to move the node, stop it, move its data directory away, and start it \
                  with a node of the other cluster in lease.peers"
             .to_owned(),
@@ -57,7 +57,7 @@ fn check_may_join(found: &Overview, ours: &str, url: &str) -> Result<(), NodeErr
                 "{node} has {} databases and belongs to no cluster",
                 found.database_count
             ),
-            remedy: "export what is worth keeping, and start it on an empty data directory"
+            remedy: "export the databases that you need, and start it on an empty data directory"
                 .to_owned(),
         }),
         None => Ok(()),
@@ -115,7 +115,8 @@ impl Cluster {
         let what = match rest.len() {
             0 => "it is the only voter".to_owned(),
             all => format!(
-                "of the {all} voters that would remain only {reached} can be reached, which is no majority: no answer from {}",
+                "only {reached} of the {all} remaining voters can be reached, which is not a \
+                 majority: no answer from {}",
                 silent.join(", ")
             ),
         };
@@ -133,7 +134,7 @@ impl Cluster {
         let id = show_id(self.election.node_id());
         let handed = self.election.hand_over(None).await;
         let to = handed.map_err(|error| NodeError::Conflict {
-            what: format!("node {id} is the primary, and nobody takes its role: {error:#}"),
+            what: format!("node {id} is the primary, and no other node takes over: {error:#}"),
             remedy: "it stays a member; see `litefs status` and try again".to_owned(),
         })?;
         let failed = |why: String| NodeError::Conflict {
@@ -235,7 +236,7 @@ impl ClusterApi for Cluster {
                 .await
                 .map_err(|e| failed("fence")(e.into()))?
                 .map_err(failed("fence"))?;
-            tracing::info!(epoch, winner = request.node, "fenced for a new tenure");
+            tracing::info!(epoch, winner = request.node, "fenced for a new epoch");
             Ok(write_reply(&report))
         })
     }
@@ -333,9 +334,10 @@ impl ClusterApi for Cluster {
             let view = self.election.cluster.view();
             if !view.voters.contains_key(&node) && !view.learners.contains_key(&node) {
                 return Err(NodeError::Conflict {
-                    what: format!("node {} is no member of this cluster", show_id(node)),
-                    remedy: "see `litefs cluster list`; who only follows needs no removal: stop it"
-                        .to_owned(),
+                    what: format!("node {} is not a member of this cluster", show_id(node)),
+                    remedy:
+                        "see `litefs cluster list`; a node without a vote needs no removal: stop it"
+                            .to_owned(),
                 });
             }
             self.check_majority_without(node, &view).await?;
@@ -456,7 +458,7 @@ impl ClusterApi for Cluster {
                 what: format!("handoff: {error:#}"),
                 remedy: match self.election.lease() {
                     Some(_) => "this node stays the primary; see GET /v1/cluster and try again",
-                    None => "see `litefs status` for who is the primary now, and the log of the node that was to be",
+                    None => "see `litefs status` for the current primary, and the log of the node that should have taken over",
                 }
                 .to_owned(),
             })
@@ -473,7 +475,8 @@ impl ClusterApi for Cluster {
             let conflict = |what: String| NodeError::Conflict {
                 what,
                 remedy:
-                    "see GET /v1/cluster; a node becomes a voter once it is level with the primary"
+                    "see GET /v1/cluster; a node becomes a voter once it has caught up with the \
+                     primary"
                         .to_owned(),
             };
             let view = election.cluster.view();
@@ -493,7 +496,9 @@ impl ClusterApi for Cluster {
             let deadline = tokio::time::Instant::now() + PROMOTE;
             while !election.ports.node.is_primary() {
                 if tokio::time::Instant::now() > deadline {
-                    return Err(NodeError::NotReady("the role did not arrive".to_owned()));
+                    return Err(NodeError::NotReady(
+                        "this node did not become the primary".to_owned(),
+                    ));
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }

@@ -142,8 +142,8 @@ impl DataDir {
             if Instant::now() > deadline {
                 tracing::error!(
                     %error,
-                    "programs that the last daemon started do not end, though they were killed; they may keep ports, and are \
-                     children of a process named keeper"
+                    "programs of the previous daemon were killed and have not ended; they may \
+                     still hold ports, and are children of a process named keeper"
                 );
                 break;
             }
@@ -183,7 +183,8 @@ impl DataDir {
         if let Err(error) = &session {
             tracing::error!(
                 path = %self.session().display(), %error,
-                "how the last session ended cannot be read: all pages are compared, and the file written anew"
+                "cannot read how the last session ended: all pages are compared, and the file is \
+                 rewritten"
             );
         }
         session.ok()
@@ -233,7 +234,7 @@ impl DataDir {
             .is_some_and(|hex| hex.len() == 16 && u64::from_str_radix(hex, 16).is_ok());
         anyhow::ensure!(
             is_whole || id.is_empty(),
-            "{} holds {id:?}, which is no cluster id: write into it what the same file of another node has",
+            "{} holds {id:?}, which is not a cluster id: copy this file from another node",
             path.display()
         );
         Ok(is_whole.then(|| id.to_owned()))
@@ -251,7 +252,8 @@ impl DataDir {
         text.trim().parse().unwrap_or_else(|error| {
             tracing::error!(
                 path = %path.display(), %error,
-                "the highest epoch seen cannot be read: the next one met is taken, and the file written anew"
+                "the highest epoch seen cannot be read: this node adopts the next epoch that it \
+                 sees, and rewrites the file"
             );
             0
         })
@@ -279,8 +281,9 @@ impl DataDir {
         match fs::read_to_string(&path) {
             Ok(text) => u64::from_str_radix(text.trim(), 16).with_context(|| {
                 format!(
-                    "{} holds {:?}, which is no node id: write into it what `litefs status` on another node says of this \
-                     one, or empty this data directory to join as a new node",
+                    "{} holds {:?}, which is not a node id: write into it the id that `litefs \
+                     status` on another node shows for this node, or empty this data directory to \
+                     join as a new node",
                     path.display(),
                     text.trim()
                 )

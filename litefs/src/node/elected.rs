@@ -161,12 +161,10 @@ impl Elected {
             Ok(Err(error)) => {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "nobody takes the role; the others will elect a primary"
+                    "no node accepted the handoff; the others will elect a primary"
                 );
             }
-            Err(_) => tracing::warn!(
-                "handing the role over takes too long; the others will elect a primary"
-            ),
+            Err(_) => tracing::warn!("the handoff takes too long; the others will elect a primary"),
         }
         self.shutdown().await;
     }

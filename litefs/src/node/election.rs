@@ -125,7 +125,7 @@ impl Election {
         text.single(
             "litefs_lease_remaining_seconds",
             MetricKind::Gauge,
-            "For how long this node may act as the primary unless a majority answers again; 0 where it may not.",
+            "Time left of this node's lease as the primary; 0 without a lease.",
             left,
         );
         let doubtful = self.ports.store.all();
@@ -202,7 +202,7 @@ impl Election {
                     continue;
                 }
                 Err(error) => {
-                    tracing::error!(db = %db.name(), error = crate::store::chain(&error), "keep a commit in doubt, will try again");
+                    tracing::error!(db = %db.name(), error = crate::store::chain(&error), "cannot record a commit in doubt, will try again");
                     node.has_doubts.store(true, Ordering::Release);
                     continue;
                 }
@@ -312,9 +312,12 @@ impl Election {
                     }
                 };
                 if since.elapsed() > TAKEOVER_PATIENCE && view.voters.len() > 1 {
-                    tracing::error!(epoch, "another node may do better: giving the role up");
+                    tracing::error!(epoch, "stepping down, so that another node can take over");
                     if let Err(error) = self.give_up(epoch, self.cluster.step_down()).await {
-                        tracing::warn!(error = crate::store::chain(&error), "give the role up");
+                        tracing::warn!(
+                            error = crate::store::chain(&error),
+                            "cannot give the role up"
+                        );
                     }
                 }
                 tokio::time::sleep(RETRY).await;
@@ -360,7 +363,8 @@ impl Election {
             let db = self.ports.store.get(w.db.as_str());
             anyhow::ensure!(
                 db.is_none_or(|db| !db.is_primary()),
-                "{}: another node has more of it, and a program here is in a write transaction of a tenure that is over",
+                "{}: another node is ahead, and a program here is still in a write transaction of \
+                 an earlier epoch",
                 w.db
             );
         }
@@ -409,7 +413,7 @@ impl Election {
         let seen = self.ports.newest_epoch();
         for db in self.ports.store.all() {
             if let Err(error) = db.finish_logged(seen) {
-                tracing::warn!(db = %db.name(), error = crate::store::chain(&error), "the files lack what the log has");
+                tracing::warn!(db = %db.name(), error = crate::store::chain(&error), "the files are behind the log");
             }
         }
         if *self.ports.seen_epoch.read() == epoch {
@@ -497,7 +501,7 @@ impl Election {
         let request = self.request(epoch);
         let deadline = Instant::now() + LEVEL;
         loop {
-            anyhow::ensure!(self.is_primary_in(epoch), "the tenure ended");
+            anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
             // This node counts: what was committed is on its disk.
             let others = goal.iter().filter(|(id, _)| **id != self.node_id());
             let asked = others.map(|(id, url)| async {
@@ -512,7 +516,8 @@ impl Election {
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "voters stay as they are: only {level} of the others there would be have on disk what is committed"
+                "the voters stay unchanged: only {level} of the other future voters have all \
+                 commits on disk"
             );
             tokio::time::sleep(LOOK).await;
         }
@@ -605,11 +610,11 @@ impl Election {
     async fn fetch(&self, epoch: u64, view: &View, wanted: Vec<Wanted>) -> anyhow::Result<()> {
         let mut by_node: BTreeMap<NodeId, HashMap<DbName, Pos>> = BTreeMap::new();
         for w in wanted {
-            tracing::info!(db = %w.db, from = show_id(w.from), pos = %w.pos, epoch, "fetching what is newer there");
+            tracing::info!(db = %w.db, from = show_id(w.from), pos = %w.pos, epoch, "fetching newer transactions from another node");
             by_node.entry(w.from).or_default().insert(w.db, w.pos);
         }
         let fetches = by_node.into_iter().map(|(from, wanted)| async move {
-            let member = view.voters.get(&from).context("the node is no voter")?;
+            let member = view.voters.get(&from).context("the node is not a voter")?;
             self.fetch_from(epoch, &member.url, wanted).await
         });
         for fetched in futures_util::future::join_all(fetches).await {
@@ -656,7 +661,7 @@ impl Election {
                 let is_over = *is_all.borrow_and_update();
                 anyhow::ensure!(
                     !is_over || all_are(Arrival::There, true),
-                    "{url} does not have any more what it said it has"
+                    "{url} no longer has the position that it reported"
                 );
                 tokio::select! {
                     _ = is_all.changed() => {}
@@ -690,7 +695,7 @@ impl Election {
                     tracing::debug!(
                         node = show_id(id),
                         error = format!("{error:#}"),
-                        "tell of the new primary"
+                        "cannot announce the new primary"
                     );
                 }
             });
@@ -715,7 +720,8 @@ impl Election {
                     let names: Vec<&str> = left.iter().map(|db| db.name().as_str()).collect();
                     tracing::error!(
                         databases = names.join(", "),
-                        "programs are in write transactions of a tenure that is over; what they commit will be kept apart"
+                        "programs are still in write transactions of an earlier epoch; their \
+                         commits will be kept as diverged transactions"
                     );
                 }
                 let had_left = self.unfenced.swap(!left.is_empty(), Ordering::AcqRel);

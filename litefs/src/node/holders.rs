@@ -134,13 +134,14 @@ fn cut_off(db: &Db, data_dir: &DataDir) {
     match done {
         Ok(()) => tracing::error!(
             db = %db.name(), elapsed_ms = began.elapsed().as_millis(),
-            "a program writes this database in a way that cannot be interrupted (`locking_mode=EXCLUSIVE`, an engine that locks the whole \
-             file, a WAL that was removed), and may not do so any more: it was cut off, and gets I/O errors until it opens the database again"
+            "a program may no longer write this database, and locks cannot stop it \
+             (`locking_mode=EXCLUSIVE`, an engine that locks the whole file, or a removed WAL): \
+             it was cut off, and gets I/O errors until it reopens the database"
         ),
         Err(error) => tracing::error!(
             db = %db.name(), error = chain(&error),
-            "a program writes this database in a way that cannot be interrupted, and cannot be cut off here; what it commits will be kept \
-             apart: stop the program"
+            "a program may no longer write this database, and cannot be cut off here; its commits \
+             will be kept as diverged transactions: stop the program"
         ),
     }
 }

@@ -158,7 +158,7 @@ impl LostApi for Lost {
         let entry = kept.entry;
         tracing::warn!(
             db = entry.database, id = entry.id, last = entry.last, lost = entry.lost_count, path = %kept.path.display(),
-            "a lost branch was discarded, as somebody asked"
+            "discarded diverged transactions on request"
         );
         Ok(entry.id)
     }
@@ -167,8 +167,7 @@ impl LostApi for Lost {
 /// Adds how many entries there are, by database.
 pub(super) fn metrics(store: &Store, text: &mut MetricsText) {
     const NAME: &str = "litefs_lost_branches";
-    let help =
-        "Histories of this node that gave way to another, and are kept: see litefs lost list.";
+    let help = "Entries of diverged transactions that this node keeps: see litefs lost list.";
     text.family(NAME, MetricKind::Gauge, help);
     for db in store.all() {
         let count = u32::try_from(lost::count(&db.paths().meta)).map_or(f64::MAX, f64::from);

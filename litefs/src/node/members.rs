@@ -166,7 +166,8 @@ impl Members {
             }
             if self.is_candidate && is_removed && invitation.is_none() {
                 anyhow::bail!(
-                    "this node was removed from cluster {}: it follows {} without a vote; stop it, or take it in again (litefs cluster add {})",
+                    "this node was removed from cluster {}: it follows {} without a vote; stop \
+                     it, or add it again (litefs cluster add {})",
                     ours.unwrap_or_default(),
                     primary.hostname,
                     election.me.url
@@ -307,7 +308,7 @@ impl Members {
             .filter(|(id, _)| view.stays(**id) && follows(**id));
         let best = stay.max_by_key(|(id, member)| (view.state.preference(member), **id));
         let (to, _) = best.context(
-            "this node is being removed, and is the primary until a voter that stays follows it",
+            "this node is being removed, and stays the primary until a remaining voter follows it",
         )?;
         election.hand_over(Some(*to)).await.map(drop)
     }
@@ -432,9 +433,10 @@ fn check_one_cluster(others: &[&Overview]) -> anyhow::Result<()> {
     match members.find(|other| other.cluster_id != one.cluster_id) {
         None => Ok(()),
         Some(other) => anyhow::bail!(
-            "lease.peers names members of two clusters, and this node joins neither: {} at {} belongs to {}, {} at {} to {}. Name \
-             those of one; both clusters take writes, so keep one of them and bring the databases of the other in \
-             (litefs export, litefs import)",
+            "lease.peers names members of two clusters, and this node joins neither: {} at {} \
+             belongs to {}, {} at {} to {}. List the nodes of one cluster only. Both clusters \
+             accept writes, so keep one and move the other's databases into it (litefs export, \
+             litefs import)",
             one.node.hostname,
             one.node.url,
             one.cluster_id.as_deref().unwrap_or_default(),

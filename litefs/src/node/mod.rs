@@ -359,7 +359,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
     tracing::info!("stopping");
     let given_back = tokio::task::spawn_blocking(move || borrower.stop());
     if tokio::time::timeout(GIVE_BACK, given_back).await.is_err() {
-        tracing::warn!("programs do not end their transactions in databases on loan");
+        tracing::warn!("programs are still in transactions on borrowed databases");
     }
     let clients = tokio::spawn(front.stop());
     if let Some(elected) = &elected {
@@ -415,7 +415,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
         for db in store.all() {
             if let Err(error) = db.persist(true) {
                 is_clean = false;
-                tracing::error!(db = %db.name(), error = chain(&error), "write down the state");
+                tracing::error!(db = %db.name(), error = chain(&error), "cannot write down the state");
             }
         }
         if store.has_broken() {
@@ -544,8 +544,8 @@ async fn cut_off_survivors(
             Ok(()) => {
                 tracing::error!(
                     programs = list,
-                    "programs have databases open through the mount of a daemon that ended; what they committed is kept, \
-                     their descriptors are cut off: restart them"
+                    "programs have databases open through the mount of a daemon that ended; their \
+                     commits are kept, and their descriptors are cut off: restart them"
                 );
                 for mount in &mut mounts {
                     mount.is_cut_off = true;
@@ -677,11 +677,12 @@ fn clear_mount_point(config: &Resolved) -> anyhow::Result<fuse::BareDir> {
     if !databases.is_empty() {
         tracing::error!(
             mount = %dir.display(), databases = databases.join(", "),
-            "databases were made in the mount point while nothing was mounted, and are hidden now: stop litefs, move them \
-             away, and bring what is in them back with `litefs import` or by hand"
+            "databases were made in the mount point while nothing was mounted, and are hidden \
+             now: stop litefs, move them away, and restore their contents with `litefs import` or \
+             by hand"
         );
     } else if !hidden.is_empty() {
-        tracing::warn!(mount = %dir.display(), "the mount point is not empty; what is in it is hidden while litefs runs");
+        tracing::warn!(mount = %dir.display(), "the mount point is not empty; its contents are hidden while litefs runs");
     }
     Ok(bare)
 }

@@ -158,8 +158,8 @@ impl Peers {
                     node = url,
                     ?took,
                     ?within,
-                    "this node's answers come too late for elections: if it is far away, set lease.ttl on all nodes to more than \
-                     six times what an answer takes"
+                    "this node's answers come too late for elections: if it is far away, set \
+                     lease.ttl on all nodes to more than six round trips"
                 );
             }
         }

@@ -99,8 +99,8 @@ impl Ports {
         if !unheld.is_empty() {
             tracing::warn!(
                 databases = unheld.join(", "),
-                "commits of programs that had these open before do not wait for other nodes: restart those programs, or have them open \
-                 the databases again, all of them"
+                "commits of programs that already had these databases open do not wait for other \
+                 nodes: restart all of these programs, or have them all reopen the databases"
             );
         }
     }
@@ -179,7 +179,7 @@ impl Ports {
                 Ok(false) => {}
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(epoch, error, "note that this node is level");
+                    tracing::warn!(epoch, error, "cannot record that this node has caught up");
                 }
             }
             this.is_accepting.store(false, Ordering::Release);
@@ -205,7 +205,7 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
 fn sink_error(db: &DbName, error: DbError) -> SinkError {
     match error {
         DbError::PosMismatch { have, want } => SinkError::PosMismatch { have, want },
-        DbError::Ltx { .. } | DbError::Corrupt { .. } => {
+        DbError::Ltx { .. } | DbError::Corrupt { .. } | DbError::NotForwardable { .. } => {
             SinkError::Invalid(format!("{db}: {}", chain(&error)))
         }
         DbError::Io { what, path, source } => SinkError::Io {
@@ -571,7 +571,7 @@ impl Sink for Ports {
         let db = self.db(name)?;
         drop(epoch);
         let page_size = PageSize::new(s.page_size).ok_or_else(|| {
-            SinkError::Invalid(format!("{name}: page size {} in a page copy", s.page_size))
+            SinkError::Invalid(format!("{name}: page size {} in a snapshot", s.page_size))
         })?;
         let paused = self
             .paused
@@ -586,14 +586,14 @@ impl Sink for Ports {
             }
             _ if s.next > Pgno::ONE => {
                 return Err(SinkError::Invalid(format!(
-                    "{name}: nothing to go on with at page {}",
+                    "{name}: no snapshot to resume at page {}",
                     s.next
                 )));
             }
             _ => PageCopyWriter::begin(db.clone(), &s, page_size, history)
                 .map_err(|e| sink_error(name, e))?,
         };
-        tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_difference, next = %s.next, "page copy begins");
+        tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_difference, next = %s.next, "snapshot begins");
         Ok(Box::new(Writer {
             ports: self.this.clone(),
             sender_epoch: s.sender_epoch,
@@ -628,7 +628,7 @@ impl Sink for Ports {
             {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "forget that this node was primary"
+                    "cannot forget that this node was primary"
                 );
             }
             self.accept_soon(self.followed_epoch.load(Ordering::Acquire));
@@ -683,7 +683,7 @@ impl SnapshotWriter for Writer {
     fn finish(mut self: Box<Self>, end: Pos) -> Result<Applied, SinkError> {
         let name = self.db.name().clone();
         let gone = || SinkError::Io {
-            what: format!("{name}: finish a page copy"),
+            what: format!("{name}: finish a snapshot"),
             source: std::io::Error::other("the node stops"),
         };
         let ports = self.ports.upgrade().ok_or_else(gone)?;
@@ -691,7 +691,7 @@ impl SnapshotWriter for Writer {
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
-            tracing::info!(db = %name, %pos, taken, "page copy is in place");
+            tracing::info!(db = %name, %pos, taken, "snapshot is in place");
         }
         Ok(self.db.applied())
     }

@@ -75,7 +75,7 @@ impl Roles {
             let joined = accepting
                 .join()
                 .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
-            joined.context("note that this tenure begins here")
+            joined.context("record the start of this epoch")
         })?;
         node.was_primary.store(true, Ordering::Release);
         let are_compared = !self.ports.store.has_broken();
@@ -267,10 +267,10 @@ impl Roles {
                 let _ = fence_each(std::slice::from_ref(db), hold, &goes_on);
             }
             let Err((db, error)) = fence_each(&open, hold, &goes_on) else {
-                anyhow::ensure!(goes_on(), "the tenure ended");
+                anyhow::ensure!(goes_on(), "the epoch ended");
                 return Ok(());
             };
-            anyhow::ensure!(self.reopen(epoch, &tenure, &open)?, "the tenure ended");
+            anyhow::ensure!(self.reopen(epoch, &tenure, &open)?, "the epoch ended");
             if !matches!(error, DbError::Locked { .. }) {
                 return Err(error.into());
             }
@@ -332,7 +332,7 @@ impl Roles {
             }
         });
         for (db, error) in failed {
-            tracing::error!(db = %db.name(), error = chain(&error), "cannot take a database from its writers, will try again");
+            tracing::error!(db = %db.name(), error = chain(&error), "cannot revoke writes to a database, will try again");
         }
         if was_primary {
             self.ports.change_role(|role| role.is_primary = false);
@@ -345,7 +345,7 @@ impl Roles {
         if let Err(error) = self.say_replica() {
             tracing::error!(
                 error = format!("{error:#}"),
-                "note that this node is a replica"
+                "cannot note that this node is a replica"
             );
         }
         left
@@ -361,7 +361,7 @@ impl Roles {
     fn say_replica(&self) -> anyhow::Result<()> {
         for db in self.ports.store.all() {
             if let Err(error) = db.sync_log() {
-                tracing::warn!(db = %db.name(), error = chain(&error), "sync the log");
+                tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync the log");
             }
         }
         let are_compared = !self.ports.store.has_broken();

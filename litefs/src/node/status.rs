@@ -250,7 +250,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
         match at {
             Some((_, Err(error))) => error.clone(),
             Some((_, Ok(other))) => format!("node {} answers there", other.node.id),
-            None => "this node was not told of it yet".to_owned(),
+            None => "this node has not heard of it yet".to_owned(),
         }
     };
     for (member, votes) in newest

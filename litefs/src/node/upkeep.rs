@@ -42,7 +42,10 @@ impl Attendance {
         match self.data_dir.set_replicas_seen_ms(seen) {
             Ok(()) => self.written_ms = seen,
             Err(error) => {
-                tracing::warn!(error = format!("{error:#}"), "note that a replica follows");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot note that a replica follows"
+                );
             }
         }
     }
@@ -76,14 +79,14 @@ pub(super) fn run(
             db.tell_of_removed_wal();
             match db.repair_log() {
                 Ok(false) => {}
-                Ok(true) => tracing::info!(db = %db.name(), "the log is sound again"),
+                Ok(true) => tracing::info!(db = %db.name(), "the log works again"),
                 Err(error) => {
-                    tracing::error!(db = %db.name(), error = chain(&error), "the log could not be synced and takes nothing before it can be");
+                    tracing::error!(db = %db.name(), error = chain(&error), "the log could not be synced, and accepts no records until a sync succeeds");
                     continue;
                 }
             }
             if let Err(error) = db.sync_log() {
-                tracing::error!(db = %db.name(), error = chain(&error), "sync the log");
+                tracing::error!(db = %db.name(), error = chain(&error), "cannot sync the log");
             }
             if let Err(error) = db.maintain_log(pace.is_some()) {
                 tracing::warn!(db = %db.name(), error = chain(&error), "log upkeep");
@@ -93,7 +96,7 @@ pub(super) fn run(
                 db.release_buffers();
                 db.log().close_files();
                 if let Err(error) = db.sync_idle() {
-                    tracing::warn!(db = %db.name(), error = chain(&error), "sync an idle database");
+                    tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync an idle database");
                 }
             } else {
                 last_seen.insert(db.name().clone(), pos);
@@ -106,7 +109,7 @@ pub(super) fn run(
                 } else if now - since >= IDLE_TICKS * tick
                     && let Err(error) = db.release_readers()
                 {
-                    tracing::warn!(db = %db.name(), error = chain(&error), "close an idle database");
+                    tracing::warn!(db = %db.name(), error = chain(&error), "cannot close an idle database");
                 }
             }
             if persist_now && persisted.get(db.name()) != Some(&db.pos()) {
@@ -115,7 +118,7 @@ pub(super) fn run(
                         persisted.insert(db.name().clone(), db.pos());
                     }
                     Err(error) => {
-                        tracing::warn!(db = %db.name(), error = chain(&error), "write checksums")
+                        tracing::warn!(db = %db.name(), error = chain(&error), "cannot write checksums")
                     }
                 }
             }
@@ -139,7 +142,7 @@ fn forget_removed(store: &Store, node: &NodeContext) {
     if let Err(error) = store.retire(crate::clock::wall_ms(), age) {
         tracing::warn!(
             error = chain(&error),
-            "let go of removed databases, will try again"
+            "cannot clean up removed databases, will try again"
         );
     }
 }

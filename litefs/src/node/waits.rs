@@ -35,13 +35,14 @@ impl Measured {
         let (buckets, sum) = self.waits.read();
         text.histogram(
             "litefs_quorum_wait_seconds",
-            "How long commits waited until other nodes had them.",
+            "Time that commits waited for other nodes.",
             &buckets,
             sum,
         );
         text.count(
             "litefs_quorum_unanswered_total",
-            "Commits that other nodes did not have in time: the program got an error, and the outcome was decided later.",
+            "Commits that did not reach a majority in time. The program got an error, and the \
+             outcome was decided later.",
             self.unanswered.load(Ordering::Relaxed),
         );
     }

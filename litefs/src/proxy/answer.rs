@@ -42,13 +42,16 @@ impl Refusal {
     /// The answer of the node that refuses.
     pub(super) fn answer(self) -> Answer {
         let (what, remedy) = match self {
-            Refusal::NotPrimary => ("this node is not the primary", "ask the one that is"),
+            Refusal::NotPrimary => (
+                "this node is not the primary",
+                "send the request to the primary",
+            ),
             Refusal::NoProxy => (
                 "this node has no proxy",
                 "set proxy.target and proxy.addr in its litefs.yml, as on the other nodes",
             ),
             Refusal::OtherCluster => (
-                "this node is of another cluster",
+                "this node belongs to another cluster",
                 "check lease.advertise-url",
             ),
         };
@@ -82,7 +85,7 @@ pub(super) fn bad_request(what: &str) -> Answer {
     let mut answer = say(
         StatusCode::BAD_REQUEST,
         what,
-        "send a request as RFC 9110 and 9112 have it",
+        "send a request that follows RFC 9110 and 9112",
     );
     // Who sent one such may send its next where no request begins.
     answer
@@ -94,7 +97,9 @@ pub(super) fn bad_request(what: &str) -> Answer {
 /// The body of the request did not come in whole: the program has seen a request that broke off.
 pub(super) fn bad_body(fault: Fault) -> Answer {
     let mut answer = match fault {
-        Fault::Broken => bad_request("the body of the request broke off, or is not made of chunks"),
+        Fault::Broken => {
+            bad_request("the request body is incomplete, or its chunked encoding is invalid")
+        }
         Fault::Late => say(
             StatusCode::REQUEST_TIMEOUT,
             "the request took longer to arrive than proxy.read-timeout",
@@ -111,7 +116,7 @@ pub(super) fn no_primary(is_read: bool) -> Answer {
     match is_read {
         true => say(
             StatusCode::GATEWAY_TIMEOUT,
-            "this node does not have what this client has seen, and no primary is known that has",
+            "this node is behind this client's position, and knows no primary that has it",
             "try again; or ask for less with the header Litefs-Consistency: eventual",
         ),
         false => say(
@@ -129,6 +134,6 @@ pub(super) fn outcome_unknown(whom: &str, why: &str) -> Answer {
         &format!(
             "the connection to {whom} broke off before there was an answer ({why}): whether this request was done is not known"
         ),
-        "look whether it was before it is sent again",
+        "check whether it was done before you send it again",
     )
 }

@@ -58,7 +58,7 @@ async fn positions_route(
     let bad = || NodeError::BadParameter {
         name: "db",
         why: format!(
-            "{:?} is no list of database names",
+            "{:?} is not a list of database names",
             list.chars().take(80).collect::<String>()
         ),
     };
@@ -150,7 +150,7 @@ async fn wait(
     let at = waited.position.as_deref().unwrap_or("not on this node yet");
     let not_yet = match &goal {
         Goal::Seen(token) => format!("not at {}", token.to_text()),
-        Goal::Level(level) => format!("not {level} by the word of a primary"),
+        Goal::Level(level) => format!("not confirmed as {level} by a primary"),
     };
     let body = serde_json::json!({
         "error": format!("after {timeout:?}, {db} is {not_yet}: it is at {at}"),
@@ -172,17 +172,14 @@ enum Goal {
 fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goal, NodeError> {
     let given = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(str::to_owned);
     match (given(pos), given(consistency)) {
-        (Some(_), Some(_)) => Err(bad(
-            "consistency",
-            "it goes without pos, which is a goal by itself".into(),
-        )),
+        (Some(_), Some(_)) => Err(bad("consistency", "it cannot be combined with pos".into())),
         (None, None) => Err(NodeError::MissingParameter("pos")),
         (Some(text), None) => {
             let token =
                 Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e.to_string()))?;
             match token.get(db) {
                 Some(seen) => Ok(Goal::Seen(Token::of(db.clone(), *seen))),
-                None => Err(bad("pos", format!("it says nothing of {db}"))),
+                None => Err(bad("pos", format!("it has no position for {db}"))),
             }
         }
         (None, Some(text)) => match text
@@ -191,7 +188,7 @@ fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goa
         {
             Consistency::Session => Err(bad(
                 "consistency",
-                "session is about what a client has seen: give it as pos".into(),
+                "session needs the client's position: give it as pos".into(),
             )),
             level => Ok(Goal::Level(level)),
         },

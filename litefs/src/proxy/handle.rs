@@ -520,7 +520,7 @@ impl Proxy {
     /// may see it twice.
     async fn to_node(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
         let cluster = self.node.cluster_id().unwrap_or_default();
-        let authority = links::authority_of(url).ok_or("its address is no URL")?;
+        let authority = links::authority_of(url).ok_or("its address is not a URL")?;
         let request = inbound.for_node(&authority, &cluster);
         let is_safe = inbound.is_safe();
         let sent = tokio::select! {
@@ -553,13 +553,14 @@ impl Proxy {
             Some(Refusal::NoProxy) => Ok(say(
                 StatusCode::BAD_GATEWAY,
                 &format!(
-                    "the primary, {who}, has no proxy, so that nothing can be forwarded to its program"
+                    "the primary, {who}, has no proxy, so requests cannot be forwarded to its \
+                     program"
                 ),
                 "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
             )),
             Some(Refusal::OtherCluster) => Ok(say(
                 StatusCode::BAD_GATEWAY,
-                &format!("the node at {url} is of another cluster"),
+                &format!("the node at {url} belongs to another cluster"),
                 "check lease.advertise-url of all nodes",
             )),
         }
@@ -616,7 +617,7 @@ impl Proxy {
                         &format!(
                             "the program at {target} cannot be reached ({why}); nothing of this request was done"
                         ),
-                        "see whether it runs, and listens at proxy.target",
+                        "check that it runs, and listens at proxy.target",
                     ));
                 }
                 SendError::Broken(why) => {

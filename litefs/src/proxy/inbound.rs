@@ -94,8 +94,8 @@ impl Inbound {
         if *request.method() == Method::CONNECT {
             return Err(Box::new(say(
                 StatusCode::METHOD_NOT_ALLOWED,
-                "CONNECT is for proxies of another kind",
-                "ask for what you want from the program behind this one",
+                "this proxy does not support CONNECT",
+                "send an ordinary request for the program behind this proxy",
             )));
         }
         let path = request.uri().path_and_query();
@@ -125,7 +125,7 @@ impl Inbound {
             Some(_) => {
                 return Err(Box::new(say(
                     StatusCode::EXPECTATION_FAILED,
-                    "the only expectation there is, is 100-continue",
+                    "the only supported expectation is 100-continue",
                     "send the request without the header Expect",
                 )));
             }

@@ -22,7 +22,8 @@ pub enum Consistency {
 /// Text that names no level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no consistency: write eventual, session, bounded=DURATION (such as bounded=500ms) or strong"
+    "{0:?} is not a consistency level: write eventual, session, bounded=DURATION (such as \
+     bounded=500ms) or strong"
 )]
 pub struct ConsistencyError(String);
 

@@ -130,7 +130,7 @@ impl Seen {
 
 /// Text that is no token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no position: {why}")]
+#[error("{text:?} is not a position: {why}")]
 pub struct TokenError {
     text: String,
     why: &'static str,
@@ -162,7 +162,7 @@ impl Token {
                 Some((name, pos)) => {
                     let name = decode(name).and_then(|name| name.parse().ok());
                     (
-                        name.ok_or_else(|| error("a name in it cannot be one of a database"))?,
+                        name.ok_or_else(|| error("it contains an invalid database name"))?,
                         pos,
                     )
                 }

@@ -32,7 +32,7 @@ pub(super) fn pass(
     let Some(client) = inbound.upgrade.take() else {
         return say(
             StatusCode::BAD_GATEWAY,
-            "the program changed to a protocol that nobody asked for",
+            "the program switched protocols, but the client did not ask for an upgrade",
             "see the program's log",
         );
     };
@@ -43,7 +43,7 @@ pub(super) fn pass(
         let (client, server) = match tokio::try_join!(client, server) {
             Ok(both) => both,
             Err(error) => {
-                tracing::debug!(%error, "a connection left before it was upgraded");
+                tracing::debug!(%error, "a connection closed before it was upgraded");
                 return;
             }
         };

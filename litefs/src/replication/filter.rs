@@ -38,8 +38,8 @@ impl fmt::Display for DbPattern {
 /// Text that is no pattern of database names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no pattern of database names: want a path relative to the mount without empty parts, at most \
-     {MAX_DB_NAME_LEN} bytes, such as app.db or tenants/*"
+    "{0:?} is not a pattern of database names: write a path relative to the mount without empty \
+     parts, at most {MAX_DB_NAME_LEN} bytes, such as app.db or tenants/*"
 )]
 pub struct DbPatternError(String);
 

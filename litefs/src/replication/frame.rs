@@ -67,7 +67,7 @@ pub enum Kind {
     RecordPart = 36,
     /// The log does not reach: how would you like your copy?
     Ask = 37,
-    /// A page copy begins.
+    /// A snapshot begins.
     SnapshotBegin = 38,
     /// Pages of a copy.
     Pages = 39,

@@ -172,7 +172,7 @@ impl Decider {
             What::CopyEnd(end) => {
                 match &mut self.copy {
                     Some(copy) if copy.end.is_none() => copy.end = Some(end),
-                    _ => return Err(protocol("the end of a page copy that was not begun")),
+                    _ => return Err(protocol("the end of a snapshot that was not begun")),
                 }
                 Job::Skip
             }
@@ -205,7 +205,7 @@ impl Decider {
 
     fn pages(&mut self, page_size: u32, pages: Vec<(Pgno, Bytes)>) -> Result<Job, ReceiveError> {
         let Some(copy) = self.copy.as_mut().filter(|c| c.end.is_none()) else {
-            return Err(protocol("pages without a page copy"));
+            return Err(protocol("pages without a snapshot"));
         };
         let Some((first, _)) = pages.first() else {
             return Err(protocol("no pages"));
@@ -276,7 +276,7 @@ impl Decider {
                     || (first.min_txid <= copy.at.txid && first.max_txid > copy.at.txid);
                 if !follows {
                     return Err(ReceiveError::Protocol(format!(
-                        "record {}-{} on a page copy at {}",
+                        "record {}-{} on a snapshot at {}",
                         first.min_txid, first.max_txid, copy.at
                     )));
                 }
@@ -596,7 +596,7 @@ impl Lane {
     fn offer(&self, sink: &dyn Sink, work: &mut Work) {
         work.writer = None;
         let checksums = sink.page_checksums(&self.db).unwrap_or_else(|e| {
-            tracing::warn!(db = %self.db, error = %chain(&e), "no page checksums, asking for a whole copy");
+            tracing::warn!(db = %self.db, error = %chain(&e), "no page checksums, asking for a full snapshot");
             None
         });
         let limit = super::message::MAX_CHECKSUMS as usize;
@@ -624,7 +624,7 @@ fn writer(work: &mut Work) -> Result<&mut dyn SnapshotWriter, SinkError> {
 }
 
 fn no_writer() -> SinkError {
-    SinkError::Invalid("the page copy was broken off".to_owned())
+    SinkError::Invalid("the snapshot was interrupted".to_owned())
 }
 
 fn retry_delay(failures: u32) -> Duration {

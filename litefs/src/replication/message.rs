@@ -170,7 +170,7 @@ pub enum Message {
         /// Why, for a person.
         why: String,
     },
-    /// A page copy begins.
+    /// A snapshot begins.
     SnapshotBegin {
         /// See [`Message::Nak`].
         generation: u32,

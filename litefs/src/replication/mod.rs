@@ -417,7 +417,7 @@ pub trait Sink: Send + Sync + 'static {
     fn disconnected(&self);
 }
 
-/// How a page copy begins.
+/// How a snapshot begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotStart {
     /// Tenure of the primary that sends it.

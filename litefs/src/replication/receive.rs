@@ -544,7 +544,7 @@ impl Inbound {
                 bytes,
             } => return self.take_part(stream, generation, offset, &bytes),
             Message::Ask { generation, why } => {
-                tracing::info!(db = %slot.lane.db, %why, "the primary sends a page copy");
+                tracing::info!(db = %slot.lane.db, %why, "the primary sends a snapshot");
                 (generation, What::Ask)
             }
             Message::SnapshotBegin {

@@ -508,7 +508,7 @@ impl Writer {
         }
         // INV-REPL-2, our half: a tenure that ended sends nothing more.
         if self.sender.source.epoch() != Some(self.epoch) {
-            return Err(closed("this node's tenure as primary has ended"));
+            return Err(closed("this node's epoch as primary has ended"));
         }
         Ok(())
     }
@@ -594,7 +594,7 @@ impl Writer {
             Pgno::ONE
         };
         let page_size = valid_page_size(&*reader)?;
-        tracing::info!(%db, %start, pages = reader.page_count(), %next, is_difference, "page copy begins");
+        tracing::info!(%db, %start, pages = reader.page_count(), %next, is_difference, "snapshot begins");
         self.session.history(stream, reader.history());
         self.session.copy_opened(
             stream,
@@ -610,7 +610,7 @@ impl Writer {
 
     fn read_pages(&mut self, stream: u16, max_bytes: usize) -> Result<(), SourceError> {
         let Some(reader) = self.copies.get_mut(&stream) else {
-            return Err(SourceError::Corrupt("the page copy is gone".to_owned()));
+            return Err(SourceError::Corrupt("the snapshot is gone".to_owned()));
         };
         let page_size = valid_page_size(&**reader)?;
         let mut pages = reader.next_pages(max_bytes)?;
@@ -622,7 +622,7 @@ impl Writer {
         }
         let is_ascending = pages.windows(2).all(|w| w[0].0 < w[1].0);
         if !is_ascending || pages.iter().any(|(_, page)| page.len() != page_size.len()) {
-            let why = format!("page copy: pages out of order or not of {page_size} bytes");
+            let why = format!("snapshot: pages out of order or not of {page_size} bytes");
             return Err(SourceError::Corrupt(why));
         }
         let per_frame = (PAGES_LEN / page_size.len()).max(1);
@@ -666,7 +666,7 @@ fn closed(why: &str) -> SendError {
 
 fn valid_page_size(reader: &dyn SnapshotReader) -> Result<PageSize, SourceError> {
     PageSize::new(reader.page_size())
-        .ok_or_else(|| SourceError::Corrupt(format!("page copy: page size {}", reader.page_size())))
+        .ok_or_else(|| SourceError::Corrupt(format!("snapshot: page size {}", reader.page_size())))
 }
 
 /// Prints an error with everything that caused it, and what to do where that is known.
@@ -694,8 +694,8 @@ fn is_full_disk(kind: std::io::ErrorKind) -> bool {
     matches!(kind, StorageFull | QuotaExceeded)
 }
 
-const FREE_SPACE: &str =
-    "free space on the file system of data.dir, or raise the quota; it goes on by itself then";
+const FREE_SPACE: &str = "free space on the file system of data.dir, or raise the quota; litefs then continues by \
+     itself";
 
 #[cfg(test)]
 mod tests {

@@ -501,7 +501,7 @@ async fn a_tenure_that_ends_closes_its_streams() {
     primary.source.epoch.store(2, Ordering::SeqCst);
     primary.source.hub.publish(&name("a"));
     let why = soon(&mut following.0).await.unwrap().to_string();
-    assert!(why.contains("tenure"), "{why}");
+    assert!(why.contains("epoch as primary"), "{why}");
 }
 
 /// Fencing on the replica's side: a batch from an epoch it has left is refused by the store, and ends the stream.

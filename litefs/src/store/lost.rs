@@ -47,7 +47,7 @@ pub struct Kept {
 #[non_exhaustive]
 pub enum FindError {
     /// None.
-    #[error("{dir}/*/{DIR} has no lost branch {id:?}")]
+    #[error("{dir}/*/{DIR} has no entry {id:?}")]
     None {
         /// What was asked for.
         id: String,
@@ -55,7 +55,7 @@ pub enum FindError {
         dir: String,
     },
     /// Several begin so.
-    #[error("{id:?} is the beginning of several: {all}")]
+    #[error("{id:?} matches several entries: {all}")]
     Several {
         /// What was asked for.
         id: String,
@@ -63,7 +63,7 @@ pub enum FindError {
         all: String,
     },
     /// Too short, or not hexadecimal.
-    #[error("{0:?} is no id of a lost branch")]
+    #[error("{0:?} is not the id of an entry")]
     NoId(String),
     /// The directories cannot be read.
     #[error("read {path}")]
@@ -227,7 +227,10 @@ fn read_entry(path: PathBuf, name: &str) -> Kept {
     let mut problem = None;
     let mut entry = Entry::read(&path).unwrap_or_else(|why| {
         let path = path.join(METADATA);
-        problem = Some(format!("{}: {why}; its files may be sound", path.display()));
+        problem = Some(format!(
+            "{}: {why}; its files may be intact",
+            path.display()
+        ));
         unknown(&id, name, &files)
     });
     // What it is called here is what finds it.

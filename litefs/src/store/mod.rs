@@ -124,7 +124,7 @@ impl Store {
         let Some(name) = Db::recorded_name(&*self.node.disk, meta) else {
             tracing::error!(
                 path = %path.display(), why,
-                "which database this directory is about cannot be read: its log is left alone; \
+                "cannot read which database this directory belongs to: its log is left alone; \
                  remove the directory once nothing in it is needed"
             );
             return None;
@@ -140,7 +140,7 @@ impl Store {
         let rewritten = rewrite();
         tracing::error!(
             db = %name, path = %path.display(), kept = %kept.display(), why, ?rewritten,
-            "the name of a database was damaged, and is written anew from its page checksums"
+            "the name of a database was damaged, and is restored from its page checksum file"
         );
         Some(name)
     }
@@ -268,7 +268,8 @@ impl Store {
         keep().map_err(DbError::io("keep aside", &meta))?;
         tracing::error!(
             db = %name, why, kept = %kept.display(),
-            "the primary sends the database that could not be opened: what is here of it is kept; remove that once it is not needed"
+            "the primary sends the database that could not be opened: the local files are kept; \
+             remove them once you do not need them"
         );
         let db = open(Trust::Running)?;
         // Before a program can open them, and write what has no name any more.
@@ -283,7 +284,7 @@ impl Store {
         for db in self.all() {
             if let Err(error) = db.settle_as_replica() {
                 let why = chain(&error);
-                tracing::error!(db = %db.name(), error = why, "the end of the last tenure is not in order; the others go on without this one");
+                tracing::error!(db = %db.name(), error = why, "cannot finish the previous epoch of this database; the other databases continue without it");
                 let meta = db.paths().meta.clone();
                 self.dbs.write().remove(db.name());
                 let broken = Broken { why, meta };
@@ -375,7 +376,7 @@ impl Store {
         match found {
             Ok(db) => Some(db),
             Err(error) => {
-                tracing::error!(db = %name, error = chain(&error), "cannot take the file for a database");
+                tracing::error!(db = %name, error = chain(&error), "cannot treat the file as a database");
                 None
             }
         }

@@ -85,15 +85,15 @@ impl Removed {
                 if !lines.read(&bytes) {
                     tracing::error!(
                         path = %path.display(), read = lines.by_name.len(),
-                        "what is known of removed databases is damaged: a database that is made under the name of one that is left out begins at \
-                         transaction 1"
+                        "the list of removed databases is damaged: a database that is missing \
+                         from it starts at transaction 1 if it is created again"
                     );
                     lines.file_len = 0;
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::error!(path = %path.display(), %error, "read what is known of removed databases");
+                tracing::error!(path = %path.display(), %error, "cannot read the list of removed databases");
             }
         }
         Removed {

@@ -139,7 +139,7 @@ pub(super) fn clear_if_retired(dir: &Path) -> bool {
     }
     crash_point(steps::CLEAR);
     if let Err(error) = fs::remove_dir_all(dir) {
-        tracing::warn!(path = %dir.display(), %error, "remove what is left of a removed database, will try again at the next start");
+        tracing::warn!(path = %dir.display(), %error, "cannot delete the files of a removed database, will try again at the next start");
     }
     true
 }
@@ -163,7 +163,7 @@ pub(super) fn one_of_each(found: Vec<(DbName, PathBuf)>) -> Vec<(DbName, PathBuf
         } else {
             tracing::error!(
                 db = %name, used = %stays.display(), left = %goes.display(),
-                "two directories are about one database: the one whose log goes further is used"
+                "two directories belong to one database: using the one with the newer log"
             );
         }
         by_name.insert(name, stays);

@@ -168,7 +168,8 @@ impl LiteVolume {
         db.leave_in_doubt(before);
         tracing::error!(
             db = %db.name(), %pos,
-            "no quorum has this commit in time: the program gets an I/O error, and whether it took place is for the cluster to say"
+            "no quorum has this commit in time: the program gets an I/O error, and the cluster \
+             decides later whether the commit took place"
         );
         Err(Errno::EIO)
     }

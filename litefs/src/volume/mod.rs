@@ -307,7 +307,9 @@ impl LiteVolume {
         };
         tracing::error!(
             file = %path.display(), why,
-            "refused to open: the database could not be read when this node started; see there. Its primary sends it; on the primary, start the node again"
+            "refused to open: the database could not be read when this node started; see the \
+             earlier log lines. A replica gets it from the primary; on the primary, restart the \
+             node"
         );
         Err(Errno::EIO)
     }
@@ -390,8 +392,8 @@ impl fuse::Volume for LiteVolume {
         }
         tracing::error!(
             file = %request.path.display(),
-            "refused to write: litefs shows something about another database under this name (NAME-pos is its position, NAME-lock its halt \
-             lock); give the new file another name"
+            "refused to write: this name is reserved for another database (NAME-pos is its \
+             position, NAME-lock its halt lock); give the new file another name"
         );
         Err(Errno::EACCES)
     }
@@ -485,8 +487,8 @@ impl fuse::Volume for LiteVolume {
         db.leave_in_doubt(before);
         tracing::error!(
             db = %db.name(),
-            "other nodes have this commit, and it cannot be written here: the program gets an I/O error, and the commit is brought into \
-             the file as soon as that can be done"
+            "other nodes have this commit, but it cannot be written here: the program gets an I/O \
+             error, and litefs writes the commit into the file as soon as it can"
         );
         Some(Errno::EIO)
     }
@@ -652,8 +654,8 @@ impl fuse::Volume for LiteVolume {
             Ok(guard) => *self.node.guard.lock() = guard,
             Err(error) => tracing::info!(
                 %error,
-                "nobody watches over the mount: should this process be killed at a bad moment, programs in the mount may hang until \
-                 `fusermount3 -uz`"
+                "the mount has no guard process: if this process is killed, programs in the mount \
+                 may hang until you run `fusermount3 -uz`"
             ),
         }
     }
@@ -671,7 +673,7 @@ impl fuse::Volume for LiteVolume {
 
 /// Logs why something is refused, and returns the errno for it.
 fn refuse(db: &Db, what: &str, error: &DbError) -> Errno {
-    tracing::error!(db = %db.name(), what, error = chain(error), "refused to a program, nothing is lost");
+    tracing::error!(db = %db.name(), what, error = chain(error), "refused a program's request; nothing is lost");
     Errno::from_i32(error.errno())
 }
 

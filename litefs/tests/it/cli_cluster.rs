@@ -296,8 +296,9 @@ fn a_removal_that_leaves_no_majority_is_refused() {
     for node in [alive, primary] {
         let at = &cluster.nodes[alive];
         let error = fails(at, &["cluster", "remove", &name(node)]);
-        let want =
-            format!("only 1 can be reached, which is no majority: no answer from node{dead}");
+        let want = format!(
+            "only 1 of the 2 remaining voters can be reached, which is not a majority: no answer from node{dead}"
+        );
         assert!(error.contains(&want), "{error}");
     }
     assert_eq!(cluster.primary(), primary);

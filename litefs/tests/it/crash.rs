@@ -932,11 +932,8 @@ fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
         replica.options.env = Vec::new();
         replica.launch();
         let log = replica.log();
-        assert!(
-            log.contains("that was being put in place is in place"),
-            "{log}"
-        );
-        assert!(!log.contains("the primary sends a page copy"), "{log}");
+        assert!(log.contains("finished installing an interrupted"), "{log}");
+        assert!(!log.contains("the primary sends a snapshot"), "{log}");
         assert_same(&primary, &replica, "a.db");
         let found: u32 = replica
             .open("a.db")
@@ -976,7 +973,7 @@ fn a_replica_killed_while_it_installs_a_delta_snapshot_has_the_new_state() {
         replica.launch();
         let log = replica.log();
         assert!(
-            log.contains("the difference that was being put in place is in place"),
+            log.contains("finished installing an interrupted delta snapshot"),
             "{log}"
         );
         assert!(!log.contains("the primary will send"), "{log}");
@@ -1106,7 +1103,7 @@ fn a_replica_that_was_away_catches_up_from_compacted_records() {
     assert_same(&primary, &replica, "a.db");
     let log = replica.log();
     assert!(!log.contains("cannot apply"), "{log}");
-    assert!(!log.contains("page copy"), "{log}");
+    assert!(!log.contains("snapshot"), "{log}");
 }
 
 /// A program of its own, so that it can be killed: writes acknowledged states, then half of the next, and waits.

@@ -151,7 +151,7 @@ fn a_replica_behind_the_log_gets_a_delta_snapshot_beside_its_readers() {
     readers[1].execute_batch("COMMIT").unwrap();
     relay.open();
     replica.wait_until_ready();
-    let copies = replica.log().matches("page copy is in place").count();
+    let copies = replica.log().matches("snapshot is in place").count();
     assert_eq!(copies, 2, "{}", replica.log());
     assert!(replica.log().contains("difference=true"));
     for name in names {
@@ -759,7 +759,7 @@ fn a_primary_that_lost_its_databases_does_not_take_them_from_replicas() {
     assert_eq!(count(&replica.open("a.db")), 7);
     assert_eq!(count(&replica.open("b.db")), 5);
     let log = replica.log();
-    assert!(log.contains("kept in"), "{log}");
+    assert!(log.contains("a copy is kept"), "{log}");
     let kept = databases(&replica.meta("a.db").join("lost"));
     assert_eq!(kept.len(), 1, "{kept:?}");
     assert_eq!(count(&Connection::open(&kept[0]).unwrap()), 5);
@@ -805,7 +805,7 @@ fn a_former_primary_keeps_its_diverged_transactions() {
     other.launch();
     assert_same(&primary, &other, "a.db");
     let log = other.log();
-    assert!(log.contains("kept in"), "{log}");
+    assert!(log.contains("a copy is kept"), "{log}");
     let kept = databases(&other.meta("a.db").join("lost"));
     assert_eq!(kept.len(), 1, "{kept:?}");
     assert_eq!(count(&Connection::open(&kept[0]).unwrap()), 7);

@@ -87,7 +87,7 @@ fn history_is_kept_for_a_disconnected_replica() {
     replica.launch();
     assert_same(&primary, &replica, "a.db");
     let log = replica.log();
-    assert!(!log.contains("page copy"), "{log}");
+    assert!(!log.contains("snapshot"), "{log}");
 }
 
 #[test]

@@ -293,7 +293,10 @@ fn the_primary_writes_again_once_the_holder_is_killed() {
     nodes[1].launch();
     assert_eq!(count(&on_primary), 4);
     assert_same(&nodes[0], &nodes[1], "a.db");
-    assert!(!nodes[1].log().contains("kept apart"), "nothing was lost");
+    assert!(
+        !nodes[1].log().contains("kept as diverged"),
+        "nothing was lost"
+    );
 }
 
 #[test]

@@ -279,11 +279,8 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
         (vec!["show", "00000000deadbeef"], "litefs lost list"),
         (vec!["show", "ab"], "first four hex digits"),
         (vec!["show", "../.."], "litefs lost list"),
-        (vec!["export", "00000000deadbeef"], "has no lost branch"),
-        (
-            vec!["discard", "00000000deadbeef", "--yes"],
-            "has no lost branch",
-        ),
+        (vec!["export", "00000000deadbeef"], "has no entry"),
+        (vec!["discard", "00000000deadbeef", "--yes"], "has no entry"),
         (vec!["discard", id(entry)], "--yes"),
     ] {
         let output = lost(node, &args);
@@ -458,7 +455,7 @@ fn a_diverged_node_fetches_only_the_pages_that_differ() {
             let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
             digits.parse::<u32>().ok()
         });
-        let taken = taken.unwrap_or_else(|| panic!("no page copy in\n{log}"));
+        let taken = taken.unwrap_or_else(|| panic!("no snapshot in\n{log}"));
         eprintln!("{mode}: {taken} of about 4900 pages were taken");
         assert!(taken > 0 && taken < 20, "{mode}: {taken} pages");
     }

@@ -83,7 +83,7 @@ fn a_name_that_shows_a_position_cannot_be_taken_and_the_log_says_why() {
         assert_eq!(node.pos("shop"), pos);
         let log = node.log();
         assert!(
-            log.contains("another database under this name") && log.contains(name),
+            log.contains("this name is reserved for another database") && log.contains(name),
             "{log}"
         );
     }

@@ -176,7 +176,7 @@ fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
     cp(&source, &cluster.nodes[primary].path("a.db"));
     cluster.wait_until_level("a.db");
     let log = cluster.nodes[other].log();
-    assert!(log.contains("page copy begins"), "{log}");
+    assert!(log.contains("snapshot begins"), "{log}");
     let count = |db: &Connection| -> i64 {
         db.query_row("SELECT count(*) FROM t", [], |r| r.get(0))
             .unwrap()

@@ -774,7 +774,7 @@ fn a_replica_whose_power_is_cut_becomes_the_same_again() {
     }
 }
 
-/// The log of a replica that got a page copy begins with it, and has what came since.
+/// The log of a replica that got a snapshot begins with it, and has what came since.
 #[test]
 fn commits_after_a_snapshot_survive_a_power_cut_of_the_replica() {
     let dir = testkit::fixture!();
@@ -798,7 +798,7 @@ fn commits_after_a_snapshot_survive_a_power_cut_of_the_replica() {
     assert_same(&primary, &replica, NORMAL.name);
     let n = commit(&primary, &replica, &mut db, 40);
     let log = replica.log();
-    assert!(log.contains("page copy is in place"), "{log}");
+    assert!(log.contains("snapshot is in place"), "{log}");
     sync_below(&image.at.join("data/dbs"));
     image.cut();
     replica.kill();

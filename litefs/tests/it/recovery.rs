@@ -708,7 +708,7 @@ fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
     bytes[..16].fill(7);
     fs::write(&file, bytes).unwrap();
     primary.launch();
-    assert!(primary.log().contains("it is no SQLite database any more"));
+    assert!(primary.log().contains("it is no longer a SQLite database"));
     let other = primary.open("b.db");
     other.execute_batch(TABLE).unwrap();
     drop(other);

@@ -297,7 +297,7 @@ fn transactions_that_go_with_a_removed_wal_are_kept() {
     for suffix in ["-wal", "-shm"] {
         fs::remove_file(primary.path(&format!("a.db{suffix}"))).unwrap();
     }
-    assert!(primary.log().contains("removes or empties a WAL"));
+    assert!(primary.log().contains("removing or emptying a WAL"));
     let entries = fs::read_dir(primary.meta("a.db").join("lost")).unwrap();
     let entries: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     let [entry] = &entries[..] else {

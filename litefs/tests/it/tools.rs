@@ -1102,7 +1102,12 @@ fn databases_are_imported_and_exported_by_the_command_line() {
     let before = primary.pos("new/a.db");
     fails(
         on(&primary, "import", "new/a.db small.db"),
-        &["409", "import new/a.db", "database is locked", "close it"],
+        &[
+            "409",
+            "import new/a.db",
+            "database is locked",
+            "close the database",
+        ],
     );
     assert_eq!(primary.pos("new/a.db"), before);
     drop(reader);

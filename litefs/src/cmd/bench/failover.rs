@@ -30,24 +30,24 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Writes that a new primary must have taken before the next handoff.
 const TAKEN: u64 = 20;
 
-/// Kill the primary, and hand its role over, again and again; print for how long nobody could write.
+/// Measure how long writes pause during failovers and handoffs.
 ///
-/// Starts a cluster of its own on this machine, and removes it at the end. Needs root and /dev/fuse.
+/// Starts its own cluster on this machine, and removes it at the end. Needs root and /dev/fuse.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// How often the primary is killed.
+    /// Number of times to kill the primary.
     #[arg(long, value_name = "N", default_value_t = 10)]
     kills: usize,
-    /// How often the role is handed over.
+    /// Number of handoffs.
     #[arg(long, value_name = "N", default_value_t = 10)]
     handoffs: usize,
-    /// Nodes of the cluster, at least 3.
+    /// Number of nodes, at least 3.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: u8,
     /// When commits return: async, quorum, or bounded:500ms,100.
     #[arg(long, value_name = "VALUE", default_value = "async")]
     durability: String,
-    /// Where a directory for the cluster is made; the system's directory for temporary files if not given.
+    /// Where to create the cluster's directory. The default is the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -137,7 +137,7 @@ fn kill(nodes: &mut Nodes, rows: &Arc<Rows>) -> anyhow::Result<Duration> {
     let waiting: Vec<Connection> = others.iter().map(open).collect::<Result<_, _>>()?;
     let load = Writers::start(vec![nodes.nodes[primary].open()?], rows)?;
     let until = Instant::now() + LOAD;
-    wait_until("the primary to be written", PATIENCE, || {
+    wait_until("a write on the primary", PATIENCE, || {
         let written = load.shared.written[0].load(Ordering::Acquire);
         Ok(Instant::now() >= until && written > 0)
     })?;
@@ -155,7 +155,7 @@ fn kill(nodes: &mut Nodes, rows: &Arc<Rows>) -> anyhow::Result<Duration> {
         }
         if killed_at.elapsed() > PATIENCE {
             let last = failure.map(|error| error.to_string()).unwrap_or_default();
-            bail!("nobody can write after {PATIENCE:?}: {last}");
+            bail!("no node accepts writes after {PATIENCE:?}: {last}");
         }
         std::thread::sleep(Duration::from_millis(1));
     };

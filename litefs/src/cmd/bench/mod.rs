@@ -12,7 +12,7 @@ use anyhow::bail;
 
 use crate::exec::{Signals, asks_to_stop};
 
-/// Measure on this machine.
+/// Run benchmarks on this machine.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -67,7 +67,7 @@ fn wait_until(
             bail!("interrupted");
         }
         if Instant::now() >= deadline {
-            bail!("waited {patience:?} in vain for {what}");
+            bail!("timed out after {patience:?} waiting for {what}");
         }
         std::thread::sleep(Duration::from_millis(5));
     }

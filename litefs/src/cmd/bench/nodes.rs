@@ -104,7 +104,7 @@ impl Nodes {
 
     /// Waits until all nodes vote and have the same.
     pub(super) fn wait_until_whole(&mut self) -> anyhow::Result<()> {
-        wait_until("all nodes to be level and to vote", PATIENCE, || {
+        wait_until("all nodes to catch up and vote", PATIENCE, || {
             Ok(self.is_whole(false))
         })
     }
@@ -282,7 +282,7 @@ impl Node {
             match child.try_wait() {
                 Ok(None) if Instant::now() < deadline => {}
                 Ok(None) => {
-                    eprintln!("litefs: {} does not end, killed", self.dir.display());
+                    eprintln!("litefs: {} did not stop and was killed", self.dir.display());
                     let _ = child.kill();
                     let _ = child.wait();
                     return;
@@ -304,7 +304,10 @@ impl Node {
             // It may be gone with its directory.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => true,
             _ => {
-                eprintln!("litefs: {} is mounted still: umount -l it", mount.display());
+                eprintln!(
+                    "litefs: {} is still mounted: remove the mount with umount -l",
+                    mount.display()
+                );
                 false
             }
         }

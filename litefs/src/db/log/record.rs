@@ -127,7 +127,7 @@ pub enum Fault {
         next: Pos,
     },
     /// The name of a file and its content disagree.
-    #[error("content is {0}, which its name does not say")]
+    #[error("content is {0}, which does not match its name")]
     Name(String),
     /// A sealed file is not good LTX.
     #[error("bad ltx: {0}")]

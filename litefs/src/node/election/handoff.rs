@@ -58,7 +58,7 @@ impl Election {
         let member = view
             .voters
             .get(&to)
-            .context("the node is no voter")?
+            .context("the node is not a voter")?
             .clone();
         let began = Instant::now();
         node.is_draining.store(true, Ordering::Release);
@@ -176,10 +176,10 @@ impl Election {
                 {
                     break;
                 }
-                anyhow::ensure!(self.is_primary_in(epoch), "the tenure ended");
+                anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
                 anyhow::ensure!(
                     Instant::now() < deadline,
-                    "{} does not come to {pos} on node {} within {DRAIN:?}",
+                    "{} did not reach {pos} on node {} within {DRAIN:?}",
                     db.name(),
                     show_id(to)
                 );

@@ -288,7 +288,7 @@ impl Borrower {
         while borrowed.db.logged_pos() != pos {
             ensure!(
                 Instant::now() < deadline && !borrowed.is_over.load(Ordering::Acquire),
-                "this node does not come to {pos}, where the primary is"
+                "this node has not reached the primary's position {pos}"
             );
             std::thread::sleep(POLL);
         }
@@ -305,7 +305,7 @@ impl Borrower {
         let seen = ports.seen_epoch.read();
         ensure!(
             *seen == borrowed.epoch && !ports.node.is_primary(),
-            "the tenure that lent it is over"
+            "the epoch of the loan is over"
         );
         borrowed.db.borrow_in(borrowed.epoch)?;
         borrowed.is_open.store(true, Ordering::Release);
@@ -357,7 +357,7 @@ impl Borrower {
                     if let Ok(Answer::Refused(error)) = sent.await {
                         tracing::error!(
                             error = format!("{error:#}"),
-                            "the primary refuses what was committed here"
+                            "the primary refuses the commits of this node"
                         );
                         borrowed.end();
                         continue;
@@ -413,7 +413,7 @@ impl Borrower {
             }
             Err(DbError::Locked { .. }) => false,
             Err(error) => {
-                tracing::error!(db = %db.name(), error = chain(&error), "take a database from its writers, will try again");
+                tracing::error!(db = %db.name(), error = chain(&error), "cannot revoke writes to a database, will try again");
                 std::thread::sleep(RETRY);
                 false
             }
@@ -434,7 +434,7 @@ impl Borrower {
         if !borrowed.is_over.load(Ordering::Acquire)
             && let Answer::Refused(error) | Answer::Unknown(error) = self.send(borrowed)
         {
-            tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary does not have all that was committed here");
+            tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
         }
         if *borrowed.sent.lock() != borrowed.db.log().end_pos() {
             // A new stream begins with where each side is. In this one, its next commits could pass for some that are here.
@@ -444,7 +444,7 @@ impl Borrower {
         let query = [("name", name.as_str()), ("id", &borrowed.id)];
         let given = self.ask(Method::DELETE, &borrowed.url, "/halt", &query, Bytes::new());
         if let Err(Answer::Refused(error) | Answer::Unknown(error)) = self.runtime.block_on(given) {
-            tracing::warn!(db = %name, error = format!("{error:#}"), "give a database back: the primary takes it back by itself soon");
+            tracing::warn!(db = %name, error = format!("{error:#}"), "cannot return a borrowed database: the primary takes it back when the loan expires");
         }
         let mut all = self.borrowed.lock();
         if all.get(name).is_some_and(|b| Arc::ptr_eq(b, borrowed)) {
@@ -465,7 +465,9 @@ impl Borrower {
         loop {
             let logged = match borrowed.db.logged_after(*sent) {
                 Ok(logged) => logged,
-                Err(error @ DbError::Corrupt { .. }) => return Answer::Refused(error.into()),
+                Err(error @ (DbError::Corrupt { .. } | DbError::NotForwardable { .. })) => {
+                    return Answer::Refused(error.into());
+                }
                 Err(error) => return Answer::Unknown(error.into()),
             };
             let next = match logged.is_empty() {
@@ -559,7 +561,7 @@ impl Loans for Borrower {
             db.refuse_held(before);
             tracing::error!(
                 db = %db.name(), %pos, why = format!("{why:#}"),
-                "the primary does not say that it has this commit: the program gets an I/O error"
+                "the primary did not confirm this commit: the program gets an I/O error"
             );
         }
         done.is_ok()

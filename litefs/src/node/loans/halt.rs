@@ -138,7 +138,7 @@ impl Borrower {
         }
         // Nobody else opens it for the first time meanwhile; and a session thread may wait for the map.
         if let Err(error) = self.watch_lock(db) {
-            tracing::error!(db = %db.name(), %error, "watch the halt lock: nobody can borrow the database by it");
+            tracing::error!(db = %db.name(), %error, "cannot watch the halt lock: programs cannot use it to borrow the database");
         }
         if let Some(open) = self.locks.open.lock().get_mut(db.name()) {
             open.is_watched = true;

@@ -91,7 +91,7 @@ impl Lender {
             if let Some(locks) = self.locks() {
                 locks.returned(&name);
             }
-            tracing::warn!(db = %name, loan = lent.id, "a loan is ended, because the primary's role goes");
+            tracing::warn!(db = %name, loan = lent.id, "ending a loan, because this node stops being the primary");
         }
     }
 
@@ -100,7 +100,7 @@ impl Lender {
         let all = self.lent.lock().clone();
         for (name, lent) in all {
             if let Err(error) = self.take_back(&name, &lent.id) {
-                tracing::error!(db = %name, error = chain(&error), "end a loan");
+                tracing::error!(db = %name, error = chain(&error), "cannot end a loan");
             }
         }
     }
@@ -210,12 +210,12 @@ impl Lender {
                     tokio::time::sleep_until(until.into()).await;
                     continue;
                 }
-                tracing::warn!(db = %name, loan = id, "nothing is heard of the borrower: taking the database back");
+                tracing::warn!(db = %name, loan = id, "the borrower is silent: taking the database back");
                 let Some(this) = this.upgrade() else { return };
                 let (name, id) = (name.clone(), id.clone());
                 let taken = tokio::task::spawn_blocking(move || this.take_back(&name, &id));
                 if let Ok(Err(error)) = taken.await {
-                    tracing::error!(error = chain(&error), "take a database back, will try again");
+                    tracing::error!(error = chain(&error), "cannot take a database back, will try again");
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -230,7 +230,7 @@ impl LoansApi for Lender {
         if !node.is_candidate && !node.shm_is_shared() {
             return Err(NodeError::Conflict {
                 what: format!(
-                    "{name} cannot be lent: a fixed primary does not serve it so without passthrough"
+                    "{name} cannot be lent: a fixed primary needs passthrough to lend it"
                 ),
                 remedy:
                     "run the program on the primary, or allow passthrough there (fuse.passthrough)"
@@ -296,7 +296,7 @@ impl LoansApi for Lender {
         if !is_open && node.takes_writes() && node.epoch.load(Ordering::Acquire) == lent.epoch {
             // The lease may come back in time: `watch` tries again.
             return Err(NodeError::NotReady(format!(
-                "the tenure that lent {name} may be over"
+                "the epoch in which {name} was lent may be over"
             )));
         }
         // Of a tenure that is over the database was taken back with it.

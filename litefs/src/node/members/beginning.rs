@@ -65,7 +65,7 @@ impl Members {
                 // Of a peer's cluster this node would have heard before: its primary is followed at
                 // once.
                 let next = match node.primary {
-                    Some(_) => "this node joins it once one of its lease.peers has",
+                    Some(_) => "this node joins it once one of its lease.peers has joined",
                     None => "it has no primary now: start more of its nodes",
                 };
                 anyhow::bail!("{} is a member of a cluster; {next}", node.node.url);
