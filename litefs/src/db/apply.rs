@@ -1,7 +1,8 @@
 //! Applies ranges on a replica.
 //!
-//! The order is INV-DB-5: check everything, log, then write: as one WAL commit where a program has the database open,
-//! straight into the file where none has (opens wait meanwhile).
+//! A replica checks a range, logs it, and only then writes its pages (INV-DB-5). If a program has
+//! the database open, the range becomes one WAL commit. Otherwise the pages go straight into the
+//! file, and opens wait meanwhile.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,13 +1,16 @@
-//! Turns a finished rollback-journal transaction into a range, at its commit point, while SQLite holds its lock.
+//! Turns a rollback-journal transaction into a range at its commit point, while SQLite holds its
+//! lock.
 //!
-//! The journal names the pages: those whose old content it saved, and those past the old end. SQLite reuses leaves of
-//! the free list without saving them, but saves the trunk that listed them; so the leaves of every saved page that could
-//! be a trunk are looked at as well. A page counts as changed when its checksum did, so looking at too many costs
-//! time and nothing else, and a rolled-back transaction changes nothing.
+//! The changed pages are those that the journal saved, and those past the old end of the file.
+//! SQLite reuses free-list leaves without saving them, but it saves the trunk that listed them. So
+//! capture also checks the leaves of every saved page that could be a trunk. A page counts as
+//! changed only if its checksum changed. Checking too many pages therefore only costs time, and a
+//! rolled-back transaction changes nothing.
 //!
-//! All this is true of a journal that began where the last capture ended. What was written before without a trace
-//! (`journal_mode` MEMORY and OFF, a journal that the kernel served) is captured when a journal is made; where one is
-//! used again, its copy of page 1 tells, in which every commit counts up.
+//! This holds for a journal that began where the last capture ended. Some earlier writes leave no
+//! trace: `journal_mode` MEMORY and OFF, or a journal that the kernel served. They are captured
+//! when a journal is created. A reused journal reveals them by its copy of page 1, whose counter
+//! every commit increments.
 
 use std::fs::File;
 

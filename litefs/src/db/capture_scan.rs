@@ -1,7 +1,12 @@
-//! Compares every page with what was captured last: right whatever happened, at the cost of reading the file.
+//! Compares every page with the last captured state. This is always correct, and costs a read of
+//! the whole file.
 //!
-//! For what leaves no trace: `journal_mode` MEMORY and OFF, a database copied into the mount, a commit in PERSIST mode
-//! whose journal was served by the kernel, a WAL that went back, and what was written while this daemon was dead.
+//! It captures the changes that leave no trace:
+//! - commits with `journal_mode` MEMORY or OFF;
+//! - a database that was copied into the mount;
+//! - a commit in PERSIST mode whose journal the kernel served;
+//! - a WAL that went back to an earlier state;
+//! - writes made while the daemon was down.
 
 use std::fs::File;
 

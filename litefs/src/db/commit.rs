@@ -1,4 +1,4 @@
-//! The one way by which a range of transactions gets into the log of a primary.
+//! Appends a range of transactions to the log of a primary. Every capture goes through here.
 
 use std::sync::atomic::Ordering;
 

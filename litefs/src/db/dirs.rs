@@ -1,8 +1,8 @@
-//! Directories that litefs makes for databases which come from the primary: they go with the last
-//! database in them.
+//! Directories that litefs creates for replicated databases. Each is removed with its last
+//! database.
 //!
-//! An extended attribute tells them from directories of programs, which stay. Where the file system
-//! has no such attributes, all stay.
+//! An extended attribute distinguishes them from directories that programs created, which stay. On
+//! a file system without extended attributes, all directories stay.
 
 use std::ffi::CStr;
 use std::io;

@@ -1,7 +1,7 @@
-//! A database is dropped: the log says so, and its TXIDs go on if it is made again.
+//! Drops a database. The log records the drop, and TXIDs continue if the database is created again.
 //!
-//! Once nothing asks for the log any more, `store::removed` keeps the position alone, and a log
-//! begins after it if the name is used again.
+//! Once the log is no longer needed, `store::removed` keeps only its position. If the name is used
+//! again, the new log starts after that position.
 
 use std::path::Path;
 

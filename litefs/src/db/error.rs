@@ -1,3 +1,5 @@
+//! The errors of a database, and the errno that a program sees for each.
+
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Writes back from the log what the files of a database lost.
+//! Restores pages that the files of a database lost, from the log.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,15 +1,17 @@
-//! The last commit of a quorum on a replica: in the log, and not shown before a majority has it (adr/0012).
+//! The unconfirmed commit: a replica logs it, and hides it until a majority has it (adr/0012).
 //!
 //! ```text
-//! record ─▶ log, synced ─▶ ack ─▶ (the primary counts) ─▶ the next record, or `Decided` ─▶ files, readers
-//!                                                     └─▶ another history: the log lets go of it
+//! record ─▶ log, synced ─▶ ack ─▶ primary counts ─▶ next record, or `Decided` ─▶ files, readers
+//!                                              └─▶ another history: the log drops the commit
 //! ```
-//! What holds:
-//! - INV-HIDE-1: of what is hidden nothing is in the files: readers, page checksums and the position are as of before, the log is ahead
-//!   by it;
-//! - INV-HIDE-2: it is shown once a majority of the voters has it on disk, which the primary says by a record that follows it or in
-//!   so many words; a node that becomes the primary itself hides it until it can say so;
-//! - INV-HIDE-3: what a node has is what it may hide too: that is what it acknowledges, and reports to the winner of an election.
+//! Invariants:
+//! - INV-HIDE-1: no part of an unconfirmed commit is in the files. Readers, page checksums and the
+//!   position show the state before it. Only the log is ahead.
+//! - INV-HIDE-2: the commit becomes visible once a majority of the voters has it on disk. The
+//!   primary confirms this explicitly, or by sending the next record. A node that becomes the
+//!   primary hides the commit until it can confirm it itself.
+//! - INV-HIDE-3: a node includes its unconfirmed commit when it acknowledges, and when it reports
+//!   to the winner of an election.
 
 use std::fs::File;
 use std::sync::atomic::Ordering;

@@ -1,9 +1,10 @@
-//! Lets history go that nobody is known to want.
+//! Drops history that no known replica needs.
 //!
-//! A log is for replicas that fell behind. While none follows, nor was seen within the retention, a program that writes
-//! as fast as it can would only fill page cache and disk with it: to write it cost a quarter of such a program's speed
-//! (adr/0007). So once the log of a burst is long, it begins anew at the present position. What joins later is sent the
-//! pages that differ, as it would be past the retention.
+//! The log serves replicas that fell behind. If no replica follows, and none was seen within the
+//! retention, a fast writer's log only fills the page cache and the disk. Writing that log cost
+//! such a program a quarter of its speed (adr/0007). So a log that grows long in a burst is reset
+//! at the current position. A replica that joins later gets a delta snapshot, as it would past the
+//! retention.
 
 use std::sync::atomic::Ordering;
 

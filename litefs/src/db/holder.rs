@@ -1,11 +1,11 @@
-//! A program that holds a database for itself alone, also between its transactions.
+//! Programs that keep a database locked even between their transactions.
 //!
-//! With `locking_mode=EXCLUSIVE` SQLite keeps its locks until the connection is closed. Some other
-//! engines lock the whole file for as long as they have it open. Nobody can take the right to write
-//! from such a program by SQLite's locks (`db::role`).
+//! With `locking_mode=EXCLUSIVE`, SQLite keeps its locks until the connection closes. Some other
+//! engines lock the whole file while they have it open. SQLite's locks cannot revoke writes from
+//! such a program (`db::role`).
 //!
-//! The same is true of a program whose WAL was removed: it goes on in a file without a name, with
-//! locks that nobody else sees. SQLite brings what it committed there into the database when the
+//! The same is true of a program whose WAL was removed. It keeps writing to an unlinked file, with
+//! locks that other processes cannot see. SQLite moves those commits into the database when the
 //! program closes it.
 
 use std::fs::File;

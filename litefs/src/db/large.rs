@@ -1,11 +1,12 @@
-//! Transactions of a WAL that are larger than what is held in memory, and mostly than what the log holds.
+//! WAL transactions that are too large to hold in memory, and usually too large for the log.
 //!
 //! ```text
-//! frames ─▶ WAL    the write that completes the commit frame ─▶ the log begins anew ─▶ WAL, synced ─▶ page copies ─▶ quorum ─▶ reply
-//!                                                                                                              └─▶ not in time: taken back
+//! last write of the commit frame ─▶ log reset ─▶ WAL, synced ─▶ snapshots ─▶ quorum ─▶ reply
+//!                                                                  └─▶ not in time: undone
 //! ```
-//! Others get them as a page copy, which is read from the files: so where commits wait for others, the commit frame is in the WAL before
-//! they do. No reader sees it, who goes by the wal-index; a start does, to which its outcome is unknown.
+//! Other nodes get such a transaction as a snapshot, which is read from the files. So the commit
+//! frame of a pending commit is in the WAL before other nodes have the transaction. Readers follow
+//! the wal-index and do not see it. Recovery does see it, and does not know its outcome.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

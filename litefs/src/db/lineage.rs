@@ -1,4 +1,4 @@
-//! Whether what another history takes the place of is kept.
+//! Whether a node keeps its own history when another history replaces it.
 
 use crate::ltx::Pos;
 

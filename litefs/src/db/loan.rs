@@ -1,21 +1,23 @@
-//! A database that is written on a node which is not the primary: the primary lends it, and has the last word on each commit.
+//! A database on loan: another node writes it, and the primary accepts or refuses each commit.
 //!
 //! ```text
-//! primary    writers fenced (`role`), its readers go on ──▶ applies what the borrower sends, as a replica would
-//! borrower   level, then open to its writers: frames of a transaction ─▶ WAL
-//!            the write that completes its commit frame is held ─▶ sent ─▶ the primary has it ─▶ log ─▶ WAL, reply
-//!                                                                  └─▶ refused, or no answer: EIO, SQLite rolls back
+//! primary    revokes writes (`role`), readers continue ─▶ applies commits as a replica would
+//! borrower   catches up, then grants writes: frames of a transaction ─▶ WAL
+//!            last write of the commit frame waits ─▶ sent ─▶ accepted ─▶ log ─▶ WAL, reply
+//!                                                     └─▶ refused or no answer: EIO, rollback
 //! ```
 //!
-//! What holds:
-//! - INV-LOAN-1: a commit is in the borrower's log, and in its files, only once it is in the primary's log, so that the history
-//!   here is always a beginning of the primary's. It is taken there only if it begins where the primary is: there is one history,
-//!   whoever thinks that he has the loan;
-//! - INV-LOAN-2: of a database that is lent the primary's log is right, should it die or lose its power: a mark says so as long as that
-//!   is so.
+//! Invariants:
+//! - INV-LOAN-1: a commit enters the borrower's log and files only after it is in the primary's
+//!   log. The borrower's history is therefore always a prefix of the primary's. The primary accepts
+//!   a commit only if it starts at the primary's position. So there is one history, whichever nodes
+//!   believe that they hold the loan.
+//! - INV-LOAN-2: if the primary crashes or loses power during a loan, its log wins over its files.
+//!   A marker exists for as long as this applies.
 //!
-//! Programs that had the WAL open, served by the kernel, before the loan began are the exception to the first rule: what they
-//! commit is captured, and sent afterwards. A copy that loses is then kept (`lost`).
+//! INV-LOAN-1 has one exception: programs that opened the WAL with passthrough before the loan
+//! began. Their commits are captured first and sent afterwards. If they diverge, the borrower keeps
+//! them (`lost`).
 
 use std::fs::{File, OpenOptions};
 use std::sync::Arc;

@@ -1,24 +1,25 @@
-//! Keeps what a history that lost had, before another takes its place.
+//! Saves a node's diverged transactions before another history replaces them.
 //!
 //! ```text
-//! dbs/<digits>/lost/<id>/lost.json          what it is, with a CRC-32
+//! dbs/<digits>/lost/<id>/lost.json          describes the entry, with a CRC-32
 //! dbs/<digits>/lost/<id>/database.db        the whole database, as SQLite's readers saw it
-//! dbs/<digits>/lost/<id>/transactions.seg   what the log had since the histories part, one by one
-//! dbs/<digits>/lost/<id>.tmp/               one in the making, or on its way out; removed at the next start
+//! dbs/<digits>/lost/<id>/transactions.seg   each record of the log since the divergence
+//! dbs/<digits>/lost/<id>.tmp/               being created or deleted; the next start removes it
 //! ```
 //!
-//! What holds:
-//! - INV-LOST-1: an entry is whole and durable under its name before anything of what it is about is written over, and
-//!   before the log lets go of it; nothing but `discard` removes one;
-//! - INV-LOST-2: what a node wrote as the primary is let go without an entry only if the new history has been exactly where
-//!   this one ends.
+//! Invariants:
+//! - INV-LOST-1: an entry is complete and durable under its name before its data is overwritten,
+//!   and before the log drops it. Only `discard` removes an entry.
+//! - INV-LOST-2: transactions that a node wrote as the primary are dropped without an entry only if
+//!   the new history contains exactly the position at which they end.
 //!
-//! A start that finds the log at the winner's position and the files neither there nor where they were has a copy of the
-//! branch: the mark `giving-way`, with that position, says so from before the log begins anew until the database is a
-//! primary's again.
+//! After a crash the log may be at the winner's position while the files are at neither the old nor
+//! the new one. The marker `giving-way` holds the winner's position, and tells recovery that the
+//! diverged history is already saved. It exists from before the log is reset until the database
+//! belongs to a primary again.
 //!
-//! Where two histories part is told by positions: the primary says where its own has been ([`Milestone`]), and the newest
-//! that our log has too, with the same checksum of all pages, is common to both.
+//! Positions locate the divergence. The primary sends positions from its history ([`Milestone`]).
+//! The newest one that the local log has too, with the same checksum, is common to both histories.
 //!
 //! Format: docs/formats/lost.md.
 

@@ -1,25 +1,25 @@
-//! One database of a node: captures what SQLite commits on a primary, applies what arrives on a replica.
+//! One database of a node. A primary captures its commits, and a replica applies them.
 //!
 //! ```text
 //! primary:  app ─▶ WAL ─(hook or inotify)─▶ capture_wal ─┐
 //!           app ─▶ journal ─(commit point)─▶ capture_journal ─┼─▶ commit_range ─▶ log ─▶ pos published
 //!           anything else written ─▶ capture_scan ────────┘
-//! replica:  stream ─▶ apply ─▶ log ─▶ WAL frames and wal-index (somebody has it open) or the file itself
+//! replica:  stream ─▶ apply ─▶ log ─▶ WAL frames and wal-index (if open), or the file itself
 //! ```
 //!
-//! What holds:
+//! Invariants:
 //!
 //! | name | rule |
 //! |---|---|
 //! | INV-DB-1 | `pos`, page checksums and log end agree whenever the lock of `Inner` is free |
 //! | INV-DB-2 | a frame of the WAL is in the log before the WAL can be reset, truncated or removed |
 //! | INV-DB-3 | after a power cut, files that are newer than the log win over it, and files that are older are healed from it |
-//! | INV-DB-4 | on a replica nobody but us writes the WAL and the wal-index: we hold WRITE, and keep the index valid |
+//! | INV-DB-4 | on a replica only litefs writes the WAL and the wal-index: it holds WRITE, and keeps the index valid |
 //! | INV-DB-5 | on a replica a range is in the log before any page of it is in the database |
 //! | INV-DB-6 | an older state of the file is never captured as a newer one (`capture_round`) |
 //!
-//! Synchronous; one lock (`Inner`) per database, never held across a call into the mount, except where noted in
-//! `replica_wal`.
+//! This code is synchronous. Each database has one lock (`Inner`). No thread holds it across a call
+//! into the mount, except where `replica_wal` says so.
 
 mod apply;
 mod capture_journal;

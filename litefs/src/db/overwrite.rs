@@ -1,9 +1,10 @@
-//! The one way to open a database file for writing over it.
+//! The only way to open a database file in order to overwrite it.
 //!
-//! INV-FILE-1: bytes that were not captured are written over only once a copy of them is durable. A
-//! program has put a file there if it begins neither as a SQLite database, nor with the page that
-//! was captured, nor with zeros. Such a file is copied to `quarantine` first. A start, and the
-//! fence when the role changes, find out whether a database has other pages than the log says.
+//! INV-FILE-1: bytes that were not captured are overwritten only after a copy of them is durable.
+//!
+//! A file counts as replaced by a program unless it starts with a SQLite header, the captured page,
+//! or zeros. Such a file is copied to `quarantine` first. Recovery and each change of the role
+//! check whether the pages of a database differ from the log.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -1,5 +1,4 @@
-//! Each way by which a database file is written over, with a file in its place that nobody
-//! captured.
+//! Tests each way to overwrite a database file after an uncaptured file has replaced it.
 
 use std::fs;
 use std::path::PathBuf;

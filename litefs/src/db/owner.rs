@@ -1,4 +1,6 @@
-//! Whose the files are that litefs makes: programs that are not root have to write them once their node is the primary.
+//! Sets the owner of the files that litefs creates.
+//!
+//! Programs that are not root must be able to write these files once their node is the primary.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;

@@ -1,16 +1,15 @@
 //! The checksum of every page of one database, and their XOR, which is that of the database.
 //!
-//! 8 bytes a page. The lock page has none and never counts. Pages below the page count may be
-//! unknown for a while (a growing database sets them one by one); then the total is that of the
-//! known ones.
+//! A checksum takes 8 bytes. The lock page has none and never counts. A growing database sets its
+//! checksums one by one, so some may be unknown for a while. The total then covers the known ones.
 //!
 //! | name | rule |
 //! |---|---|
 //! | INV-SUM-1 | `total()` is the XOR of all known checksums of pages 1 to `page_count()` |
 //! | INV-SUM-2 | a table is persisted, and loaded, only at a `Pos` whose checksum is `total()` |
 //!
-//! On disk the table is a cache: whoever cannot load it scans the database. Two files are written
-//! in turn, so that a crash while one is written leaves the other.
+//! On disk the table is a cache: if it cannot be loaded, the node scans the database. Two files are
+//! written in turn, so a crash during one write leaves the other file intact.
 
 use std::fs::File;
 use std::io;

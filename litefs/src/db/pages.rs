@@ -1,4 +1,4 @@
-//! Pages that are to be written into a database, wherever they are: a page copy need not fit into memory.
+//! A source of pages to write into a database. A snapshot need not fit into memory.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Where the files of one database are.
+//! The paths of the files of one database.
 
 use std::path::{Path, PathBuf};
 

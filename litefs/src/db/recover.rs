@@ -1,25 +1,27 @@
-//! Opens a database at the start of the daemon, before the mount, whatever state the last end left it in.
+//! Recovers a database when the daemon starts, before the mount, from any state.
 //!
-//! | what is found | what is done |
+//! | state | action |
 //! |---|---|
-//! | page cache survived (clean stop, or the daemon alone died) | log and checksums are believed; the WAL's tail is captured |
-//! | power was lost: pages, WAL and log may each be older or newer than the others | every page is read and compared |
-//! | the files are older than the log, or pages of them were damaged | what differs is written back from the log |
-//! | the files are newer, or the log does not have what differs, on the primary | they are what SQLite shows: captured as one transaction |
-//! | the same, on a replica | reported as it is; the primary sends the difference |
-//! | a start that was interrupted while it wrote back | it writes back again: a mark says so |
-//! | a hot journal | rolled back, as SQLite would at its next open; if its super-journal is gone, that was the commit: only removed |
-//! | the node died as a replica and is primary now | what differs is written back from the log, which a replica writes first |
-//! | the database file was changed after a clean end | captured as one transaction: somebody put it there |
-//! | the log's end is damaged | the log goes on from the page checksums, or after numbers left out; then as above |
+//! | the page cache survived (a clean stop, or only the daemon died) | trust log and checksums; capture the WAL's tail |
+//! | power was lost: pages, WAL and log may each be older or newer | read and compare every page |
+//! | the files are older than the log, or have damaged pages | restore those pages from the log |
+//! | on the primary, the files are newer, or the log lacks the pages that differ | capture the state that SQLite shows as one transaction |
+//! | the same on a replica | report the state; the primary sends a delta snapshot |
+//! | a marker shows that restoring was interrupted | restore again |
+//! | a hot journal | roll it back, as SQLite would at its next open |
+//! | a hot journal whose super-journal is gone | only remove it: the transaction has committed |
+//! | the node died as a replica and is now the primary | restore from the log, which a replica writes first |
+//! | the file was changed after a clean stop | capture it as one transaction |
+//! | the end of the log is damaged | continue from the page checksums, or skip TXIDs; then as above |
 //!
-//! The log is not synced before a program's commit is, so after a power cut it may be behind. Which of the two is newer
-//! is told by the salts of the WAL, of which the first counts up at each reset and which SQLite syncs, or in a rollback
-//! mode by the change counter, which every transaction counts up. Where there is no WAL any more, or the log's end does
-//! not say which it came from, the file is older if it is a state that the log has been through: before a WAL is removed
-//! or truncated, the log is synced.
+//! A commit does not wait for a sync of the log, so the log may be behind after a power cut.
+//! Recovery finds the newer side like this:
+//! - In WAL mode it compares salts. SQLite increments the first salt at each reset, and syncs it.
+//! - In a rollback mode it compares the change counter, which every transaction increments.
+//! - If the WAL is gone, or the end of the log names no WAL, the file is older if the log contains
+//!   its state. This is safe because the log is synced before a WAL is removed or truncated.
 //!
-//! Nothing here refuses to start the node; a database that cannot be opened stays alone with its error.
+//! Recovery never stops the node from starting. A database that cannot be opened fails alone.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,9 +1,13 @@
-//! Puts a page copy in the place of what is here: once the log has begun anew where it leads, it must come to its end.
+//! Installs a snapshot. Once the log is reset to its position, the installation must finish.
 //!
-//! INV-COPY-1: from before the log lets go of what was here until the files have the copy, the copy is durable, and a mark tells where it
-//! leads. A start finishes it, and so does a node that is asked what it has or is to be the primary, should a full disk have kept it from
-//! the files: the sender may be gone, and half of a copy over the old state is no state at all. Until then the node is in no history
-//! to another primary, which sends what it has: it must not count as level with that, and come to the old copy later.
+//! INV-COPY-1: the snapshot is durable, and a marker holds its position, from before the log drops
+//! the old state until the files have the snapshot.
+//!
+//! The sender may be gone, and half a snapshot over the old state is not a valid state. So recovery
+//! finishes an interrupted installation. After a full disk, a node also finishes it before it
+//! reports its position or becomes the primary. Until then another primary sees the node as outside
+//! its history, and sends its own state. Otherwise the node could count as caught up, and install
+//! the old snapshot later.
 
 use std::collections::BTreeMap;
 use std::fs::File;

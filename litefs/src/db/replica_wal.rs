@@ -1,7 +1,8 @@
-//! On a replica we are the writer of the WAL: transactions become frames, and readers are neither blocked nor block.
+//! Writes the WAL on a replica. Transactions become frames, so readers and replication never block
+//! each other.
 //!
-//! Held for as long as a program has the database open, all as open-file-description locks on files opened through
-//! the mount, so that they conflict with SQLite's:
+//! litefs holds these locks while a program has the database open. They are open-file-description
+//! locks on files opened through the mount, so they conflict with SQLite's locks.
 //!
 //! | file | lock | why |
 //! |---|---|---|
@@ -9,9 +10,11 @@
 //! | `-shm` | DMS, shared | no program truncates the index |
 //! | `-shm` | WRITE and CKPT, exclusive | no program writes, checkpoints, or rebuilds the index (INV-DB-4) |
 //!
-//! Where the kernel caches the files (passthrough off), it is told of new bytes before the index leads a reader to them.
+//! Without passthrough the kernel caches the files. litefs tells it about new bytes before the
+//! index leads a reader to them.
 //!
-//! This serves a database of any journal mode: where a WAL exists, SQLite reads through it whatever the header says.
+//! This works for every journal mode: SQLite reads through an existing WAL whatever the header
+//! says.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};

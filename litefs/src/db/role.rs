@@ -1,17 +1,17 @@
-//! A database changes hands while programs have it open: from their writer to ours, and back.
+//! Changes the role of a database while programs have it open.
 //!
 //! ```text
-//! primary ──fence: SQLite's locks for writers are ours, all is captured──▶ replica
-//! replica ──promote: our WAL is as SQLite would have left it, locks are given back──▶ primary
+//! primary ──fence: litefs takes SQLite's write locks, and captures everything──▶ replica
+//! replica ──promote: litefs leaves the WAL as SQLite would, and unlocks──▶ primary
 //! ```
 //!
-//! What holds:
-//! - INV-ROLE-1: a database is a replica's only while we hold the lock that a writer needs, or nobody has it open; and all
-//!   that was committed before is in the log;
-//! - INV-ROLE-2: no lock is waited for with the lock of `Inner` held, and the mount is not called with it: a program that
-//!   has SQLite's lock may be waiting for us in a hook;
-//! - INV-ROLE-3: who has a database open keeps it open: it gets SQLITE_BUSY for a write while the database is a replica's,
-//!   and can write when it is not.
+//! Invariants:
+//! - INV-ROLE-1: a database has the replica role only while litefs holds the write lock, or no
+//!   program has it open. All earlier commits are in the log by then.
+//! - INV-ROLE-2: a thread that holds the lock of `Inner` neither waits for a lock nor calls into
+//!   the mount. A program that holds SQLite's lock may be waiting for litefs in a hook.
+//! - INV-ROLE-3: a program keeps its connection. Its writes get SQLITE_BUSY while the database has
+//!   the replica role, and are allowed otherwise.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;

@@ -1,8 +1,9 @@
-//! Copies the pages of a database to a node that has none, or another history, while programs go on writing.
+//! Copies a database to a node that lacks it or has another history, while programs keep writing.
 //!
-//! The sender holds no lock of SQLite's. It pins a position in the log, then reads pages as they are; what changed
-//! since the pin is in the log, and what it read in the middle of a change is found by its checksum and sent again.
-//! The receiver puts the log's ranges on top and has the state of `end`, checked by its checksum.
+//! The sender holds none of SQLite's locks. It pins a position in the log, and then reads the pages
+//! as they are. The log has every change since the pin. A page that was read in the middle of a
+//! change fails its checksum and is sent again. The receiver applies the log's ranges on top,
+//! reaches the state at `end`, and verifies its checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};

@@ -1,15 +1,16 @@
-//! Files that have the name of a database and are no whole database. INV-FILE-2: nothing of them is
-//! sent to other nodes.
+//! Files that have the name of a database but are not a whole database.
 //!
-//! | what has the name | what becomes of the database |
+//! INV-FILE-2: no part of such a file is sent to other nodes.
+//!
+//! | the file | effect on the database |
 //! |---|---|
-//! | a file that a program copies there just now | nothing, until the copy has ended |
-//! | an empty file | it is dropped, unless something is written within [`REPLACED_AFTER`] |
-//! | a part of a database: its header says more pages | other nodes keep what they have; the log names the file |
-//! | a file that SQLite cannot read: encrypted, compressed, a placeholder | it counts as replaced after [`REPLACED_AFTER`]: dropped on other nodes, and the file stays as it is |
+//! | is still being copied | none, until the copy ends |
+//! | is empty | dropped, unless the file is written within [`REPLACED_AFTER`] |
+//! | has fewer pages than its header says | other nodes keep their state; the log names the file |
+//! | is unreadable to SQLite: encrypted, compressed, a placeholder | dropped on other nodes after [`REPLACED_AFTER`]; the file stays |
 //!
-//! A program that copies opens the file to write it alone (`O_WRONLY`). An SQLite library never
-//! does, for it has to read pages too.
+//! A copying program opens the file with `O_WRONLY`. SQLite never does, because it also reads
+//! pages.
 
 use std::time::{Duration, Instant};
 

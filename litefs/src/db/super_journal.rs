@@ -4,10 +4,11 @@
 //! a.db-mj0A1B2C9FF   lists ─▶ a.db-journal, b.db-journal   each names it
 //! its removal is the commit; the journals are removed afterwards
 //! ```
-//! INV-SUPER-1: it is when the super-journal goes, and not when the journals do, that such a transaction can still be refused: SQLite
-//! ignores what comes of removing them.
+//! INV-SUPER-1: the removal of the super-journal is the last moment at which such a transaction can
+//! be refused. SQLite ignores errors from removing the journals.
 //!
-//! The names in these files are those that a program sees; it may see the mount, or a part of it, elsewhere than we do.
+//! These files hold paths as the program sees them. The program may see the mount, or a part of it,
+//! at another path than litefs does.
 
 use std::ffi::OsStr;
 use std::fs::File;

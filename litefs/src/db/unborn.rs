@@ -1,10 +1,15 @@
-//! A database that is not there yet: SQLite makes an empty file when it opens one, and fills it by the first transaction.
+//! A database that does not exist yet. SQLite creates an empty file when it opens one, and the
+//! first transaction fills it.
 //!
-//! INV-ROLE-4: on a node that is not the primary we hold RESERVED and PENDING of such a file. Whatever a program does with it
-//! then gets SQLITE_BUSY after its busy timeout, or goes on once this node is the primary, or the database has come from there:
-//! it comes into the very file that programs have open. RESERVED alone would let them read that there are no tables, and then
-//! `PRAGMA journal_mode` and `CREATE TABLE IF NOT EXISTS` do not wait, or wait in vain; without a journal the first write would be
-//! SQLITE_CANTOPEN at once.
+//! INV-ROLE-4: on a node that is not the primary, litefs holds RESERVED and PENDING on such a file.
+//!
+//! Every statement then waits, and gets SQLITE_BUSY after the busy timeout. It proceeds once this
+//! node is the primary, or once the database has arrived from the primary. The pages arrive in the
+//! same file that programs have open.
+//!
+//! RESERVED alone would let programs read an empty schema. `PRAGMA journal_mode` and `CREATE TABLE
+//! IF NOT EXISTS` would then not wait, or wait without success. Without a journal, the first write
+//! would fail at once with SQLITE_CANTOPEN.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;

@@ -1,5 +1,6 @@
-//! Takes a database from its writers though its file cannot be opened: for one (`chattr +i`), the
-//! node keeps the role of the primary for all others otherwise.
+//! Revokes writes to a database whose file cannot be opened, for example after `chattr +i`.
+//!
+//! Without this, one such file would block the handoff of all other databases.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! The node as its HTTP API sees it.
+//! Implements the node's side of the HTTP API.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -1,8 +1,8 @@
-//! Watches over the directory below the mount: what programs write there is seen by no other
-//! program, and replicated nowhere.
+//! Watches the directory below the mount. Files written there are hidden from other programs, and
+//! are not replicated.
 //!
-//! Where it can be made immutable ([`fuse::BareDir`]), such a program gets an error. Elsewhere all
-//! that can be done is to say so.
+//! Where the directory can be made immutable ([`fuse::BareDir`]), such a write fails. Elsewhere the
+//! node can only log it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

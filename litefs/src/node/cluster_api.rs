@@ -1,4 +1,4 @@
-//! The node's part in elections as its HTTP API sees it.
+//! Implements the HTTP API for elections and membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

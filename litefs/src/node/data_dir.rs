@@ -1,4 +1,4 @@
-//! The data directory: where what is kept, and whether what was written last is still there.
+//! The data directory: its layout, and whether the writes of the last session survived.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};

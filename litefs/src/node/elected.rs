@@ -1,4 +1,4 @@
-//! What a node that elects its primary has running: Raft, the loop that follows it, and the guard of the lease.
+//! The tasks of a node that elects its primary: Raft, the election loop, and the lease guard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};

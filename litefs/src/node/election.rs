@@ -1,16 +1,17 @@
-//! Follows what the cluster elects: takes over, gives up, follows.
+//! Acts on the result of each election: the node takes over, steps down, or follows.
 //!
 //! ```text
-//! elected ─▶ fence a quorum, hear what it has ─▶ fetch what is newer there ─▶ open for writes ─▶ tell the others
-//! lease over, or a higher epoch seen ─▶ take the right to write from all programs
-//! another leads ─▶ follow it
+//! elected ─▶ fence a quorum, collect positions ─▶ fetch newer data ─▶ grant writes ─▶ announce
+//! lease over, or a higher epoch seen ─▶ revoke writes from all programs
+//! another node leads ─▶ follow it
 //! ```
 //!
-//! What holds:
-//! - INV-ELECT-1: writes are opened only in an epoch of which a quorum of voters takes nothing older, and with the most
-//!   advanced copies among those (`takeover`);
-//! - INV-ELECT-2: a thread of its own, which waits for nothing but the clock and the locks, ends a tenure when its lease does;
-//! - INV-ELECT-3: a node votes only once it has had, on disk, all that the primary had (`members`).
+//! Invariants:
+//! - INV-ELECT-1: a primary grants writes only after a quorum of voters refuses all older epochs,
+//!   and after it has the most advanced copies among them (`takeover`).
+//! - INV-ELECT-2: a dedicated thread ends the primary's role when its lease ends. That thread waits
+//!   only for the clock and the locks.
+//! - INV-ELECT-3: a node votes only after it has caught up with the primary on disk (`members`).
 
 mod handoff;
 

@@ -1,18 +1,17 @@
-//! Programs that never give SQLite's lock back are cut off from a database that is not theirs to
-//! write any more.
+//! Cuts off programs that never release SQLite's lock, once they may no longer write the database.
 //!
 //! ```text
-//! not fenced, and a program holds it for good ──PATIENCE──▶ its files are frozen, copies take their places ──▶ fenced
+//! a program keeps its lock ──PATIENCE──▶ its files are frozen, copies replace them ──▶ fenced
 //! ```
 //!
-//! The program gets an I/O error for its next commit, and has to open the database again. What it
-//! had committed until then is captured from the copies, and kept apart if the cluster does not
-//! have it.
+//! The program's next commit fails with an I/O error, and it has to reopen the database. Its
+//! earlier commits are captured from the copies. If the cluster lacks them, they are kept as
+//! diverged transactions.
 //!
-//! INV-FENCE-1: such a program commits for `PATIENCE`, and the time that its cutting off takes,
-//! where the role is lost.
+//! INV-FENCE-1: after the node loses its role, such a program can commit for `PATIENCE` plus the
+//! time that cutting it off takes.
 //!
-//! Programs in a transaction of the usual kind are waited for: they give their lock back at its
+//! The node waits for programs in ordinary transactions, because they release their lock at the
 //! end.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What the winner of an election lacks, it fetches from nodes that are not primary: both sides of that.
+//! Both sides of the fetch in a takeover: the winner gets missing transactions from other nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;

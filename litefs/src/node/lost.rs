@@ -1,4 +1,4 @@
-//! What is kept of histories that lost, as the node's HTTP API, metrics and events see it.
+//! Exposes diverged transactions through the HTTP API, metrics and events.
 
 use std::io::Cursor;
 use std::sync::Arc;

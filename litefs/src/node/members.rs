@@ -1,11 +1,13 @@
-//! How nodes find each other, and become members.
+//! How nodes find each other and become members.
 //!
-//! A node without Raft's files looks at its peers. If one is a member of a cluster, it follows that cluster's primary and
-//! asks to be taken in, which happens once it has all that the primary has (INV-ELECT-3). If none is, and all have
-//! answered, one of them begins a cluster of itself, and the others join it (`beginning`).
+//! A node without Raft's files asks its peers. If a peer belongs to a cluster, the node follows
+//! that cluster's primary and asks to join. It becomes a voter once it has caught up (INV-ELECT-3).
+//! If all peers answer and none belongs to a cluster, one node creates a cluster and the others
+//! join it (`beginning`).
 //!
-//! Who was removed knows it from the primary, which lists it no more: it follows as long as it runs, and asks to be taken
-//! in only once it is invited (`litefs cluster add`). A node joins no cluster but its own, whoever invites it.
+//! A node learns that it was removed when the primary no longer lists it. It keeps following, and
+//! asks to join again only after `litefs cluster add`. A node never joins a cluster other than its
+//! own, even when invited.
 
 mod beginning;
 

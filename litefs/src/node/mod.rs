@@ -1,7 +1,8 @@
-//! One running node: store, mount, API and programs, from start to end.
+//! Starts and stops one node: its store, mount, API and programs.
 //!
-//! Start: lock the data directory, remove a dead mount, open every database, mount, follow or serve, and once the
-//! node has what its primary has, run the programs. End: programs, API, capture of what is left, unmount, sync.
+//! A starting node locks the data directory, removes a dead mount, opens every database, and
+//! mounts. It then follows or serves, and runs the programs once it has caught up. A stopping node
+//! ends the programs and the API, captures the remaining commits, unmounts, and syncs.
 
 mod api;
 mod below;

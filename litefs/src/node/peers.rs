@@ -1,4 +1,4 @@
-//! Requests to other nodes: Raft's messages, and what the winner of an election and who joins asks.
+//! Requests to other nodes: Raft's messages, and the requests of a takeover or a join.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! The store as replication sees it: what a primary sends and what a replica takes.
+//! Connects the store to replication: the source on a primary, and the sink on a replica.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The node as its HTTP proxy sees it.
+//! Implements the node's side of the HTTP proxy.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,13 @@
-//! Commits that return once a majority of the voters has them on disk, or all but so many (`decide::backlog`).
+//! Makes commits wait until a majority of the voters has them on disk, or until the backlog is
+//! within its bound (`decide::backlog`).
 //!
-//! What holds:
-//! - INV-QUORUM-1: which acknowledgements count (`decide::acks`);
-//! - INV-QUORUM-2: this node counts as one once its own log is on disk;
-//! - INV-QUORUM-3: as long as a node does not know the cluster's settings, commits wait;
-//! - INV-QUORUM-4: while voters change, a commit is on a majority of the present ones and of those to come, and what was
-//!   committed before is too before the change begins (`members`): the new ones may be the only ones asked later.
+//! Invariants:
+//! - INV-QUORUM-1: `decide::acks` defines which acknowledgements count.
+//! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk.
+//! - INV-QUORUM-3: commits wait while the node does not know the cluster's settings.
+//! - INV-QUORUM-4: while the voters change, a commit needs a majority of both the old and the new
+//!   voters. Earlier commits reach both majorities before the change begins (`members`), because a
+//!   later takeover may ask only the new voters.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

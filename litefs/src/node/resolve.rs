@@ -1,4 +1,4 @@
-//! Which nodes a peer of `lease.peers` stands for: itself, or all that its name has in DNS.
+//! Resolves an entry of `lease.peers` to nodes: the address itself, or every record of a DNS name.
 //!
 //! | host | asked for | nodes |
 //! |---|---|---|

@@ -1,10 +1,10 @@
-//! The node becomes primary and replica while it runs: all databases with it.
+//! Switches a running node, with all its databases, between primary and replica.
 //!
-//! Each time that it becomes the primary is a *turn* of its own. An epoch can have several: the
-//! lease may end and come back.
+//! Each time that the node becomes the primary is a *turn*. An epoch can have several turns,
+//! because the lease may end and come back.
 //!
-//! INV-ROLE-8: a thread that ends a turn names it, and a newer turn goes on. Between the decision
-//! and the act the node may have been elected again.
+//! INV-ROLE-8: a thread that ends a turn names that turn, and leaves a newer turn running. The node
+//! may have been elected again between the decision and the action.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! The cluster as this node sees it: what `GET /v1/status` answers. Asking is here, [`put_together`] decides.
+//! Builds the answer of `GET /v1/status`: asks all nodes, then calls [`put_together`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is done from time to time while a node runs.
+//! The periodic maintenance of a running node.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How long commits wait for other nodes: measured around whoever makes them wait.
+//! Measures how long commits wait for other nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Answers of the proxy itself: each says what is wrong and what to do, as those of the node's API do.
+//! The proxy's own error responses. Like those of the API, each names the problem and the remedy.
 
 use hyper::header::{self, HeaderValue};
 use hyper::{Response, StatusCode};

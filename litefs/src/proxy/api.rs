@@ -1,11 +1,12 @@
-//! The proxy's part of the node's port: forwarded requests, and waiting for clients that do not come through the proxy.
+//! The proxy's routes on the node's port: forwarded requests, and waits for clients that bypass the
+//! proxy.
 //!
 //! | route | what |
 //! |---|---|
 //! | any, with the header `litefs-forward` | a request of another node's client, for this node's program |
 //! | `GET /v1/wait?db=&pos=&timeout=` | waits until the database is at a position here |
 //! | `GET /v1/wait?db=&consistency=&timeout=` | waits until a read here would be `eventual`, `bounded=DURATION` or `strong` |
-//! | `GET /v1/positions?db=` | where databases are, by the primary's word |
+//! | `GET /v1/positions?db=` | the positions of databases, confirmed by the primary |
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Bodies on their way through, chunk by chunk: nothing is held but the first 64 KiB of a request, for a second try.
+//! Streams bodies chunk by chunk. Only the first 64 KiB of a request are buffered, for a retry.
 
 use std::error::Error;
 use std::future::Future;

@@ -1,7 +1,8 @@
-//! Where the primary is, by its own word: what `strong` and `bounded` go by.
+//! Asks the primary for its positions, for `strong` and `bounded` reads.
 //!
-//! An answer says where the databases were at some moment after the question. Who was at all of that since then is no older
-//! than the question; so it needs no clock but this node's own, and a stream that is late is not believed.
+//! The answer gives the positions at some moment after the request was sent. A node that has
+//! reached them is at least as fresh as the request. So only this node's clock is needed, and a
+//! delayed stream cannot make a read look fresh.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,8 +1,9 @@
 //! The cookies in which browsers carry a token.
 //!
-//! A browser asks for several things at once, and keeps what the last answer says, which need not be the latest. So cookies of
-//! different positions have different names, and an answer takes away those that came with its request: its own covers them.
-//! All together they are what the browser has seen (INV-PROXY-4).
+//! A browser sends several requests at once and keeps the cookie of the last response, which need
+//! not be the newest. So cookies of different positions have different names. A response deletes
+//! the cookies that came with its request, because its own cookie covers them. Together the cookies
+//! cover everything that the browser has seen (INV-PROXY-4).
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderValue};

@@ -1,19 +1,22 @@
-//! What the proxy does with a request.
+//! Routes a request to the local program or to the primary. A request is forwarded at most once.
 //!
 //! ```text
 //! passthrough ─────────────────────────────────────────────▶ program
 //! read ─▶ is this node current enough? ──yes───────────────▶ program
 //!             └─no, and waiting did not help─┐
 //! write ─▶ is this node primary? ──yes───────┼─────────────▶ program
-//!             └─no───────────────────────────┴▶ primary's node ─▶ its program       forwarded once, never twice
+//!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! What holds:
-//! - INV-PROXY-1: a request that may change something reaches a program at most once. It is sent again only if nobody listened,
-//!   or if a node says with a mark that its program has not seen it.
-//! - INV-PROXY-2: the position that an answer carries contains whatever the program had committed or read when it answered.
-//! - INV-PROXY-3: a token is lowered only by the primary, in a tenure not older than the token's.
-//! - INV-PROXY-4: no answer takes from a browser what another gave it that its own does not cover, in whichever order they arrive.
+//! Invariants:
+//! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
+//!   resends it only if nothing was listening, or if a node marks it as not seen by its program.
+//! - INV-PROXY-2: the position in a response covers everything that the program had committed or
+//!   read when it answered.
+//! - INV-PROXY-3: only the primary lowers a token, and only in an epoch at least as new as the
+//!   token's.
+//! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
+//!   it. This holds for any order of arrival.
 
 use std::net::IpAddr;
 use std::sync::Arc;

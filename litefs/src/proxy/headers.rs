@@ -1,4 +1,4 @@
-//! Headers on their way through: what belongs to one connection only, whose request it is, and the cookies.
+//! Handles hop-by-hop headers, the headers that identify the client, and cookies.
 
 use std::net::IpAddr;
 

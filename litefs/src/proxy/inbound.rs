@@ -1,4 +1,4 @@
-//! A request as it came, ready to be sent on: to the program, or to the node that is primary.
+//! An incoming request, prepared for sending to the program or to the primary.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a read promises: how much a client asks for, request by request.
+//! The consistency levels that a client can choose for each read.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,12 +1,16 @@
-//! The HTTP proxy in front of a program, by which any node takes any request.
+//! The HTTP proxy in front of a program. It lets any node accept any request.
 //!
 //! ```text
-//! client ─▶ server ─▶ inbound ─▶ handle ─┬─▶ program                         rules: what becomes of it
-//!             ▲                          └─▶ primary's node: api ─▶ handle    token, level: what a read is promised
-//!             └──────── upgrade ◀── answer + position ◀──────────┘            positions, confirm: when it is
+//! client ─▶ server ─▶ inbound ─▶ handle ─┬─▶ program
+//!             ▲                          └─▶ primary's node: api ─▶ handle
+//!             └──────── upgrade ◀── answer + position ◀──────────┘
 //! ```
-//! A client carries along what it has seen, as a cookie or a header ([`token`]); a read waits for it, or goes to the primary.
-//! `/v1/wait` is the same for clients that do not speak HTTP to the program. docs/proxy.md; DESIGN section 8.
+//! `rules` classifies a request. `token` and `level` say how fresh a read must be, and `positions`
+//! and `confirm` wait until it is.
+//!
+//! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
+//! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
+//! that do not speak HTTP to the program. See docs/proxy.md.
 
 mod answer;
 mod api;

@@ -1,4 +1,4 @@
-//! What the proxy needs of the node it is part of.
+//! The interface that the proxy needs from its node.
 
 use std::future::Future;
 use std::pin::Pin;

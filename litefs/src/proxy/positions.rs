@@ -1,7 +1,7 @@
-//! Where the databases of this node are, and waiting until they are somewhere.
+//! Reads the positions of this node's databases, and waits for them to advance.
 //!
-//! The commit path tells nobody while nobody waits: the first who does subscribes, and a task passes on that something
-//! moved until the last has gone.
+//! Commits notify nothing while no request waits. The first waiter subscribes to changes, and a
+//! task relays them until the last waiter has left.
 
 use std::sync::Arc;
 use std::time::Duration;

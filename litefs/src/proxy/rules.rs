@@ -1,4 +1,4 @@
-//! What becomes of a request, by its method and path alone.
+//! Classifies a request by its method and path alone.
 
 use hyper::Method;
 

@@ -1,7 +1,8 @@
-//! The proxy's own port: HTTP/1.1, and HTTP/2 for clients that begin with it.
+//! The proxy's listener: HTTP/1.1, and HTTP/2 with prior knowledge.
 //!
-//! What a client may cost: a descriptor and a few kilobytes while it is silent; headers of 64 KiB; and of its body what is on
-//! its way. Who is slower than the timeouts allow is cut off.
+//! An idle client costs a descriptor and a few kilobytes. An active one adds up to 64 KiB of
+//! headers, and the part of its body that is in transit. A client that exceeds a timeout is
+//! disconnected.
 
 use std::future::Future;
 use std::io;

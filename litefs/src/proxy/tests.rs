@@ -1,4 +1,4 @@
-//! The proxy of a node that is made up, in front of a program that does what a test says.
+//! Tests the proxy with a fake node and a scripted program.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

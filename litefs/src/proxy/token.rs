@@ -1,11 +1,12 @@
-//! What a client has seen: a position per database, as text that a cookie, a header and a URL can carry.
+//! A client's token: the position that it has seen in each database, as text that fits a cookie, a
+//! header or a URL.
 //!
 //! ```text
-//! app.db:000000000000001f/9c1f5ac3a81f3f4e@3~tenants/7.db:...      by name; TXID, checksum, tenure in hex
-//! 000000000000001f                                                 LiteFS's, where the proxy has one database
+//! app.db:000000000000001f/9c1f5ac3a81f3f4e@3~tenants/7.db:...   name, TXID, checksum, epoch (hex)
+//! 000000000000001f                                              LiteFS's form, for one database
 //! ```
-//! The tenure is what tells histories apart: a transaction of an older one, which a newer one does not have, was lost.
-//! Where tenure and TXID are equal, the checksum tells.
+//! The epoch distinguishes histories. A transaction of an older epoch was lost if the newer epoch
+//! does not have it. If epoch and TXID are equal, the checksum decides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Answers on their way back, and connections that become something else: WebSockets above all.
+//! Returns responses to clients, and relays upgraded connections such as WebSockets.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Records of a log in a file of their own, in the form of a segment, for a branch that is let go.
+//! Copies diverged records of a log into a separate file, in the format of a segment.
 
 use std::fs::File;
 use std::io;

@@ -1,3 +1,5 @@
+//! The errors of the log.
+
 use std::io;
 use std::path::PathBuf;
 

@@ -1,3 +1,5 @@
+//! Compacts the log and applies its retention.
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;

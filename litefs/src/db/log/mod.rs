@@ -4,20 +4,20 @@
 //! append ──> log/<first txid>.seg ... log/<first txid>.seg      records as captured, the last one grows
 //!                      │ maintain: compact
 //!                      v
-//!            ltx/<min>-<max>.ltx ...                             standard LTX files, nothing of ours in them
+//!            ltx/<min>-<max>.ltx ...                             plain standard LTX files
 //!                      │ maintain: retention
 //!                      v
 //!                   removed          damaged or unreachable files ──> quarantine/, never removed here
 //! ```
 //!
-//! What holds, oldest file to newest, sealed files before segments:
+//! Invariants, from the oldest file to the newest (sealed files come before segments):
 //!
 //! | name | rule |
 //! |---|---|
 //! | INV-LOG-1 | each record begins where the one before ends: `min_txid = max_txid + 1`, `pre = post` |
 //! | INV-LOG-2 | `base() <= end().max_txid`, and every transaction in between can be read |
 //! | INV-LOG-3 | a segment is durable before the next one gets its first record |
-//! | INV-LOG-4 | a record that comes after a file is durable, and in a segment, before the file is sealed or let go |
+//! | INV-LOG-4 | before a file is sealed or deleted, a later record is durable in a segment |
 //!
 //! So only the last segment can have a torn tail, and a fault elsewhere is damage. Epoch and WAL
 //! cursor of the end are never lost to sealing.

@@ -1,3 +1,5 @@
+//! Opens a log, and recovers it from a torn tail or from damage.
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 

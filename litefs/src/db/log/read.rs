@@ -1,3 +1,5 @@
+//! Reads records from the log.
+
 use std::fs::File;
 use std::io;
 use std::path::Path;

@@ -1,3 +1,5 @@
+//! The record format of the log: docs/formats/log.md.
+
 use std::fmt;
 
 use bytes::Bytes;

@@ -1,3 +1,5 @@
+//! Segments: the files that records are appended to.
+
 use std::fs::File;
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! Whether a majority of the voters has a commit on disk.
+//! Decides whether a majority of the voters has a commit on disk.
 //!
-//! What holds:
-//! - INV-QUORUM-1: an acknowledgement counts only if it was given in the primary's own tenure, for bytes on disk, by a voter
-//!   that had all this tenure began with (INV-TAKEOVER-1 rests on it), and is of the primary's own history.
+//! INV-QUORUM-1: an acknowledgement counts only if all of these hold:
+//! - It was given in the primary's own epoch.
+//! - It covers bytes that are on disk.
+//! - The voter had everything that this epoch began with. INV-TAKEOVER-1 relies on this.
+//! - Its position is in the primary's own history.
 
 use std::collections::{BTreeSet, HashMap};
 

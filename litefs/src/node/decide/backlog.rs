@@ -1,8 +1,11 @@
-//! Commits that a majority does not have yet, where `durability: bounded` allows some.
+//! Tracks the commits that a majority does not have yet, for `durability: bounded`.
 //!
-//! INV-BOUNDED-1: when a commit returns, no more than so many transactions, none older than so long, lack a majority. What was
-//! there before those that are counted here, from an older tenure or another durability, counts too: a majority must have it.
-//! Who acknowledges has it if the position is one of those counted, since a shorter history need not be the beginning of ours.
+//! INV-BOUNDED-1: when a commit returns, the transactions that lack a majority are within the
+//! bounds on number and age.
+//!
+//! A majority must also have all transactions before the tracked ones: those of an older epoch or
+//! another durability. An acknowledgement proves this only if its position is a tracked one,
+//! because a shorter history need not be a prefix of the primary's.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,13 +1,15 @@
-//! Which of several new nodes begins the cluster that all of them will be members of.
+//! Decides which of several new nodes creates their cluster.
 //!
-//! Each node names others in its `lease.peers`, and the lists can differ. A node *reaches* those
-//! that it names, those that they name, and so on.
+//! Each node names others in its `lease.peers`, and the lists can differ. A node *reaches* the
+//! nodes that it names, the nodes that those name, and so on.
 //!
-//! INV-BEGIN-1: of two nodes that begin a cluster neither reaches the other. So lists that differ
-//! give one cluster, or none and a reason; they give two only where no list leads from one to the
-//! other. Proof: a node begins only if all candidates that it reaches reach it as well. So if one
-//! of two such nodes reaches the other, both reach the same candidates, and the same one of those
-//! is the first.
+//! INV-BEGIN-1: if two nodes each create a cluster, neither reaches the other. Lists that differ
+//! therefore give one cluster, or no cluster and a reason. They give two clusters only if no list
+//! leads from one to the other.
+//!
+//! Proof: a node creates a cluster only if every candidate that it reaches also reaches it. If one
+//! of two such nodes reaches the other, both reach the same candidates, so both choose the same
+//! first node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

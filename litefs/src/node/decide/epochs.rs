@@ -1,4 +1,4 @@
-//! What may be taken, begun and gone on with in which epoch.
+//! Decides what a node may accept, start and continue in each epoch.
 
 use super::mutation::mutated;
 use crate::mutants::{self, Mutant};

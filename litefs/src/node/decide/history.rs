@@ -1,4 +1,4 @@
-//! Whether one copy of a database goes on where another is.
+//! Decides whether one copy of a database continues the history of another.
 
 use crate::ltx::Pos;
 

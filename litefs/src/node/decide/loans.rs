@@ -1,11 +1,11 @@
-//! Who writes a database that its primary lends, and until when.
+//! Decides which node may write a lent database, and until when.
 //!
-//! What holds:
-//! - INV-LOAN-3: one node at a time has a database on loan, in one tenure; the primary takes it back once it has heard nothing
-//!   for [`TTL`], and the borrower, whose clock begins earlier, has ended it by then.
+//! INV-LOAN-3: one node at a time borrows a database, within one epoch. The primary takes it back
+//! after [`TTL`] of silence. The borrower's timer starts earlier, so the borrower has ended the
+//! loan by then.
 //!
-//! That nothing is lost or forked does not rest on this, nor on clocks: a commit is taken only where it begins at the primary's
-//! position (INV-LOAN-1).
+//! Safety depends neither on this rule nor on clocks. The primary accepts only a commit that starts
+//! at its own position, so nothing is lost or forked (INV-LOAN-1).
 
 use std::time::{Duration, Instant};
 

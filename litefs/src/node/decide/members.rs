@@ -1,4 +1,4 @@
-//! Who may be made a voter, and when.
+//! Decides when a node may become a voter.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! What a node decides in elections, takeovers and commits of a quorum: values in, values out, no I/O, no clock, no lock.
+//! A node's decisions about elections, takeovers and quorum commits. They use no I/O, clock or
+//! lock.
 //!
-//! The node runs these as they are, and so does the simulation (`node::sim`), under every fault it knows.
+//! The node and the simulation (`node::sim`) run this same code, the simulation under all its
+//! faults.
 
 pub(crate) mod acks;
 pub(crate) mod backlog;

@@ -1,4 +1,4 @@
-//! Places where a test can switch a rule off, to see that something notices; see `node::sim::mutants`.
+//! Lets a test switch a rule off, to check that the fault is detected. See `node::sim::mutants`.
 
 /// Says whether a test has put this fault in; `false` in every other build.
 #[cfg(test)]

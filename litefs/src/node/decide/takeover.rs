@@ -1,12 +1,17 @@
-//! Which node's copy of each database a new primary begins with: every decision, no I/O.
+//! Decides which node's copy of each database a new primary starts from, without I/O.
 //!
-//! What holds:
-//! - INV-TAKEOVER-1: a node that accepted the newest tenure (had all that its primary began with, on disk) is right over
-//!   one that did not, whatever their TXIDs: commits that a quorum acknowledged in that tenure are on such nodes only;
-//! - INV-TAKEOVER-2: among those the most advanced copy wins, by the tenure of its last transaction, then its TXID. A copy of
-//!   pages is of the tenure that sent it, which had begun with no less; a compacted range that ends the sender's history, of
-//!   the tenure that the sender knows. So what a quorum acknowledged is never of a lower tenure on who has it than it was;
-//! - INV-TAKEOVER-3: a database that none of those knows stays as it is on the winner.
+//! A node has *accepted* an epoch once it has on disk everything that the epoch's primary began
+//! with.
+//!
+//! Invariants:
+//! - INV-TAKEOVER-1: a node that accepted the newest epoch wins over one that did not, whatever
+//!   their TXIDs. Only such nodes hold the commits that a quorum acknowledged in that epoch.
+//! - INV-TAKEOVER-2: among those nodes the most advanced copy wins: first by the epoch of its last
+//!   transaction, then by TXID. A snapshot carries the epoch that sent it, which began with at
+//!   least that state. A compacted range that ends the sender's history carries the epoch that the
+//!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
+//!   has it.
+//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Gives the role of the primary to another voter while both run.
+//! Hands the role of the primary to another voter while both run.
 //!
 //! ```text
-//! take the right to write from all programs ─▶ the other has all ─▶ it leads ─▶ stay a replica
-//!                                                    └─ not in time ─▶ programs write here again
+//! revoke writes ─▶ the other node catches up ─▶ it leads ─▶ this node stays a replica
+//!                       └─ not in time ─▶ programs write here again
 //! ```
 
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
-//! A replica borrows databases from the primary for programs of its own.
+//! Borrows databases from the primary for programs on a replica.
 //!
 //! ```text
-//! ask the primary ─▶ come level by its stream ─▶ open to programs here ─▶ each commit: ask again
-//!                                                  └─▶ not wanted any more, or over: fence, send what is left, give back
+//! ask the primary ─▶ catch up by its stream ─▶ grant writes ─▶ send each commit to the primary
+//!                                                └─▶ unused or over: revoke, send the rest, return
 //! ```
 
 use std::collections::{HashMap, HashSet};

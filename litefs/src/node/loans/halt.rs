@@ -1,13 +1,16 @@
-//! The halt lock: byte 72 of `NAME-lock`, as in LiteFS. Who has it writes the database, on whatever node that is.
+//! The halt lock: byte 72 of `NAME-lock`, as in LiteFS. Its holder may write the database on any
+//! node.
 //!
-//! Locks stay in the kernel, which does not tell us of them. So on a replica the daemon has the byte locked itself, as one more
-//! program in the mount, while a program has the file open; `/proc/locks` shows who waits for it (adr/0011):
+//! Locks stay in the kernel, which does not report them to the daemon. So on a replica the daemon
+//! locks the byte itself, through the mount, while a program has the file open. `/proc/locks` shows
+//! whether a program waits for it (adr/0011).
 //!
 //! ```text
-//! ours ──somebody waits, and the primary lends the database──▶ theirs ──nobody has it any more──▶ ours, given back
+//! daemon ──a program waits, the primary lends──▶ program ──unlocked──▶ daemon, loan returned
 //! ```
-//! On the primary the byte is free, unless the database is lent: one program of all nodes has it at a time. Only a change of the
-//! primary can give it to a second one, as the new primary does not know who has it.
+//! On the primary the byte is free unless the database is lent. So one program in the cluster holds
+//! the lock at a time. Only a change of the primary can give it to a second program, because the
+//! new primary does not know the holder.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions};

@@ -1,7 +1,7 @@
-//! Databases that are written on a node which is not the primary: see `db::loan` for what holds, docs/write-forwarding.md for
-//! what users get.
+//! Write forwarding: a node that is not the primary borrows a database to write it.
 //!
-//! `lend` is the primary's side, `borrow` the other one, and `halt` makes a loan of a lock on `NAME-lock`.
+//! `lend` is the primary's side and `borrow` the replica's. `halt` turns a lock on `NAME-lock` into
+//! a loan. The invariants are in `db::loan`, and the user's view is in docs/write-forwarding.md.
 
 mod borrow;
 mod halt;

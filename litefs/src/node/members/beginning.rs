@@ -1,5 +1,5 @@
-//! A cluster that does not exist yet: this node finds all nodes that may belong to it, and begins
-//! it if that is its part.
+//! Finds all nodes that may belong to a new cluster, and creates the cluster if this node is
+//! chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
