@@ -79,6 +79,7 @@ kernels: setup
 test jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
+	@rm -f target/jepsen-runs.tsv
 	@other=$$(scripts/other-version) && other="--other $$other"; \
-	target/release/litefs-jepsen --litefs target/release/litefs $$other --record jepsen/runs.tsv matrix $(JEPSEN); \
+	target/release/litefs-jepsen --litefs target/release/litefs $$other --record target/jepsen-runs.tsv matrix $(JEPSEN); \
 	status=$$?; target/release/litefs-jepsen summary && exit $$status

@@ -135,12 +135,10 @@ enum Command {
     Faults,
     /// Lists the workloads.
     Workloads,
-    /// Renews the table of what was run in a page.
+    /// Sums up a file that --record wrote, as a table in Markdown.
     Summary {
-        #[arg(default_value = "jepsen/runs.tsv")]
+        #[arg(default_value = "target/jepsen-runs.tsv")]
         runs: PathBuf,
-        #[arg(default_value = "docs/TESTING.md")]
-        page: PathBuf,
     },
     #[command(hide = true)]
     Program(http::Args),
@@ -188,7 +186,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             db.busy_timeout(std::time::Duration::from_secs(10))?;
             println!("{}", serde_json::to_string(&workload::content(&db)?)?);
         }
-        Command::Summary { runs, page } => ledger::renew(runs, page)?,
+        Command::Summary { runs } => print!("{}", ledger::summary(runs)?),
         Command::Faults => {
             for fault in nemesis::FAULTS {
                 println!("{:<20} {}", fault.name, fault.says);
@@ -328,4 +326,27 @@ fn prepare(plan: &Plan) -> anyhow::Result<Option<String>> {
     interrupt::listen();
     os::own_mounts()?;
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_in_the_readme_is_understood() {
+        let mut count = 0;
+        for line in include_str!("../README.md").lines() {
+            let line = line.replace(
+                "make jepsen JEPSEN=",
+                "target/release/litefs-jepsen matrix ",
+            );
+            if line.starts_with("target/release/litefs-jepsen ") {
+                let words = line.split_whitespace().take_while(|word| *word != "#");
+                let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
+                assert!(parsed.is_ok(), "{line}: {parsed:?}");
+                count += 1;
+            }
+        }
+        assert!(count >= 5, "{count} commands found");
+    }
 }

@@ -1,4 +1,4 @@
-//! What was run so far: a line for each run in a file, and the table of it in the docs.
+//! Records each run as a line in a file, and sums such a file up as a table.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -12,10 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use crate::run::{Outcomes, Plan};
 
 const COLUMNS: &str = "day\tcommit\tworkload\tfault\tdurability\tnodes\tseconds\tseed\tfaults\tok\tfail\tinfo\tmissing\tkept\tanomalies";
-const BEGIN: &str = "<!-- runs -->\n";
-const END: &str = "<!-- /runs -->\n";
 
-/// Adds a run to a file of runs, which is made if it is not there. One that did not come to its end is an anomaly.
+/// Appends a run to a file, creating the file if needed. An aborted run counts as one anomaly.
 pub(crate) fn add(file: &Path, plan: &Plan, outcomes: Option<&Outcomes>) -> Result<()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _one = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,7 +102,7 @@ fn table(runs: &str) -> Result<String> {
         sum.kept += kept;
         sum.anomalies += anomalies;
     }
-    let mut text = "| durability | runs | hours of faults | faults | operations checked | acknowledged rows missing (kept apart) | anomalies |\n\
+    let mut text = "| durability | runs | hours of faults | faults | operations checked | acknowledged rows missing (kept as diverged) | anomalies |\n\
                     |---|---|---|---|---|---|---|\n"
         .to_owned();
     for (durability, sum) in sums {
@@ -117,42 +115,18 @@ fn table(runs: &str) -> Result<String> {
     Ok(text)
 }
 
-/// Puts the table of a file of runs where the marks are in a page.
+/// Returns the table for a file of runs.
 ///
 /// # Errors
-/// Whatever cannot be read, with its name; a page without marks.
-pub(crate) fn renew(runs: &Path, page: &Path) -> Result<()> {
-    let read =
-        |path: &Path| fs::read_to_string(path).with_context(|| format!("read {}", path.display()));
-    let table = table(&read(runs)?).with_context(|| runs.display().to_string())?;
-    let text = with_table(&read(page)?, &table).with_context(|| page.display().to_string())?;
-    fs::write(page, text).with_context(|| format!("write {}", page.display()))
+/// The file cannot be read, or has a line that is not a run.
+pub(crate) fn summary(file: &Path) -> Result<String> {
+    let runs = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
+    table(&runs).with_context(|| file.display().to_string())
 }
 
-fn with_table(page: &str, table: &str) -> Result<String> {
-    let parts = page.split_once(BEGIN).and_then(|(before, rest)| {
-        let (_, after) = rest.split_once(END)?;
-        Some(format!("{before}{BEGIN}{table}{END}{after}"))
-    });
-    parts.with_context(|| format!("there is no {BEGIN:?} with {END:?} after it"))
-}
-
-/// The version of the checkout. That runs are being recorded in it changes nothing.
+/// Returns the version of the checkout.
 fn commit() -> String {
-    let version = said(Command::new("git").args(["describe", "--always"]));
-    let mut changed = Command::new("git");
-    changed.args([
-        "status",
-        "--porcelain",
-        "-uno",
-        "--",
-        ":/",
-        ":(top,exclude)jepsen/runs.tsv",
-    ]);
-    match said(&mut changed).as_str() {
-        "-" => version,
-        _ => version + "-dirty",
-    }
+    said(Command::new("git").args(["describe", "--always", "--dirty"]))
 }
 
 #[cfg(test)]
@@ -183,14 +157,5 @@ mod tests {
         let error = table(&format!("{COLUMNS}\n2026-12-18\tabc\n")).expect_err("no run");
         assert!(error.to_string().starts_with("line 2"), "{error}");
         assert!(table("day\n").is_err());
-    }
-
-    #[test]
-    fn the_table_in_the_docs_is_that_of_the_runs() {
-        let top = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let runs = fs::read_to_string(top.join("runs.tsv")).expect("runs.tsv");
-        let page = fs::read_to_string(top.join("../docs/TESTING.md")).expect("TESTING.md");
-        let renewed = with_table(&page, &table(&runs).expect("table")).expect("marks");
-        assert!(renewed == page, "run: litefs-jepsen summary");
     }
 }
