@@ -203,6 +203,16 @@ impl Worker {
                     connection = keep(db, &error);
                 }
             }
+            if self
+                .database
+                .workload
+                .keeps_connections(&mut self.dice)
+                .is_some()
+            {
+                // An open connection in WAL mode would keep such a writer from its lock for ever.
+                connection = None;
+                std::thread::sleep(REOPEN);
+            }
         }
     }
 
