@@ -1,28 +1,31 @@
-//! Programs that outlive a daemon: they go on with the descriptors that the kernel serves, unseen by the next daemon.
+//! Cuts off programs that outlive a daemon. They keep descriptors that the next daemon cannot see.
 //!
-//! Kernel passthrough needs no daemon, so a program whose daemon was killed can still commit, and its locks are not those
-//! of programs that use the next mount. Both writing to one file would destroy it. So before the next mount:
+//! Passthrough needs no daemon, so a program can still commit after its daemon was killed. Its
+//! locks do not conflict with locks in the next mount, and two such writers would destroy the file.
+//! So litefs takes these steps before it mounts again:
 //!
-//! 1. the old files are made immutable, which ends writes through open descriptors: a commit fails with `SQLITE_IOERR`;
-//! 2. copies take their places, and what was committed until then is captured from them;
-//! 3. while such a program keeps a descriptor, it may not remove the companions of databases in the new mount: SQLite
-//!    does, when it closes, by the names that now stand for the new files.
+//! 1. It freezes the old files. A commit through an open descriptor fails with `SQLITE_IOERR`.
+//! 2. It puts copies in their places, and captures from the copies what was committed until then.
+//! 3. It ends reads of the old files (`frozen`, `mapped_index`), which would show old data for ever.
 //!
-//! What they read is ended as well (`frozen`): they would go on seeing the past.
+//! While such a program keeps a descriptor, it may not remove a WAL or journal in the new mount.
+//! SQLite would do that when it closes the database, by names that now stand for the new files.
 //!
 //! | name | rule |
 //! |---|---|
 //! | INV-SURV-1 | no inode of a database is written through two mounts |
-//! | INV-SURV-2 | what a survivor was told is committed is in the files that the new mount shows |
-//! | INV-SURV-3 | once the next mount is there, no read transaction begins on files of before |
+//! | INV-SURV-2 | the new mount shows every commit that was acknowledged to such a program |
+//! | INV-SURV-3 | once the next mount is there, no read transaction begins on the old files |
 //!
-//! Where files cannot be made immutable (not ext4, or no CAP_LINUX_IMMUTABLE) the node waits for the programs to end.
+//! Freezing takes ext4 and CAP_LINUX_IMMUTABLE. Without them the node waits for the programs to end.
 
 mod frozen;
+mod mapped_index;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::RawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -106,6 +109,8 @@ pub struct Survivor {
     pub program: String,
     /// The file, relative to the mount.
     pub path: PathBuf,
+    /// One of the program's descriptors for the file.
+    pub fd: RawFd,
 }
 
 impl std::fmt::Display for Survivor {
@@ -180,11 +185,14 @@ impl Survivors {
             return None;
         }
         let main = main_of(path);
-        if known.replaced.contains(&main) && has_removed_open(pid, &main) {
+        if known.replaced.contains(&main)
+            && let Some(fd) = descriptor_of_removed(pid, &main)
+        {
             return Some(Survivor {
                 pid,
                 program: program_of(pid),
                 path: main,
+                fd,
             });
         }
         if !known.pids.contains(&pid) {
@@ -203,16 +211,21 @@ fn program_of(pid: i32) -> String {
     name.trim_end().to_owned()
 }
 
-/// Returns whether a process has a file open that had a name in the mount, and has lost it.
-fn has_removed_open(pid: i32, path: &Path) -> bool {
+/// Finds a process's descriptor for a file that has lost its name in the mount.
+fn descriptor_of_removed(pid: i32, path: &Path) -> Option<RawFd> {
     let name = format!("/{} (deleted)", path.display());
     let mut all = fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
         .flatten()
         .flatten();
-    all.any(|fd| {
+    let entry = all.find(|fd| {
         fs::read_link(fd.path()).is_ok_and(|target| target.to_string_lossy().ends_with(&name))
-    })
+    })?;
+    descriptor_number(&entry)
+}
+
+fn descriptor_number(entry: &fs::DirEntry) -> Option<RawFd> {
+    entry.file_name().to_str()?.parse().ok()
 }
 
 fn process_of(thread: u32) -> Option<i32> {
@@ -247,7 +260,7 @@ pub fn find(mounts: &[MountRecord], mount_point: &Path) -> Vec<Survivor> {
         }
     }
     found.sort();
-    found.dedup();
+    found.dedup_by(|a, b| (a.pid, &a.path) == (b.pid, &b.path));
     found
 }
 
@@ -285,7 +298,9 @@ fn files_of(
             .lines()
             .find_map(|l| l.strip_prefix("mnt_id:"))
             .and_then(|id| id.trim().parse().ok());
-        if id.is_some_and(|id| ids.contains(&id)) {
+        if id.is_some_and(|id| ids.contains(&id))
+            && let Some(fd) = descriptor_number(&entry)
+        {
             // A mount that was detached is its own root.
             let path = target
                 .strip_prefix(mount_point)
@@ -296,6 +311,7 @@ fn files_of(
                 pid,
                 program: program_of(pid),
                 path,
+                fd,
             });
         }
     }
@@ -398,6 +414,18 @@ pub fn cut_off(
     let mains: BTreeSet<PathBuf> = found.iter().map(|s| main_of(&s.path)).collect();
     for main in mains {
         replace(&files.join(main), tmp, marker, may_write)?;
+    }
+    for survivor in found
+        .iter()
+        .filter(|s| s.path.to_string_lossy().ends_with("-shm"))
+    {
+        if let Err(error) = mapped_index::end(survivor) {
+            tracing::warn!(
+                %survivor, %error,
+                "cannot reach the wal-index of a program that outlived the daemon (that takes \
+                 CAP_SYS_PTRACE): without passthrough it may read old data until you restart it"
+            );
+        }
     }
     Ok(())
 }

@@ -38,14 +38,20 @@ pub(super) fn end_by_index(shm: &File) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
         read => read?,
     }
-    let Ok(header) = WalIndexHeader::decode_copies(&copies) else {
-        return Ok(()); // Who reads it tries to build it anew, which takes files that can be written.
-    };
-    let header = header.encode_to_be_refused();
-    copies[..HEADER_LEN].copy_from_slice(&header);
-    copies[HEADER_LEN..].copy_from_slice(&header);
-    // By one write, so that nobody sees half of it.
-    shm.write_all_at(&copies, 0)
+    // One write, so that no reader sees half of it.
+    refused_headers(&copies).map_or(Ok(()), |refused| shm.write_all_at(&refused, 0))
+}
+
+/// Both copies of the header of a wal-index.
+pub(super) type IndexHeaders = [u8; 2 * HEADER_LEN];
+
+/// Returns headers that SQLite refuses, in place of valid ones. Invalid headers need no change:
+/// SQLite tries to rebuild the wal-index then, and fails on the dead mount.
+pub(super) fn refused_headers(copies: &IndexHeaders) -> Option<IndexHeaders> {
+    let header = WalIndexHeader::decode_copies(copies)
+        .ok()?
+        .encode_to_be_refused();
+    Some(std::array::from_fn(|i| header[i % HEADER_LEN]))
 }
 
 /// Changes the header of a file whose copy is in its place, so that no transaction can begin on it.
