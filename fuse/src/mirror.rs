@@ -402,6 +402,10 @@ impl<V: Volume> Shared<V> {
             Some(Serve::Passthrough) if wanted == Serve::Direct => FopenFlags::FOPEN_DIRECT_IO,
             Some(Serve::Passthrough) => FopenFlags::empty(),
             Some(Serve::Direct) => FopenFlags::FOPEN_DIRECT_IO,
+            // The close of a reader need not wait until other programs' pages are written back.
+            _ if !want_write && !self.user_space_locks => {
+                FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH
+            }
             _ => FopenFlags::FOPEN_KEEP_CACHE,
         };
         Ok((flags, state.backing.clone()))

@@ -101,6 +101,11 @@ impl Invalidator {
         }
     }
 
+    /// Changes bytes of a file in the kernel's cache, and so in the programs that have mapped it.
+    pub fn overwrite_cached(&self, file: &KnownFile, offset: u64, data: &[u8]) {
+        self.send(|n| n.store(INodeNo(file.node.ino), offset, data));
+    }
+
     /// Returns the number that the kernel knows a backing path by, if it does.
     fn find(&self, path: &Path) -> Option<u64> {
         if path.as_os_str().is_empty() {

@@ -415,6 +415,7 @@ impl Db {
     /// # Errors
     /// Disk, log; or `Corrupt` if the log alone does not lead there: the primary sends the difference.
     pub fn finish_logged(&self, seen: u64) -> Result<(), DbError> {
+        self.check_for_foreign_writes()?;
         let mut inner = self.lock();
         let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
         if !self.is_primary() && inner.hidden.is_none() && is_current {

@@ -112,9 +112,7 @@ impl Db {
     pub(super) fn end_round(&self) {
         let mut inner = self.lock();
         inner.round_end = last_round(&inner);
-        if !self.node.shm_is_shared() {
-            inner.unseen = None; // the next WAL tells nothing about it
-        }
+        inner.unseen = None; // the next WAL tells nothing about it
     }
 
     /// Learns which round the WAL is in. If a program began it before the old one was known to be

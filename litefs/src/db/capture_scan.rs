@@ -16,7 +16,7 @@ use super::lost::{Losing, Reason};
 use super::stand_in::Found;
 use super::view::View;
 use super::{Db, DbError, Inner, Stamp};
-use crate::ltx::{PageSize, Pgno, page_checksum};
+use crate::ltx::{Checksum, PageSize, Pgno, page_checksum};
 use crate::sqlite::header::{DB_HEADER_LEN, DbHeader};
 use crate::sqlite::journal;
 
@@ -242,7 +242,7 @@ impl Db {
     /// # Errors
     /// Disk or log; the removal must then be refused (INV-DB-2).
     pub fn capture_last_of_wal(&self) -> Result<(), DbError> {
-        let is_in_file = self.wal_is_in_file()?;
+        let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
         self.end_round();
         self.sync_log()?;
         if !is_in_file {
@@ -250,6 +250,41 @@ impl Db {
             self.mark_replaced()?;
         }
         Ok(())
+    }
+
+    /// Leaves the last commit in doubt if other nodes have it, the wal-index never showed it, and
+    /// the database file has all commits before it (INV-HELD-2). Returns whether that is so.
+    fn doubt_abandoned_commit(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        let Some(unseen) = inner.unseen else {
+            return Ok(false);
+        };
+        let Some(file) = View::open(&self.paths, false)? else {
+            return Ok(false);
+        };
+        let sums = file
+            .checksums()
+            .map_err(DbError::io("read", &self.paths.main))?;
+        let is_abandoned = sums.total() == unseen.before.post_apply_checksum;
+        if is_abandoned {
+            self.doubt_unseen(&mut inner);
+        }
+        Ok(is_abandoned)
+    }
+
+    /// Returns the checksum of the database file alone. Reads only pages that the WAL has too.
+    fn checksum_without_wal(&self, inner: &Inner, view: &View) -> Result<Checksum, DbError> {
+        let io = || DbError::io("read", &self.paths.main);
+        let len = view.main().metadata().map_err(io())?.len();
+        let in_file = u32::try_from(len / u64::from(view.page_size.get())).unwrap_or(u32::MAX);
+        let mut of_file = inner.checksums.clone();
+        let mut page = vec![0; view.page_size.len()];
+        for pgno in view.wal_pages().filter(|p| p.get() <= in_file) {
+            view.page_in_file(pgno, &mut page).map_err(io())?;
+            of_file.set(pgno, page_checksum(pgno, &page));
+        }
+        of_file.truncate(in_file);
+        Ok(of_file.total())
     }
 
     /// Keeps the database as it is with its WAL, if that has transactions which the file has not:
@@ -265,23 +300,14 @@ impl Db {
         if inner.page_size != Some(view.page_size) || view.page_count != inner.page_count {
             return Ok(());
         }
-        let io = || DbError::io("read", &self.paths.main);
-        let len = view.main().metadata().map_err(io())?.len();
-        let in_file = u32::try_from(len / u64::from(view.page_size.get())).unwrap_or(u32::MAX);
-        let mut of_file = inner.checksums.clone();
-        let mut page = vec![0; view.page_size.len()];
-        for pgno in view.wal_pages().filter(|p| p.get() <= in_file) {
-            view.page_in_file(pgno, &mut page).map_err(io())?;
-            of_file.set(pgno, page_checksum(pgno, &page));
-        }
-        of_file.truncate(in_file);
-        if of_file.total() == inner.checksums.total() {
+        let of_file = self.checksum_without_wal(&inner, &view)?;
+        if of_file == inner.checksums.total() {
             return Ok(());
         }
         let fork = self.log.newest_first().map_while(Result::ok);
         let fork = fork
             .map(|record| record.meta.pre_apply_pos())
-            .find(|pos| pos.post_apply_checksum == of_file.total());
+            .find(|pos| pos.post_apply_checksum == of_file);
         self.keep_lost(&Losing {
             reason: Reason::Replaced,
             last: inner.pos,

@@ -1,19 +1,19 @@
-//! Turns committed WAL frames past the cursor into one range.
+//! Turns the committed WAL frames after the cursor into one range of the log.
 //!
-//! What is committed is what the wal-index says (`mxFrame`): a frame that no local reader can see is not published.
-//! Where there is no index, or one that nobody has open (`locking_mode=EXCLUSIVE` keeps its own in memory, beside what a
-//! dead program left), or where its bytes may still be in a program's memory (served from user space), the frames' own
-//! salts and checksums decide.
+//! The wal-index says which frames are committed (`live_index`). A frame that no local reader can
+//! see is not captured. If no program has a wal-index open, the salts and checksums of the frames
+//! decide, as they do for the next program. That includes `locking_mode=EXCLUSIVE`, which may keep
+//! its wal-index in private memory.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::Ordering;
 
 use super::capture_scan::MAX_RANGE_LEN;
 use super::commit::{KEEP_BUFFER, Range};
 use super::held::UNSIGNED;
 use super::large::Frames;
+use super::live_index::LiveHeader;
 use super::log::WalCursor;
 use super::{Db, DbError, Inner};
 use crate::ltx::{PageSize, Pgno};
@@ -98,29 +98,6 @@ impl Db {
             }
     }
 
-    /// Returns whether the wal-index in the backing file is the one that programs go by.
-    pub(super) fn trusts_index(&self) -> bool {
-        self.node.shm_is_shared() && self.is_index_open()
-    }
-
-    /// Counts a program in that has the wal-index open.
-    pub fn index_opened(&self) {
-        self.index_users.fetch_add(1, Ordering::AcqRel);
-    }
-
-    /// Counts it out.
-    pub fn index_closed(&self) {
-        let _ = self
-            .index_users
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
-    }
-
-    /// Returns whether a program has the wal-index open.
-    #[must_use]
-    pub fn is_index_open(&self) -> bool {
-        self.index_users.load(Ordering::Acquire) > 0
-    }
-
     /// Returns whether it is plain at a glance that everything committed so far is captured. Does not wait: while something is
     /// captured, it is not plain.
     #[must_use]
@@ -139,31 +116,29 @@ impl Db {
                 inner.stamp == Some(super::Stamp::from(&main))
             });
         }
-        if !self.trusts_index() {
-            return false;
+        if !self.node.shm_is_shared() {
+            return false; // reading the wal-index may wait
         }
         let Some((cursor, change)) = inner.index_change.filter(|(c, _)| inner.cursor == Some(*c))
         else {
             return false;
         };
-        self.index_header()
-            .and_then(Result::ok)
-            .is_some_and(|index| {
-                index.mx_frame == cursor.frame_no
-                    && index.change == change
-                    && (index.salts.0, index.salts.1) == (cursor.salt1, cursor.salt2)
-            })
+        let Ok(LiveHeader::Valid(index)) = self.live_header() else {
+            return false;
+        };
+        index.mx_frame == cursor.frame_no
+            && index.change == change
+            && (index.salts.0, index.salts.1) == (cursor.salt1, cursor.salt2)
     }
 
     pub(super) fn capture_wal_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
-        let trust_index = self.trusts_index();
-        while self.capture_wal_step(inner, trust_index)? == Step::More {}
+        while self.capture_wal_with(inner, |header| self.committed_extent(header))? == Step::More {}
         Ok(())
     }
 
     /// Captures what the frames themselves say is committed: a wal-index that a power cut left is of another time.
     pub(super) fn capture_wal_by_frames(&self, inner: &mut Inner) -> Result<(), DbError> {
-        while self.capture_wal_step(inner, false)? == Step::More {}
+        while self.capture_wal_with(inner, |_| Ok(Some(Extent::Frames)))? == Step::More {}
         Ok(())
     }
 
@@ -175,21 +150,17 @@ impl Db {
     ) -> Result<(), DbError> {
         inner.index_change = None;
         while self.capture_wal_with(inner, |header| {
-            (index.salts == header.salts).then_some(Extent::Index(index))
+            Ok((index.salts == header.salts).then_some(Extent::Index(index)))
         })? == Step::More
         {}
         inner.index_change = None;
         Ok(())
     }
 
-    fn capture_wal_step(&self, inner: &mut Inner, trust_index: bool) -> Result<Step, DbError> {
-        self.capture_wal_with(inner, |header| self.committed_extent(header, trust_index))
-    }
-
     fn capture_wal_with(
         &self,
         inner: &mut Inner,
-        extent: impl Fn(&WalHeader) -> Option<Extent>,
+        extent: impl Fn(&WalHeader) -> Result<Option<Extent>, DbError>,
     ) -> Result<Step, DbError> {
         if inner.wal.is_none() {
             if std::fs::metadata(&self.paths.main).map_or(0, |m| m.len()) == 0 {
@@ -215,7 +186,7 @@ impl Db {
         &self,
         inner: &mut Inner,
         wal: &File,
-        extent: impl Fn(&WalHeader) -> Option<Extent>,
+        extent: impl Fn(&WalHeader) -> Result<Option<Extent>, DbError>,
     ) -> Result<Step, DbError> {
         let io = || DbError::io("read", &self.paths.wal);
         let mut head = [0; WAL_HEADER_LEN];
@@ -225,7 +196,7 @@ impl Db {
         let Ok(header) = WalHeader::decode(&head) else {
             return Ok(Step::Done);
         };
-        let Some(extent) = extent(&header) else {
+        let Some(extent) = extent(&header)? else {
             return Ok(Step::Done);
         };
         self.begin_round(inner, wal, &header)?;
@@ -279,26 +250,13 @@ impl Db {
     }
 
     /// Says how far the WAL is committed, if anything is.
-    fn committed_extent(&self, header: &WalHeader, trust_index: bool) -> Option<Extent> {
-        if !trust_index {
-            return Some(Extent::Frames);
-        }
-        let Ok(shm) = File::open(&self.paths.shm) else {
-            return Some(Extent::Frames);
-        };
-        let mut bytes = [0; 2 * wal_index::HEADER_LEN];
-        // A writer publishes the two copies one after the other: look again, it takes moments.
-        for _ in 0..100 {
-            if read_full(&shm, &mut bytes, 0).is_ok_and(|n| n == bytes.len())
-                && let Ok(index) = WalIndexHeader::decode_copies(&bytes)
-            {
-                // An index of another generation: this one was begun and nothing of it is published yet, or it was
-                // reset and all of it is captured (INV-DB-2).
-                return (index.salts == header.salts).then_some(Extent::Index(index));
-            }
-            std::hint::spin_loop();
-        }
-        None
+    fn committed_extent(&self, header: &WalHeader) -> Result<Option<Extent>, DbError> {
+        Ok(match self.live_header()? {
+            LiveHeader::Absent => Some(Extent::Frames),
+            LiveHeader::Valid(index) if index.salts == header.salts => Some(Extent::Index(index)),
+            // Other salts: this round has no commit yet, or it ended and is captured (INV-DB-2).
+            LiveHeader::Valid(_) | LiveHeader::Invalid => None,
+        })
     }
 
     /// Commits what a burst of transactions left behind, reading of each page the last version only: the wal-index
@@ -318,10 +276,9 @@ impl Db {
         if known != start || frame_count < FEW_FRAMES || tx_count == 0 || tx_count > frame_count {
             return Ok(None);
         }
-        let Some(pgnos) = File::open(&self.paths.shm)
-            .ok()
-            .and_then(|shm| wal_index::read_pages(&shm, start.frame_no + 1, index.mx_frame))
-        else {
+        let (first, last) = (start.frame_no + 1, index.mx_frame);
+        let pgnos = self.read_index(move |shm| wal_index::read_pages(shm, first, last))?;
+        let Some(pgnos) = pgnos.flatten() else {
             return Ok(None);
         };
         let lock_pgno = page_size.lock_pgno();

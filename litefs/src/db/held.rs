@@ -1,25 +1,26 @@
-//! Commits that wait until other nodes have them: seen at the write that makes them valid, before it reaches the WAL.
+//! Pending commits: litefs holds the write that makes a commit valid until other nodes have it.
 //!
 //! ```text
-//! frames of a transaction ─▶ WAL      the write that completes its commit frame ─▶ log, sent ─▶ quorum ─▶ WAL, reply
-//!                                                                                       └─▶ not in time: EIO, in doubt
+//! the write that completes a commit frame ─▶ logged, sent ─┬─▶ quorum: written to the WAL, reply
+//!                                                          └─▶ not in time: EIO, in doubt
 //! ```
 //! A frame counts once its header and page are there and the running checksum fits. SQLite
-//! (`walFrames`) writes a header, then its page. Where it changed pages of the transaction in
-//! place, it writes the headers anew at the end, that of the commit last. Up to 3.50.1 it leaves a
-//! commit after a savepoint that was rolled back without checksums: such a commit counts if nothing
-//! before it has to be written anew.
+//! (`walFrames`) writes a header, then its page. If it changed pages of the transaction in place,
+//! it rewrites the headers at the end, that of the commit last. Up to 3.50.1 it leaves a commit
+//! without checksums after a savepoint was rolled back. Such a commit counts if no frame before it
+//! has to be rewritten.
+//!
+//! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
+//! [`fence`](Db::fence) makes it an unconfirmed commit (`hidden`), and the cluster decides about it.
+//!
+//! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
+//! can fail on a full disk. Its program can also end before the wal-index shows the commit. The
+//! next program would then overwrite it, or remove the WAL.
 //!
 //! INV-HELD-3: a commit is held once, at the write that completes it, whatever the file had there
-//! before. A page that comes back to an earlier state is in the file already when its header comes,
-//! if an earlier round of the WAL wrote it at the same place. So a header completes a frame only
-//! where SQLite writes headers anew. Otherwise the page there is spoiled, and its own write
-//! completes the frame.
-//!
-//! INV-HELD-1: what is in doubt is logged and not in the files; nothing is captured meanwhile, and the database changes
-//! hands with it: [`fence`](Db::fence) leaves it hidden (`hidden`). Whether it stays is for the cluster to say.
-//! INV-HELD-2: a commit that others have and whose write fails here (a full disk) is in doubt too: SQLite rolls it back. So is one
-//! whose program ends before the wal-index shows it: the next one knows nothing of it, and would write in its place.
+//! before. An earlier round of the WAL may have left the same page at the same place. So a header
+//! completes a frame only where SQLite rewrites headers. Otherwise litefs spoils the old page, and
+//! the write of the new page completes the frame.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -30,8 +31,8 @@ use super::apply::Merged;
 use super::capture_scan::MAX_RANGE_LEN;
 use super::capture_wal::{Scan, is_unsigned, read_full, start_in};
 use super::large::Frames;
+use super::live_index::LiveHeader;
 use super::log::{ReadAfter, WalCursor};
-use super::paths::with_suffix;
 use super::{Db, DbError, Inner, Unseen};
 use crate::ltx::Pos;
 use crate::replication::Record;
@@ -39,12 +40,22 @@ use crate::sqlite::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader,
     WalHeader, frame_offset,
 };
-use crate::sqlite::wal_index::{self, WalIndexError, WalIndexHeader};
+use crate::sqlite::wal_index::WalIndexHeader;
 
 /// Returns whether an open file is the one that has a name now.
-fn is_same_file(file: &File, path: &Path) -> bool {
+pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
     let id = |m: Metadata| (m.dev(), m.ino());
     file.metadata().map(id).ok() == path.metadata().map(id).ok()
+}
+
+impl Unseen {
+    /// Returns whether a wal-index shows this commit.
+    pub(super) fn is_shown_by(&self, index: &WalIndexHeader) -> bool {
+        // SQLite resets a WAL once all of it was shown, and then counts up in the first salt.
+        let resets = index.salts.0.wrapping_sub(self.salts.0);
+        (1..=MAX_RESETS).contains(&resets)
+            || index.mx_frame >= self.frame_no && (index.salts.0, index.salts.1) == self.salts
+    }
 }
 
 impl Db {
@@ -147,9 +158,9 @@ impl Db {
     pub(super) fn expect_to_be_shown(&self, inner: &mut Inner, commit: WalCursor, before: Pos) {
         let salts = (commit.salt1, commit.salt2);
         // One in several steps begins where the first did.
-        let earlier = inner.unseen.filter(|earlier| {
-            earlier.salts == salts && self.trusts_index() && !self.is_shown(*earlier)
-        });
+        let earlier = inner
+            .unseen
+            .filter(|earlier| earlier.salts == salts && !self.is_shown(*earlier));
         inner.index_change = None;
         inner.unseen = Some(Unseen {
             frame_no: commit.frame_no,
@@ -162,28 +173,13 @@ impl Db {
         }
     }
 
-    /// Returns whether the wal-index shows a commit. Where no other program can read by it, that is so.
-    ///
-    /// Without passthrough this uses the mount, which has what programs wrote to memory that they
-    /// share: the kernel brings it into the backing file up to half a minute later. So no lock may
-    /// be held that a session thread waits for.
+    /// Returns whether a transaction that begins now sees a commit.
     fn is_shown(&self, unseen: Unseen) -> bool {
-        let index = match self.node.shm_is_shared() {
-            true => self.index_header(),
-            false => {
-                let path = with_suffix(&self.paths.mounted, "-shm");
-                self.node.in_mount(|| read_index_header(&path))
-            }
-        };
-        index.is_none_or(|index| {
-            index.is_ok_and(|index| {
-                // A WAL is reset once all of it was shown, and then counts up in its first salt.
-                let resets = index.salts.0.wrapping_sub(unseen.salts.0);
-                (1..=MAX_RESETS).contains(&resets)
-                    || index.mx_frame >= unseen.frame_no
-                        && (index.salts.0, index.salts.1) == unseen.salts
-            })
-        })
+        match self.live_header() {
+            Ok(LiveHeader::Absent) => true,
+            Ok(LiveHeader::Valid(index)) => unseen.is_shown_by(&index),
+            Ok(LiveHeader::Invalid) | Err(_) => false,
+        }
     }
 
     /// Returns whether a write, whose program has SQLite's lock for it, takes the place of a commit that was never shown.
@@ -333,11 +329,6 @@ impl Db {
         }))
     }
 
-    /// Reads the header of the wal-index, if there is one.
-    pub(super) fn index_header(&self) -> Option<Result<WalIndexHeader, WalIndexError>> {
-        read_index_header(&self.paths.shm)
-    }
-
     /// Learns that a transaction that is logged did not get its quorum in time. `before` is where the database was.
     pub fn leave_in_doubt(&self, before: Pos) {
         let mut inner = self.lock();
@@ -440,13 +431,6 @@ impl Db {
 /// A distance within a buffer.
 pub(super) fn within(distance: u64) -> usize {
     usize::try_from(distance).unwrap_or(usize::MAX)
-}
-
-fn read_index_header(path: &Path) -> Option<Result<WalIndexHeader, WalIndexError>> {
-    let mut bytes = [0; 2 * wal_index::HEADER_LEN];
-    let shm = File::open(path).ok()?;
-    let n = read_full(&shm, &mut bytes, 0).ok()?;
-    (n == bytes.len()).then(|| WalIndexHeader::decode_copies(&bytes))
 }
 
 /// Returns whether a write is the header of the same page as before, with a checksum of its own.

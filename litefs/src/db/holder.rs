@@ -54,7 +54,7 @@ impl Db {
         let main = self.node.in_mount(|| File::open(path));
         let main = main.map_err(DbError::io("open", path))?;
         let lock = OfdLocks::new(main.as_fd()).conflict(LockKind::Read, db::SHARED);
-        if lock.map_err(DbError::io("lock", path))?.is_none() {
+        if lock.map_err(DbError::io("lock", path))?.is_none() && !self.is_journal_open() {
             return Ok(Hold::Free); // a reader gets in
         }
         let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
@@ -68,10 +68,7 @@ impl Db {
         }
         // In the exclusive mode SQLite keeps the journal open, with a header of zeros. Others close
         // it with the transaction.
-        let relative = with_suffix(&self.paths.relative, "-journal");
-        let invalidator = self.node.invalidator.lock().clone();
-        let is_open = invalidator.is_some_and(|inv| inv.handle_count(&relative) > 0);
-        Ok(match is_open && !self.has_begun_journal() {
+        Ok(match self.is_journal_open() && !self.has_begun_journal() {
             true => Hold::Lasting,
             false => Hold::Transaction,
         })
@@ -189,14 +186,6 @@ impl Db {
         Ok(dir.join(format!("{what}-{}", crate::clock::wall_ms())))
     }
 
-    /// Returns whether a program is in the middle of a transaction of a rollback mode: its journal
-    /// is open, and has a beginning.
-    pub(super) fn has_journal_in_use(&self) -> bool {
-        let relative = with_suffix(&self.paths.relative, "-journal");
-        let invalidator = self.node.invalidator.lock().clone();
-        invalidator.is_some_and(|inv| inv.handle_count(&relative) > 0) && self.has_begun_journal()
-    }
-
     fn has_begun_journal(&self) -> bool {
         let mut head = [0; journal::JOURNAL_HEADER_LEN];
         File::open(&self.paths.journal)
@@ -270,8 +259,8 @@ impl Db {
                 files.iter().for_each(fuse::KnownFile::replaced);
                 // SQLite tries to make the index anew, for which it asks for the size of the WAL:
                 // an I/O error.
-                if let Some(index) = index.and_then(|index| index.removed())
-                    && let Err(error) = index.write_all_at(&[0; 2 * HEADER_LEN], 0)
+                if let Some(index) = index
+                    && let Err(error) = self.erase_index_header(&index)
                 {
                     tracing::warn!(db = %self.name, %error, "a program that was cut off can still read");
                 }
@@ -289,6 +278,17 @@ impl Db {
         }
         self.is_cutting_off.store(false, Ordering::Release);
         replaced
+    }
+
+    fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
+        let zeros = [0; 2 * HEADER_LEN];
+        if !self.node.shm_is_shared() {
+            self.node
+                .invalidate(|inv| inv.overwrite_cached(index, 0, &zeros));
+        }
+        index
+            .removed()
+            .map_or(Ok(()), |file| file.write_all_at(&zeros, 0))
     }
 }
 

@@ -154,7 +154,7 @@ impl Db {
     pub fn hold_synced(&self) -> Result<Option<(u64, Pos)>, DbError> {
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
-        if !self.trusts_index() || inner.held.is_some() {
+        if !self.node.shm_is_shared() || !self.is_index_open() || inner.held.is_some() {
             // What is written comes to us; or this is a checkpoint, which copies nothing that waits.
             return Ok(None);
         }

@@ -37,7 +37,9 @@ mod history;
 pub mod holder;
 mod large;
 pub(crate) mod lineage;
+mod live_index;
 mod loan;
+mod lockless;
 pub mod log;
 pub mod lost;
 mod overwrite;
@@ -131,6 +133,7 @@ pub(crate) use apply::from_log as record_from_log;
 pub use capture_scan::Scanned;
 pub use drop::Ended;
 pub use error::DbError;
+pub(crate) use held::is_same_file;
 pub use loan::Loans;
 pub use paths::DbPaths;
 pub use snapshot::{PageCopyReader, PageCopyWriter};
@@ -181,6 +184,8 @@ pub struct NodeContext {
     pub is_primary: AtomicBool,
     /// Some database has a commit in doubt.
     pub has_doubts: AtomicBool,
+    /// A database was found damaged, and the primary has not been told yet.
+    pub has_new_damage: AtomicBool,
     /// It has just become the primary, and hides commits that may have been acknowledged: until it shows them, it does not call itself
     /// the primary, whose readers see all that was.
     pub is_settling: AtomicBool,
@@ -209,6 +214,8 @@ pub struct NodeContext {
     pub invalidator: Mutex<Option<fuse::Invalidator>>,
     /// Threads of ours that open files through the mount and must be let through.
     pub own_threads: Mutex<std::collections::HashSet<u32>>,
+    /// Reads wal-indexes through the mount.
+    pub index_reader: live_index::IndexReader,
     /// Programs that outlived a former daemon.
     pub survivors: crate::survivors::Survivors,
     /// Whether somebody may come for what is in the logs.
@@ -243,6 +250,7 @@ impl NodeContext {
             mount,
             hub: ChangeHub::new(),
             is_primary: AtomicBool::new(false),
+            has_new_damage: AtomicBool::new(false),
             has_doubts: AtomicBool::new(false),
             is_settling: AtomicBool::new(false),
             guard: Mutex::new(None),
@@ -257,6 +265,7 @@ impl NodeContext {
             node_id: rand::random(),
             invalidator: Mutex::new(None),
             own_threads: Mutex::new(std::collections::HashSet::new()),
+            index_reader: live_index::IndexReader::default(),
             survivors: crate::survivors::Survivors::default(),
             history: Arc::new(crate::history::History::new(None, None)),
             log_options: log::LogOptions::new(log::ltx_meta),
@@ -378,9 +387,13 @@ pub struct Db {
     inner: Mutex<Inner>,
     published: Mutex<Published>,
     gate: Mutex<Gate>,
-    /// Bytes of LTX made since this was opened.
     /// Programs that have the wal-index open, through this mount.
     index_users: AtomicU32,
+    /// Locked after `inner`, and never while the mount is used.
+    mounted_index: Mutex<live_index::MountedIndex>,
+    /// Never locked together with `inner`.
+    journal_writers: Mutex<lockless::JournalWriters>,
+    /// Bytes of LTX made since this was opened.
     captured_bytes: AtomicU64,
     /// What they were when the log was last looked after.
     captured_at_upkeep: AtomicU64,
@@ -738,6 +751,9 @@ impl Db {
     #[must_use]
     pub fn sound_pos(&self) -> Option<Pos> {
         let inner = self.lock();
+        if inner.is_damaged() {
+            return None;
+        }
         let end = self.log.end_pos();
         let is_hidden = inner.hidden.as_ref().is_some_and(|h| h.end == end);
         if is_hidden {
@@ -764,6 +780,10 @@ impl Db {
     /// Disk; what was not copied into the file is in the log.
     pub fn close_for_unmount(&self) -> Result<(), DbError> {
         let is_in_use = self.handles_in_mount() > 0;
+        if !is_in_use {
+            self.detach_index_for_unmount();
+        }
+        let checked = self.check_for_foreign_writes();
         let mut inner = self.lock();
         // Who has it open reads on by the WAL's index: what came from now on would get past it, straight into the file.
         self.is_closed.store(true, Ordering::Release);
@@ -783,7 +803,7 @@ impl Db {
             }
             copied?;
         }
-        Ok(())
+        checked
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

@@ -198,6 +198,8 @@ impl Db {
             }),
             published: Mutex::new(Published::default()),
             gate: Mutex::new(Gate::default()),
+            mounted_index: parking_lot::Mutex::default(),
+            journal_writers: parking_lot::Mutex::default(),
             index_users: std::sync::atomic::AtomicU32::new(0),
             captured_bytes: std::sync::atomic::AtomicU64::new(0),
             captured_at_upkeep: std::sync::atomic::AtomicU64::new(0),

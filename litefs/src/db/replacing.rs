@@ -215,7 +215,12 @@ impl Db {
     #[must_use]
     pub fn pos_to_follow_from(&self) -> Pos {
         let pos = self.pos();
-        match self.is_replacing(pos) {
+        // A busy database is taking pages, and their checksums show damage too.
+        let inner = self
+            .inner
+            .try_lock_for(std::time::Duration::from_millis(100));
+        let is_damaged = inner.is_some_and(|inner| inner.is_damaged());
+        match self.is_replacing(pos) || is_damaged {
             true => Pos {
                 post_apply_checksum: Checksum::new(!pos.post_apply_checksum.get()),
                 ..pos

@@ -25,6 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::capture_wal::{is_unsigned, read_full};
+use super::lockless::Seal;
 use super::log::WalCursor;
 use super::pages::Pages;
 use super::paths::with_suffix;
@@ -55,6 +56,8 @@ pub(super) struct ReplicaWal {
     _main: File,
     /// Backing file of the database.
     main_backing: File,
+    /// The state in which litefs left that file.
+    seal: Seal,
     /// Frames up to this one are of programs, and lack the checksums that pages of the database
     /// file have.
     unsummed: u32,
@@ -145,6 +148,7 @@ impl ReplicaWal {
         let replica_wal = ReplicaWal {
             node: node.clone(),
             _main: main,
+            seal: Seal::of(&main_backing).map_err(DbError::io("read", &paths.main))?,
             main_backing,
             unsummed: 0,
             wal,
@@ -231,6 +235,7 @@ impl ReplicaWal {
         Ok(ReplicaWal {
             node: node.clone(),
             _main: main,
+            seal: Seal::of(&main_backing).map_err(DbError::io("read", &paths.main))?,
             unsummed: match has_page_sums(&main_backing) {
                 true => header.mx_frame,
                 false => 0,
@@ -520,6 +525,9 @@ impl ReplicaWal {
         if self.held_off.is_some() {
             return Ok(false); // it would let them in
         }
+        if !self.is_sealed() {
+            return Ok(false); // INV-FENCE-2
+        }
         let mx_frame = self.header.mx_frame;
         self.last_attempt = mx_frame;
         let mut safe = mx_frame;
@@ -547,6 +555,7 @@ impl ReplicaWal {
             crash_point(steps::REPLICA_WAL_CHECKPOINT);
             self.index.set_backfill_attempted(safe);
             let copied = self.backfill(paths, done, safe);
+            self.seal_own_writes();
             if copied.is_ok() {
                 crash_point(steps::REPLICA_WAL_BACKFILLED);
                 self.index.set_backfill(safe);
@@ -555,6 +564,32 @@ impl ReplicaWal {
             copied?;
         }
         Ok(self.index.backfill() == mx_frame)
+    }
+
+    pub(super) fn seal(&self) -> Seal {
+        self.seal
+    }
+
+    /// Returns whether the database file is as litefs left it.
+    pub(super) fn is_sealed(&self) -> bool {
+        Seal::of(&self.main_backing).is_ok_and(|now| now == self.seal)
+    }
+
+    /// Accepts the database file in a state that was compared. Frames that the file had are copied
+    /// again, because readers take those pages from the file.
+    pub(super) fn reseal(&mut self, paths: &DbPaths, compared: Seal) -> Result<(), DbError> {
+        self.seal = compared;
+        let done = self.index.backfill();
+        if done > 0 && self.is_sealed() {
+            self.backfill(paths, 0, done)?;
+            self.seal_own_writes();
+        }
+        Ok(())
+    }
+
+    fn seal_own_writes(&mut self) {
+        // After an error the old seal stays, and the file is compared.
+        self.seal = Seal::of(&self.main_backing).unwrap_or(self.seal);
     }
 
     fn backfill(&self, paths: &DbPaths, done: u32, safe: u32) -> Result<(), DbError> {
@@ -641,8 +676,9 @@ impl ReplicaWal {
         {
             return Ok(false);
         }
-        self.replace_unread(paths, copy, page_size, page_count)
-            .map(|()| true)
+        let replaced = self.replace_unread(paths, copy, page_size, page_count);
+        self.seal_own_writes();
+        replaced.map(|()| true)
     }
 
     /// Takes each read lock that is free, and keeps readers from taking one, which they could do in turns for ever: to

@@ -21,9 +21,10 @@ use std::time::{Duration, Instant};
 use super::paths::with_suffix;
 use super::play_back::Rollback;
 use super::replica_wal::ReplicaWal;
+use super::view::View;
 use super::{Db, DbError, Inner, Stamp, role_steps as steps};
 use crate::disk::crash_point;
-use crate::sqlite::locks::{LockRange, OfdLocks, db, shm};
+use crate::sqlite::locks::{LockKind, LockRange, OfdLocks, db, shm};
 
 /// How long to wait between two rounds of tries.
 const POLL: Duration = Duration::from_micros(50);
@@ -202,10 +203,12 @@ impl Db {
             }
         }
         crash_point(steps::FENCE_LOCKED);
-        let is_good = files
-            .shm
-            .as_ref()
-            .is_some_and(|shm| ReplicaWal::index_is_good(shm, &self.paths));
+        let is_good = match &files.shm {
+            Some(shm) => {
+                ReplicaWal::index_is_good(shm, &self.paths) && !self.is_index_stale(shm)?
+            }
+            None => false,
+        };
         if !is_good {
             // Nobody reads by it; who would has to build it anew first, which takes these locks.
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
@@ -224,10 +227,10 @@ impl Db {
         };
         let mut wal = ReplicaWal::adopt(&self.node, &self.paths, files.main, shm)?;
         let mut inner = self.lock();
-        if inner.unseen.is_some_and(|unseen| {
-            let index = wal.index_header();
-            (index.salts.0, index.salts.1) == unseen.salts && index.mx_frame < unseen.frame_no
-        }) {
+        if inner
+            .unseen
+            .is_some_and(|unseen| !unseen.is_shown_by(&wal.index_header()))
+        {
             // INV-HELD-2: the lock of a writer is ours.
             self.doubt_unseen(&mut inner);
         }
@@ -246,6 +249,24 @@ impl Db {
         self.hide_in_doubt(&mut inner, &wal, doubtful)?;
         self.become_replica(&mut inner, wal);
         Ok(Try::Fenced)
+    }
+
+    /// Returns whether a dead program left a wal-index that lacks commits of the WAL. The next
+    /// program would build a new one and find them (`unixLockSharedMemory` in os_unix.c).
+    fn is_index_stale(&self, index: &File) -> Result<bool, DbError> {
+        let user = OfdLocks::new(index.as_fd()).conflict(LockKind::Write, shm::DMS);
+        if user
+            .map_err(DbError::io("lock", &self.paths.shm))?
+            .is_some()
+            || self.is_in_doubt()
+        {
+            return Ok(false);
+        }
+        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
+        let header = super::live_index::read_header(index);
+        Ok(end
+            .zip(header)
+            .is_some_and(|((_, end), header)| end.frame_no > header.mx_frame))
     }
 
     /// A writer of a rollback mode keeps everybody out at its commit; so do we, for a moment.
@@ -277,11 +298,13 @@ impl Db {
             give_back();
             return Ok(Try::Held("WAL")); // its mode was changed a moment ago
         }
-        if self.has_journal_in_use() {
-            // Of a program without POSIX locks: it is waited for like any other.
+        // The locks outlast the bar, so a program with POSIX locks never meets it.
+        let _locks = files.main.try_clone().map_err(io())?;
+        let Some(bar) = self.bar_journal() else {
+            // A program without POSIX locks is waited for like any other.
             give_back();
             return Ok(Try::Held("a journal"));
-        }
+        };
         crash_point(steps::FENCE_LOCKED);
         if self.is_in_doubt()
             && self.roll_back_journal()? != Rollback::Left
@@ -298,6 +321,7 @@ impl Db {
             });
         }
         if self.is_to_be_replaced()? {
+            drop(bar);
             give_back();
             return Ok(Try::Held(NOT_WHOLE));
         }
@@ -443,6 +467,7 @@ impl Db {
     }
 
     fn settle_files(&self) -> Result<(), DbError> {
+        self.check_for_foreign_writes()?;
         if self.serves_readers() && self.reader_count() == 0 {
             self.release_readers()?;
         }
@@ -455,6 +480,12 @@ impl Db {
             self.finish_difference(&mut inner)?;
         }
         self.finish_locked(&mut inner)?;
+        if inner.is_damaged() {
+            return Err(DbError::Corrupt {
+                what: "pages that a program wrote on this replica".into(),
+                path: self.paths.main.clone(),
+            });
+        }
         self.sync_for_writers(&mut inner)?;
         match inner.hidden.is_none() && self.healing_mark().exists() {
             true => self.end_healing(),

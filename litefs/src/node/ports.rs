@@ -490,6 +490,10 @@ impl Sink for Ports {
             .collect()
     }
 
+    fn take_new_damage(&self) -> bool {
+        self.node.has_new_damage.swap(false, Ordering::AcqRel)
+    }
+
     fn filter(&self) -> DatabaseFilter {
         self.filter.clone()
     }

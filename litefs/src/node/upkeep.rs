@@ -77,6 +77,9 @@ pub(super) fn run(
         let persist_now = last_persist.elapsed() >= PERSIST;
         for db in store.all() {
             db.tell_of_removed_wal();
+            if let Err(error) = db.check_for_foreign_writes() {
+                tracing::error!(db = %db.name(), error = chain(&error), "cannot compare a file that a program wrote");
+            }
             match db.repair_log() {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(db = %db.name(), "the log works again"),

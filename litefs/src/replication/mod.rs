@@ -354,6 +354,11 @@ pub trait Sink: Send + Sync + 'static {
     fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError>;
     /// All databases with the position of the copy here.
     fn positions(&self) -> Vec<(DbName, Pos)>;
+    /// Returns, once, that a database was found damaged. The receiver then connects again, and the
+    /// primary learns it from [`Sink::positions`]. Does not block.
+    fn take_new_damage(&self) -> bool {
+        false
+    }
     /// Databases to replicate.
     fn filter(&self) -> DatabaseFilter {
         DatabaseFilter::default()

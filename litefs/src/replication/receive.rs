@@ -125,6 +125,9 @@ pub enum ReceiveError {
     /// The primary closed the connection.
     #[error("the primary closed the connection")]
     Eof,
+    /// This node needs pages again that it had.
+    #[error("a database on this node is damaged, and is fetched again")]
+    Damaged,
     /// The primary is of another cluster.
     #[error(
         "primary {hostname:?} belongs to cluster {theirs}, this node to {ours}; \
@@ -437,6 +440,9 @@ impl Inbound {
         loop {
             let (stream, message) = read_message(reader).await?;
             match message {
+                Message::Heartbeat { .. } if self.receiver.sink.take_new_damage() => {
+                    return Err(ReceiveError::Damaged);
+                }
                 Message::Heartbeat {
                     now_ms,
                     is_caught_up,

@@ -118,12 +118,14 @@ impl LiteVolume {
                     self.commit_journal(&db)?;
                 }
             }
-            Role::Shm(main)
-                if size == FRESH_SHM_LEN
-                    && self.store.at(&main).is_some()
-                    && self.write_fresh_index(path, &main).unwrap_or(false) =>
-            {
-                return Ok(Flow::Done);
+            Role::Shm(main) if size <= FRESH_SHM_LEN => {
+                if let Some(db) = self.owner(&main) {
+                    db.detach_index();
+                    if size == FRESH_SHM_LEN && self.write_fresh_index(path, &main).unwrap_or(false)
+                    {
+                        return Ok(Flow::Done);
+                    }
+                }
             }
             _ => {}
         }

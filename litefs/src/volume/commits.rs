@@ -44,6 +44,7 @@ impl LiteVolume {
         let Some(db) = self.owner(main) else {
             return Ok(());
         };
+        db.attach_index();
         if !self.commits_wait(&db) {
             return Ok(());
         }

@@ -24,7 +24,7 @@ use fuse::{
 };
 use names::{Role, VIRTUAL, is_real_file, strip_suffix};
 
-use crate::db::{Db, DbError, NodeContext};
+use crate::db::{Db, DbError, NodeContext, is_same_file};
 use crate::lag::Lag;
 use crate::sqlite::journal;
 use crate::store::{Store, chain};
@@ -41,6 +41,8 @@ const MARK_READER: u8 = 2;
 const MARK_INDEX: u8 = 3;
 /// A program's handle of a halt lock.
 const MARK_LOCK: u8 = 4;
+/// A program's writable handle of a journal.
+const MARK_JOURNAL: u8 = 5;
 /// SQLite's lock for writers, in a wal-index (`sqlite::locks`).
 const WRITE: LockRange = LockRange {
     start: 120,
@@ -83,6 +85,17 @@ impl LiteVolume {
     /// Returns the database that a companion belongs to, if there is one.
     fn owner(&self, main: &Path) -> Option<Arc<Db>> {
         self.store.at(main)
+    }
+
+    /// Returns the database whose pages are in a file, if programs may not write it. Only programs
+    /// without POSIX locks get as far as a write or a sync of such a file (`db::lockless`).
+    fn replica_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = match Role::of(path) {
+            Role::Main => self.store.at(path),
+            Role::Wal(main) => self.owner(&main),
+            Role::Shm(_) | Role::Journal(_) => None,
+        };
+        db.filter(|db| !db.is_primary() && db.published().page_count > 0)
     }
 
     /// Returns whether a companion's name belongs to a file that is, or could become, a database.
@@ -272,6 +285,15 @@ impl LiteVolume {
                 _ => answer(MARK_PLAIN),
             },
             Role::Wal(_) if self.node.keeps_writers() => answer(MARK_PLAIN),
+            // With a read-only WAL, `PRAGMA wal_checkpoint` is an error (`sqlite3WalCheckpoint` in
+            // wal.c). SQLite opens with O_NOFOLLOW, and our lock keeps it from writing.
+            Role::Wal(main)
+                if request.flags & libc::O_NOFOLLOW != 0
+                    && request.flags & libc::O_ACCMODE == libc::O_RDWR
+                    && self.store.at(&main).is_some_and(|db| db.serves_readers()) =>
+            {
+                answer(MARK_PLAIN)
+            }
             Role::Journal(main) if self.node.keeps_writers() && self.has_main(&main) => {
                 match request.writable {
                     // To SQLite: the database cannot be written for now. EROFS would make it think so for good.
@@ -498,7 +520,8 @@ impl fuse::Volume for LiteVolume {
             let several = self.databases_of(path);
             return several.iter().any(|db| self.commits_wait(db));
         };
-        self.owner(&main).is_some_and(|db| self.commits_wait(&db))
+        self.owner(&main)
+            .is_some_and(|db| self.commits_wait(&db) || db.needs_index_attached())
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
@@ -512,6 +535,11 @@ impl fuse::Volume for LiteVolume {
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {
                 _ if own => MARK_OWN,
+                Role::Journal(main) if request.writable => match self.owner(&main) {
+                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
+                    Some(_) => return Err(Errno::EACCES),
+                    None => MARK_PLAIN,
+                },
                 Role::Shm(main) => match self.store.at(&main) {
                     Some(db) => {
                         if !db.is_index_open() {
@@ -554,6 +582,12 @@ impl fuse::Volume for LiteVolume {
         } else if mark == MARK_LOCK {
             if let (Some(db), Some(loans)) = (self.halt_lock_at(path), self.node.loans.get()) {
                 loans.lock_closed(&db);
+            }
+        } else if mark == MARK_JOURNAL {
+            if let Role::Journal(main) = Role::of(path)
+                && let Some(db) = self.owner(&main)
+            {
+                db.journal_writer_left();
             }
         } else if mark == MARK_INDEX {
             if let Role::Shm(main) = Role::of(path)
@@ -616,6 +650,12 @@ impl fuse::Volume for LiteVolume {
                         .any(|d| d.published().page_count > 0)
             }
             Op::Link { from, to } => is_database(from) || is_database(to),
+            Op::Write { path, file, .. } => {
+                self.replica_at(path).is_some() && is_same_file(file, &self.node.files.join(path))
+            }
+            Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
+                matches!(Role::of(path), Role::Wal(_)) || db.was_written_by_program()
+            }),
             _ => false,
         };
         match op {

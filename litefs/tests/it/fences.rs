@@ -22,11 +22,11 @@ fn lose_the_role(cluster: &Cluster, primary: usize) -> usize {
     next.unwrap()
 }
 
-fn insert(db: &Connection, v: &str) -> rusqlite::Result<usize> {
+pub(crate) fn insert(db: &Connection, v: &str) -> rusqlite::Result<usize> {
     db.execute("INSERT INTO t VALUES(?1)", [v])
 }
 
-fn rows(db: &Connection) -> Vec<String> {
+pub(crate) fn rows(db: &Connection) -> Vec<String> {
     let mut all = db.prepare("SELECT v FROM t ORDER BY rowid").unwrap();
     let all = all.query_map([], |r| r.get(0)).unwrap();
     all.map(Result::unwrap).collect()

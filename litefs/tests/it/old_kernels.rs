@@ -11,6 +11,8 @@ use crate::harness::{Cluster, Node, Options, PATIENCE, wait_for};
 use crate::loans::insert;
 
 const OFF: &str = ", passthrough: \"off\"";
+/// Keys of `fuse` for a node with passthrough, and for one without.
+pub(crate) const BOTH_PATHS: [&str; 2] = ["", OFF];
 
 fn rows(node: &Node) -> Option<i64> {
     let db =

@@ -4,6 +4,8 @@ use rusqlite::Connection;
 
 use crate::harness::{Node, Options, assert_same, wait_for};
 
+use crate::old_kernels::BOTH_PATHS;
+
 fn rows(db: &Connection) -> i64 {
     db.query_row("SELECT count(*) FROM t", [], |r| r.get(0))
         .unwrap()
@@ -373,10 +375,14 @@ fn a_program_that_outlived_the_daemon_reads_no_older_state() {
     if !is_on_ext4(dir.path()) {
         return;
     }
-    for mode in ["wal", "delete", "truncate", "persist"] {
-        let sub = dir.path().join(mode);
-        let mut primary = Node::primary(&sub, "");
-        let mut replica = Node::replica(&sub, "replica", &primary, "");
+    let modes = ["wal", "delete", "truncate", "persist"].into_iter();
+    for (i, (mode, keys)) in modes
+        .flat_map(|mode| BOTH_PATHS.map(|keys| (mode, keys)))
+        .enumerate()
+    {
+        let sub = dir.path().join(i.to_string());
+        let mut primary = Node::primary(&sub, keys);
+        let mut replica = Node::replica(&sub, "replica", &primary, keys);
         let old = create(&primary, "a.db", mode);
         assert_same(&primary, &replica, "a.db");
         let old_reader = replica.open("a.db");
