@@ -30,9 +30,13 @@ fuse:
   passthrough: auto # off: never let the kernel serve files by itself
   threads: 4
 
-# The API for other nodes and for the litefs command. Never expose it to the internet.
+# The API for other nodes and for the litefs command.
 http:
   addr: ":20202"
+
+# No default: without a secret the API is open to everybody who reaches it.
+security:
+  secret-file: "/etc/litefs.secret" # made by `litefs secret new`; the same on every node
 
 # Who is primary. The primary is the one node with candidate: true.
 lease:

@@ -1,12 +1,12 @@
 //! What the cluster agrees on besides its members, and how it is changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::member::Member;
+use crate::member::{Member, NodeId};
 
 /// When a commit may be acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,13 @@ pub enum Command {
     },
     /// Names the region whose voters are to lead; empty: none is preferred.
     SetPreferredRegion(String),
+    /// Marks a node as removed by an operator, or takes the mark away.
+    SetRemoved {
+        /// The node.
+        node: NodeId,
+        /// Whether it has the mark.
+        is_removed: bool,
+    },
 }
 
 /// The replicated state.
@@ -56,6 +63,9 @@ pub struct ClusterState {
     /// The region whose voters are to lead, if one is preferred.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub preferred_region: String,
+    /// Nodes that an operator has removed, or has begun to remove.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed: BTreeSet<NodeId>,
     /// Commands of a later version, oldest first. They are kept as they came, and done by the first
     /// version that knows them, so that all nodes end with the same state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -119,12 +129,18 @@ impl ClusterState {
                 self.databases.remove(&db);
             }
             Command::SetPreferredRegion(region) => self.preferred_region = region,
+            Command::SetRemoved { node, is_removed } => {
+                match is_removed {
+                    true => self.removed.insert(node),
+                    false => self.removed.remove(&node),
+                };
+            }
         }
     }
 }
 
-/// Version of the commands this program writes; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 2;
+/// Newest version of commands that is known here; grows when one is added or changes its meaning.
+pub(crate) const COMMAND_VERSION: u32 = 3;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,7 +152,11 @@ pub(crate) struct Proposal {
 impl Proposal {
     pub(crate) fn new(command: &Command) -> Result<Proposal, serde_json::Error> {
         Ok(Proposal {
-            version: COMMAND_VERSION,
+            // Older nodes must go on doing the commands that they know.
+            version: match command {
+                Command::SetRemoved { .. } => 3,
+                _ => 2,
+            },
             command: serde_json::to_value(command)?,
         })
     }
@@ -204,6 +224,15 @@ mod tests {
     }
 
     #[test]
+    fn state_and_commands_of_version_2_keep_their_form() {
+        let old = r#"{"cluster_id":"a","durability":"async","databases":{}}"#;
+        let state: ClusterState = serde_json::from_str(old).unwrap();
+        assert_eq!(serde_json::to_string(&state).unwrap(), old);
+        let command = Command::SetPreferredRegion("fra".into());
+        assert_eq!(Proposal::new(&command).unwrap().version, 2);
+    }
+
+    #[test]
     fn the_preferred_region_comes_before_the_priority() {
         let member = |region: &str, priority| Member {
             region: region.into(),
@@ -232,10 +261,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 3 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 4 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 2 }
+            Outcome::Unknown { version: 3 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown_count()), ("", 2));
 

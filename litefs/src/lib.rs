@@ -2,6 +2,7 @@
 //!
 //! Layers, top to bottom; nothing points up:
 //! `cmd -> node -> proxy -> {http, volume} -> replication -> store -> db -> {ltx, sqlite, disk}`.
+//! Connections are made by `net -> security`, below `replication`.
 
 pub mod clock;
 pub mod cmd;
@@ -18,9 +19,11 @@ pub mod ltx;
 #[cfg(test)]
 mod manual_tests;
 mod mutants;
+pub mod net;
 pub mod node;
 pub mod proxy;
 pub mod replication;
+pub mod security;
 pub mod sqlite;
 pub mod store;
 pub mod survivors;

@@ -287,7 +287,12 @@ fn every_command_in_the_manual_is_understood() {
 }
 
 /// What `docs/limits.md` says, and where the code says it.
-const LIMITS: [(&str, &str, &str); 17] = [
+const LIMITS: [(&str, &str, &str); 18] = [
+    (
+        "3072 of the port",
+        "http/server.rs",
+        "MAX_UNPROVED: usize = 3072;",
+    ),
     (
         "1024 bytes at most",
         "replication/mod.rs",

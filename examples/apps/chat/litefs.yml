@@ -1,6 +1,7 @@
 # The same on every node, whose host names are node1, node2 and node3.
 data: {dir: "/var/lib/litefs"}
 fuse: {dir: "/litefs"}
+security: {secret-file: "/etc/litefs.secret"} # made by `litefs secret new`
 lease:
   type: raft
   advertise-url: "http://${HOSTNAME}:20202"

@@ -5,7 +5,7 @@ use super::status::{self, label};
 use crate::config::NodeUrl;
 use crate::http::client::{Client, ClientError, path_with_query};
 use crate::http::cluster::{Added, Peer};
-use crate::http::status::{NodeRole, Status};
+use crate::http::status::{NodeRole, Protection, Status};
 use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;
 use hyper::StatusCode;
@@ -195,10 +195,11 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<i32> {
     let node = &status::find(&before, &args.removed)?.node;
     let path = path_with_query("/v1/cluster/remove", "node", &node.id);
     let _: serde_json::Value = post(&client, &path).await?;
-    println!(
-        "{} was removed; if it runs, it follows without a vote until it is stopped or added again",
-        label(node)
-    );
+    let fate = match status::primary(&before).and_then(|row| row.protection) {
+        Some(Protection::Tls) => "it gets no more data, but it still knows the cluster's secret",
+        _ => "if it runs, it follows without a vote until it is stopped or added again",
+    };
+    println!("{} was removed; {fate}", label(node));
     Ok(0)
 }
 

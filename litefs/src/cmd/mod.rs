@@ -14,8 +14,10 @@ mod keep;
 mod lost;
 mod mount;
 mod run;
+mod secret;
 mod status;
 mod table;
+mod token;
 mod version;
 mod wait;
 
@@ -45,6 +47,8 @@ enum Command {
     Bench(bench::Args),
     Lost(lost::Args),
     Wait(wait::Args),
+    Secret(secret::Args),
+    Token(token::Args),
     Version(version::Args),
     #[command(hide = true)]
     Keep(keep::Args),
@@ -80,6 +84,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Bench(args) => bench::run(&args),
         Command::Lost(args) => lost::run(&args),
         Command::Wait(args) => wait::run(&args),
+        Command::Secret(args) => secret::run(&args),
+        Command::Token(args) => token::run(&args),
         Command::Version(args) => version::run(&args),
         Command::Keep(args) => keep::run(&args),
     };

@@ -4,7 +4,7 @@ use super::NodeArgs;
 use super::table::table;
 use crate::http::client::Client;
 use crate::http::cluster::Peer;
-use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Status};
+use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status};
 use anyhow::{Context as _, bail};
 use std::time::Duration;
 
@@ -121,7 +121,23 @@ fn show(status: &Status) -> String {
     if !status.unheld.is_empty() {
         out.push_str(&unheld(&status.unheld));
     }
+    out.extend(
+        [Protection::Open, Protection::Mixed]
+            .iter()
+            .filter_map(|kind| open_ports(status, *kind)),
+    );
     out
+}
+
+/// Names the nodes whose ports are open in this way.
+fn open_ports(status: &Status, kind: Protection) -> Option<String> {
+    let rows = status
+        .nodes
+        .iter()
+        .filter(|row| row.protection == Some(kind));
+    let names: Vec<&str> = rows.map(|row| row.node.hostname.as_str()).collect();
+    let warning = kind.warning().filter(|_| !names.is_empty())?;
+    Some(format!("\nopen port on {}: {warning}\n", names.join(", ")))
 }
 
 /// The nodes as a table, then what is wrong with them.
@@ -254,6 +270,7 @@ mod tests {
             },
             role,
             votes: role != NodeRole::Follower,
+            protection: None,
             version: Some("1".to_owned()),
             lag_ms: None,
             error: (role == NodeRole::Unreachable).then(|| "connection refused".to_owned()),

@@ -14,7 +14,7 @@ pub enum AddrError {
     #[error("`{0}` is not a node's URL: write http://HOST:20202, without a path")]
     Url(String),
     /// A URL with a scheme other than `http`.
-    #[error("`{0}` needs TLS, which is not in this version: write http://HOST:20202")]
+    #[error("`{0}`: write http://HOST:20202; a secret or a token switches TLS on, not the URL")]
     Tls(String),
 }
 

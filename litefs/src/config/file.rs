@@ -21,6 +21,7 @@ pub(crate) struct File {
     pub(crate) data: Option<Data>,
     pub(crate) fuse: Option<Fuse>,
     pub(crate) http: Option<Http>,
+    pub(crate) security: Option<Security>,
     pub(crate) lease: Option<Lease>,
     pub(crate) durability: Option<String>,
     pub(crate) write_forwarding: Option<String>,
@@ -51,6 +52,15 @@ pub(crate) struct Fuse {
     pub(crate) list_virtual: Option<Flag>,
     pub(crate) passthrough: Option<String>,
     pub(crate) threads: Option<u16>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Security {
+    pub(crate) secret_file: Option<String>,
+    pub(crate) secret_env: Option<String>,
+    pub(crate) tokens_file: Option<String>,
+    pub(crate) allow_plaintext: Option<Flag>,
 }
 
 #[derive(Debug, Default, Deserialize)]

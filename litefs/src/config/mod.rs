@@ -18,6 +18,7 @@ mod keys;
 mod proxy;
 mod resolved;
 mod scalar;
+mod security;
 mod size;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ pub use proxy::{Proxy, ProxyTarget, Redirect};
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,
 };
+pub use security::{SecretSource, Security};
 
 /// Command-line flags that override or complete the file.
 #[derive(Debug, Clone, Default)]

@@ -43,6 +43,8 @@ pub struct Resolved {
     pub fuse: Fuse,
     /// The node's API.
     pub http: Http,
+    /// What guards the node's port; without it the port is open.
+    pub security: Option<super::Security>,
     /// Who is primary.
     pub lease: Lease,
     /// When commits return, in a cluster that this node begins.
@@ -229,6 +231,7 @@ impl Resolved {
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), overrides)?,
             proxy: super::Proxy::from_file(file.proxy.unwrap_or_default())?,
+            security: file.security.map(super::Security::from_file).transpose()?,
             data,
             http,
         };

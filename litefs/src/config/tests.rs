@@ -332,6 +332,7 @@ fn the_sample_file_is_valid_and_says_the_defaults() {
     let sample = ok(include_str!("../../../docs/litefs.example.yml"));
     let mut defaults = ok("lease: {type: static, advertise-url: 'http://box:20202'}");
     defaults.exec.clone_from(&sample.exec);
+    defaults.security.clone_from(&sample.security);
     assert_eq!(sample, defaults);
 }
 

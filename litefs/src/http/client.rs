@@ -1,11 +1,12 @@
 //! A small HTTP/1.1 client for a node's API: one connection per request, bodies streamed.
 
 use crate::config::NodeUrl;
+use crate::net::{Dialer, Stream};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, Empty, Limited, StreamBody};
 use hyper::body::{Body, Incoming};
-use hyper::header::{EXPECT, HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, EXPECT, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::error::Error;
@@ -13,7 +14,6 @@ use std::future::ready;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 /// How long a connection may take to be made.
@@ -89,13 +89,24 @@ fn said(body: &str) -> String {
 #[derive(Debug, Clone)]
 pub struct Client {
     url: NodeUrl,
+    /// A command has none, and goes by its environment.
+    dialer: Option<Dialer>,
 }
 
 impl Client {
-    /// A client for the node at `url`; connects with each request.
+    /// Makes a command's client for the node at `url`.
     #[must_use]
     pub const fn new(url: NodeUrl) -> Self {
-        Self { url }
+        Self { url, dialer: None }
+    }
+
+    /// Makes a node's client for the node at `url`.
+    #[must_use]
+    pub fn with_dialer(url: NodeUrl, dialer: &Dialer) -> Self {
+        Self {
+            url,
+            dialer: Some(dialer.clone()),
+        }
     }
 
     /// The node.
@@ -260,13 +271,17 @@ impl Client {
             .map_err(|error| self.exchange(method, path, error))
     }
 
-    async fn send<B>(&self, request: Request<B>) -> Result<Response<Incoming>, ClientError>
+    async fn send<B>(&self, mut request: Request<B>) -> Result<Response<Incoming>, ClientError>
     where
         B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
         let (method, path) = (request.method().clone(), request.uri().to_string());
         let broken = |error| self.exchange::<hyper::Error>(method.clone(), &path, error);
-        let io = TokioIo::new(self.connect().await?);
+        let connected = self.connect(request.headers_mut()).await;
+        let io = TokioIo::new(connected.map_err(|source| ClientError::Connect {
+            url: self.url.clone(),
+            source,
+        })?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io)
             .await
             .map_err(broken)?;
@@ -279,15 +294,17 @@ impl Client {
         Err(self.refused(method, &path, response).await)
     }
 
-    async fn connect(&self) -> Result<TcpStream, ClientError> {
-        let stream = TcpStream::connect((self.url.host(), self.url.port()));
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, stream)
+    /// Connects, and adds the token that goes with the connection.
+    async fn connect(&self, headers: &mut hyper::HeaderMap) -> io::Result<Stream> {
+        let (dialer, token) = match &self.dialer {
+            Some(dialer) => (dialer.clone(), None),
+            None => super::credentials::from_environment()?,
+        };
+        headers.extend(token.map(|token| (AUTHORIZATION, token)));
+        dialer
+            .within(CONNECT_TIMEOUT)
+            .connect(&self.url.to_string())
             .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        stream.map_err(|source| ClientError::Connect {
-            url: self.url.clone(),
-            source,
-        })
     }
 
     async fn refused(
@@ -338,6 +355,16 @@ pub fn path_with_query(path: &str, name: &str, value: &str) -> String {
         }
     }
     out
+}
+
+/// A path with several query parameters, percent-encoded.
+#[must_use]
+pub fn path_with_queries(path: &str, query: &[(&str, &str)]) -> String {
+    let pair = |(name, value): &(&str, &str)| path_with_query("", name, value).split_off(1);
+    format!(
+        "{path}?{}",
+        query.iter().map(pair).collect::<Vec<_>>().join("&")
+    )
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
+use crate::net::Dialer;
 
 /// Most bytes of one message of Raft's: it carries membership and settings, no data.
 const MAX_RAFT_LEN: usize = 8 << 20;
@@ -231,14 +232,14 @@ pub trait ClusterApi: Send + Sync + 'static {
 type Node = Arc<dyn ClusterApi>;
 
 /// Makes the routes.
-pub fn router(node: Node) -> Router {
+pub fn router(node: Node, dialer: Dialer) -> Router {
     let for_primary = Router::new()
         .route("/v1/cluster/add", post(add))
         .route("/v1/cluster/remove", post(remove))
         .route("/v1/cluster/durability", post(durability))
         .route("/v1/cluster/preferred-region", post(preferred_region))
         .route("/handoff", post(handoff))
-        .layer(from_fn_with_state(node.clone(), to_primary));
+        .layer(from_fn_with_state((node.clone(), dialer), to_primary));
     Router::new()
         .route("/v1/raft", post(raft))
         .route("/v1/cluster", get(overview))
@@ -303,11 +304,15 @@ async fn join(
 }
 
 /// Passes a request on to the primary, unless that is this node or nobody, or it was passed on already.
-async fn to_primary(State(node): State<Node>, request: Request, next: Next) -> Response {
+async fn to_primary(
+    State((node, dialer)): State<(Node, Dialer)>,
+    request: Request,
+    next: Next,
+) -> Response {
     match node.primary_elsewhere() {
         Some(url) if !request.headers().contains_key(RELAYED) => {
             let path = request.uri().path_and_query().map_or("/", |p| p.as_str());
-            relay(&url, path)
+            relay(&dialer, &url, path)
                 .await
                 .unwrap_or_else(NodeError::into_response)
         }
@@ -315,8 +320,8 @@ async fn to_primary(State(node): State<Node>, request: Request, next: Next) -> R
     }
 }
 
-async fn relay(url: &str, path: &str) -> Result<Response, NodeError> {
-    let client = client_of(url)?;
+async fn relay(dialer: &Dialer, url: &str, path: &str) -> Result<Response, NodeError> {
+    let client = client_of(dialer, url)?;
     let Ok(answer) = tokio::time::timeout(RELAY, client.relay(path)).await else {
         return Err(no_answer(url, &format!("no answer within {RELAY:?}")));
     };
@@ -327,16 +332,21 @@ async fn relay(url: &str, path: &str) -> Result<Response, NodeError> {
 }
 
 /// Passes a request with a body on to the primary, as the body comes in.
-pub(super) async fn relay_with(url: &str, path: &str, body: Body) -> Result<Response, NodeError> {
-    match client_of(url)?.relay_with(path, body).await {
+pub(super) async fn relay_with(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+    body: Body,
+) -> Result<Response, NodeError> {
+    match client_of(dialer, url)?.relay_with(path, body).await {
         Ok(answer) => Ok(answer.map(Body::new)),
         Err(error) => refused(url, error),
     }
 }
 
-fn client_of(url: &str) -> Result<Client, NodeError> {
+fn client_of(dialer: &Dialer, url: &str) -> Result<Client, NodeError> {
     let node = url.parse::<NodeUrl>();
-    node.map(Client::new)
+    node.map(|node| Client::with_dialer(node, dialer))
         .map_err(|e| no_answer(url, &e.to_string()))
 }
 

@@ -49,6 +49,17 @@ pub enum NodeError {
         /// What it stands for.
         why: &'static str,
     },
+    /// The caller has not proved what it is.
+    #[error("{0}")]
+    Unauthorized(&'static str),
+    /// The caller is known, and may not do this.
+    #[error("{what}")]
+    Forbidden {
+        /// What stands against it.
+        what: String,
+        /// What to do.
+        remedy: String,
+    },
     /// No such endpoint.
     #[error("no such endpoint: {0}")]
     NoEndpoint(String),
@@ -141,6 +152,8 @@ impl NodeError {
             NodeError::NotPrimary { .. } | NodeError::NotReady(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
+            NodeError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            NodeError::Forbidden { .. } => StatusCode::FORBIDDEN,
             NodeError::InUse(_) => StatusCode::LOCKED,
             NodeError::UpgradeRequired => StatusCode::UPGRADE_REQUIRED,
             NodeError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
@@ -159,7 +172,13 @@ impl NodeError {
             }
             NodeError::Reserved { .. } => "choose another name".to_owned(),
             NodeError::BadNodeId(_) => "take one from GET /v1/cluster: 16 hex digits".to_owned(),
+            NodeError::Unauthorized(_) => {
+                "run the command on the node, as the user of `litefs mount`, or set LITEFS_TOKEN \
+                 and LITEFS_CA_FILE; a node needs security.secret-file; see docs/security.md"
+                    .to_owned()
+            }
             NodeError::BadValue { remedy, .. }
+            | NodeError::Forbidden { remedy, .. }
             | NodeError::Conflict { remedy, .. }
             | NodeError::NotKept { remedy, .. } => remedy.clone(),
             NodeError::Lost(FindError::NoId(_)) => {
@@ -212,6 +231,12 @@ impl IntoResponse for NodeError {
         }
         let body = serde_json::json!({ "error": error, "action": self.action() });
         let mut response = (status, Json(body)).into_response();
+        if status == StatusCode::UNAUTHORIZED {
+            let scheme = HeaderValue::from_static("Bearer");
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, scheme);
+        }
         if status == StatusCode::UPGRADE_REQUIRED {
             let protocol = HeaderValue::from_static(PROTOCOL);
             response.headers_mut().insert(header::UPGRADE, protocol);

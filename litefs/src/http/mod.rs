@@ -1,11 +1,13 @@
 //! HTTP between nodes and for operators, on the node's own port (20202 unless configured).
 
+mod access;
 pub mod client;
 pub mod cluster;
+mod connection;
+mod credentials;
 pub mod error;
 pub mod events;
 pub mod info;
-pub mod listen;
 pub mod loans;
 pub mod lost;
 pub mod metrics;
@@ -15,7 +17,6 @@ pub mod stream;
 
 pub use error::NodeError;
 pub use events::Event;
-pub use listen::{Clients, Slot, listen};
 pub use metrics::{MetricKind, MetricsText};
 pub use server::{Export, Forwarded, NodeApi, NodeInfo, PrimaryHost, Server};
 pub use stream::HttpDial;

@@ -23,12 +23,9 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -38,24 +35,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::RELAYED;
 use super::cluster::relay_with;
+use super::connection::Connections;
 use super::error::NodeError;
 use super::events::{self, Event};
-use super::listen::{Clients, Slot};
 use super::metrics::{MetricKind, MetricsText};
 use super::stream::{TAKEOVER, accept};
 use crate::ltx::Pos;
+use crate::net::{Clients, Dialer, Lobby, LocalClients, admit_local};
 use crate::replication::DbName;
-use crate::replication::conn::tune;
 use crate::replication::send::Sender;
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 4096;
+/// So many of them may be without a certificate or a token yet, on a node that has a secret.
+const MAX_UNPROVED: usize = 3072;
 /// Connections by which requests of clients are forwarded, beside those: however many these are, nodes reach each other.
 const MAX_FORWARDING: usize = 4096;
-/// A proxy takes 200 headers from a client, and adds some.
-const MAX_HEADERS: usize = 256;
-/// A client that has not sent its request line and headers by then is dropped.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a shutdown gives requests under way.
 const DRAIN: Duration = Duration::from_secs(5);
 /// How much more of a refused body is read, for clients that only look at the answer once they have sent it.
@@ -147,6 +142,8 @@ pub struct Server {
     /// Serves the winner of an election with what it lacks.
     lender: Option<Arc<Sender>>,
     forwarded: Option<Arc<dyn Forwarded>>,
+    dialer: Dialer,
+    local: Option<LocalClients>,
     closing: CancellationToken,
 }
 
@@ -159,6 +156,8 @@ impl Server {
             sender,
             lender,
             forwarded: None,
+            dialer: Dialer::Plain,
+            local: None,
             closing: CancellationToken::new(),
         }
     }
@@ -168,6 +167,16 @@ impl Server {
     pub fn with_forwarded(mut self, forwarded: Arc<dyn Forwarded>) -> Server {
         self.forwarded = Some(forwarded);
         self
+    }
+
+    /// Sets the node's dialer and its Unix socket. A node that has a secret guards its port.
+    #[must_use]
+    pub fn with_net(self, dialer: Dialer, local: Option<LocalClients>) -> Server {
+        Server {
+            dialer,
+            local,
+            ..self
+        }
     }
 
     /// Makes the router, to which other parts of the node may add theirs.
@@ -198,51 +207,26 @@ impl Server {
         let mut shutdown = pin!(shutdown);
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut clients = Clients::new(listener, slots);
-        let forwarding = Arc::new(Semaphore::new(MAX_FORWARDING));
+        let shared = Arc::new(Connections {
+            lobby: Lobby::new(MAX_UNPROVED),
+            router,
+            forwarded: self.forwarded.clone(),
+            forwarding: Arc::new(Semaphore::new(MAX_FORWARDING)),
+            security: self.dialer.security().cloned(),
+            closing: self.closing.clone(),
+        });
         let mut connections = JoinSet::new();
         loop {
-            let (slot, tcp, _) = tokio::select! {
+            let local = OptionFuture::from(self.local.as_ref().map(LocalClients::next));
+            tokio::select! {
                 () = &mut shutdown => break,
-                client = clients.next() => client,
-            };
-            tune(&tcp);
-            let routes = TowerToHyperService::new(router.clone());
-            let forwarded = self.forwarded.clone();
-            let (slot, forwarding) = (Mutex::new(slot), forwarding.clone());
-            let service = service_fn(move |request: hyper::Request<Incoming>| {
-                let forwarded = forwarded
-                    .clone()
-                    .filter(|forwarded| forwarded.takes(request.headers()));
-                let has_room = forwarded.is_none() || move_to(&forwarding, &slot);
-                let routes = routes.clone();
-                async move {
-                    match forwarded {
-                        Some(_) if !has_room => Ok(no_room()),
-                        Some(forwarded) => Ok(forwarded.handle(request).await),
-                        None => routes.call(request).await,
-                    }
+                (slot, tcp, from) = clients.next() => {
+                    connections.spawn(shared.clone().serve_tcp(slot, tcp, from));
                 }
-            });
-            let closing = self.closing.clone();
-            connections.spawn(async move {
-                let http = hyper::server::conn::http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(HEADER_TIMEOUT)
-                    .max_headers(MAX_HEADERS)
-                    .serve_connection(TokioIo::new(tcp), service)
-                    .with_upgrades();
-                let mut http = pin!(http);
-                let result = tokio::select! {
-                    result = &mut http => result,
-                    () = closing.cancelled() => {
-                        http.as_mut().graceful_shutdown();
-                        http.await
-                    }
-                };
-                if let Err(error) = result {
-                    tracing::debug!(%error, "connection ended");
+                Some((slot, unix)) = local => {
+                    connections.spawn(shared.clone().serve(slot, None, admit_local(unix)));
                 }
-            });
+            }
             while connections.try_join_next().is_some() {}
         }
         drop(clients);
@@ -256,27 +240,6 @@ impl Server {
             tracing::warn!("requests still under way at shutdown are cut off");
         }
     }
-}
-
-/// Gives a connection a slot of another kind for its own, unless it has one or there is none.
-fn move_to(kind: &Arc<Semaphore>, slot: &Mutex<Slot>) -> bool {
-    let mut slot = slot.lock();
-    if !Arc::ptr_eq(slot.semaphore(), kind) {
-        let Ok(other) = kind.clone().try_acquire_owned() else {
-            return false;
-        };
-        *slot = other;
-    }
-    true
-}
-
-fn no_room() -> Response {
-    let what = "it answers as many forwarded requests as it can; nothing of this one was done";
-    let mut response = NodeError::NotReady(what.to_owned()).into_response();
-    let headers = response.headers_mut();
-    headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    response
 }
 
 async fn identify(State(server): State<Server>, mut response: Response) -> Response {
@@ -380,7 +343,9 @@ async fn import(
 ) -> Result<Response, NodeError> {
     let path = uri.path_and_query().map_or("/import", |path| path.as_str());
     match server.node.primary_url() {
-        Some(url) if !headers.contains_key(RELAYED) => relay_with(&url, path, body).await,
+        Some(url) if !headers.contains_key(RELAYED) => {
+            relay_with(&server.dialer, &url, path, body).await
+        }
         _ => import_here(&server, query, &headers, body).await,
     }
 }

@@ -25,6 +25,35 @@ pub enum LeaseType {
     Raft,
 }
 
+/// How a node guards its port.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Protection {
+    /// It has no secret, or is of a version without TLS.
+    #[default]
+    Open,
+    /// It has a secret, and still accepts everything without TLS.
+    Mixed,
+    /// It asks for a certificate or a token.
+    Tls,
+}
+
+impl Protection {
+    /// Says what is open to whom, and which line closes it.
+    #[must_use]
+    pub fn warning(self) -> Option<String> {
+        let remedy = match self {
+            Protection::Open => "add `security: {secret-file: PATH}` to litefs.yml",
+            Protection::Mixed => "remove security.allow-plaintext once all nodes have the secret",
+            Protection::Tls => return None,
+        };
+        Some(format!(
+            "everybody who reaches it can read and replace all databases; {remedy} \
+             (docs/security.md)"
+        ))
+    }
+}
+
 /// What a node knows by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,6 +67,9 @@ pub struct NodeStatus {
     pub node: Peer,
     /// Of its program.
     pub version: String,
+    /// How it guards its port.
+    #[serde(default)]
+    pub protection: Protection,
     /// Whether it takes writes.
     pub is_primary: bool,
     /// Whether it may be elected.
@@ -181,6 +213,9 @@ pub struct NodeRow {
     pub votes: bool,
     /// Of its program.
     pub version: Option<String>,
+    /// How it guards its port, if it was asked.
+    #[serde(default)]
+    pub protection: Option<Protection>,
     /// How old its state is at most, in milliseconds.
     pub lag_ms: Option<u64>,
     /// Why it is unreachable or a stranger.

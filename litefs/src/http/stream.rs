@@ -15,11 +15,11 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::error::NodeError;
-use crate::replication::conn::{Conn, tune};
+use crate::net::{Dialer, Stream};
+use crate::replication::conn::Conn;
 use crate::replication::message::PROTOCOL;
 use crate::replication::receive::{Dial, DialError, Dialing};
 use crate::replication::send::Sender;
@@ -72,9 +72,11 @@ fn set_upgrade(headers: &mut HeaderMap) {
     headers.insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
 }
 
-/// Reaches a primary over plain HTTP.
+/// Reaches a primary by an upgrade of HTTP.
 #[derive(Debug, Clone)]
 pub struct HttpDial {
+    /// How this node presents itself.
+    pub dialer: Dialer,
     /// Bound of each step.
     pub step_timeout: Duration,
     /// Asks for what a node that is not primary has, as the winner of an election may.
@@ -84,6 +86,7 @@ pub struct HttpDial {
 impl Default for HttpDial {
     fn default() -> HttpDial {
         HttpDial {
+            dialer: Dialer::Plain,
             step_timeout: Duration::from_secs(5),
             is_takeover: false,
         }
@@ -103,14 +106,12 @@ impl HttpDial {
             source,
         };
         let (host, port) = parse_target(target)?;
-        let tcp = timeout(self.step_timeout, TcpStream::connect((host.as_str(), port)))
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(failed)?;
-        tune(&tcp);
+        let connector = self.dialer.within(self.step_timeout);
+        let stream = connector.connect(target).await.map_err(failed)?;
+        stream.tune();
         timeout(
             self.step_timeout,
-            upgrade(tcp, target, &host, port, self.is_takeover),
+            upgrade(stream, target, &host, port, self.is_takeover),
         )
         .await
         .unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
@@ -118,7 +119,7 @@ impl HttpDial {
 }
 
 async fn upgrade(
-    tcp: TcpStream,
+    stream: Stream,
     target: &str,
     host: &str,
     port: u16,
@@ -128,7 +129,7 @@ async fn upgrade(
         target: target.to_owned(),
         source: io::Error::other(e),
     };
-    let (mut send, http) = hyper::client::conn::http1::handshake(TokioIo::new(tcp))
+    let (mut send, http) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(failed)?;
     // Ends with the upgrade, or with the connection.

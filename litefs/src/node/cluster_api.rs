@@ -148,7 +148,7 @@ impl Cluster {
             .url
             .parse::<NodeUrl>()
             .map_err(|e| failed(e.to_string()))?;
-        let client = Client::new(url);
+        let client = Client::with_dialer(url, &self.election.ports.dialer);
         let path = format!("/v1/cluster/remove?node={id}");
         let deadline = tokio::time::Instant::now() + PROMOTE;
         loop {
@@ -163,6 +163,17 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    /// Tells all members whether to refuse a node. Without a secret a node has no identity.
+    async fn mark(&self, node: u64, is_removed: bool) -> Result<(), NodeError> {
+        let cluster = &self.election.cluster;
+        let is_known = cluster.view().state.removed.contains(&node) == is_removed;
+        if is_known || self.election.ports.dialer.security().is_none() {
+            return Ok(());
+        }
+        let mark = consensus::Command::SetRemoved { node, is_removed };
+        cluster.propose(mark).await.map_err(raft_error)
     }
 
     fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
@@ -282,6 +293,7 @@ impl ClusterApi for Cluster {
                     });
                 }
             }
+            self.mark(id, false).await?;
             let invitation = Invitation {
                 cluster_id: ours,
                 url: election.me.url.clone(),
@@ -344,6 +356,7 @@ impl ClusterApi for Cluster {
             if node == self.election.node_id() {
                 return self.leave_for_good().await;
             }
+            self.mark(node, true).await?;
             self.joining.forget(node);
             let election = self.election.clone();
             // Seen through even if who asked loses interest.

@@ -62,7 +62,7 @@ impl Elected {
             priority: config.lease.election.priority,
         };
         let timing = (config.lease.election.ttl).map_or_else(Timing::default, Timing::of_lease);
-        let peers = Peers::new()?;
+        let peers = Peers::new(&roles.ports.dialer);
         let ports = roles.ports.clone();
         let cluster = consensus::Cluster::open(Options {
             dir: data_dir.raft(),
@@ -72,6 +72,12 @@ impl Elected {
             transport: Arc::new(peers.clone()),
         });
         let cluster = cluster.await.context("open the files of the election")?;
+        if let Some(security) = ports.dialer.security() {
+            tokio::spawn(super::security::follow_members(
+                security.clone(),
+                cluster.watch(),
+            ));
+        }
         let quorum = Quorum::new(ports.node.clone(), cluster.clone());
         replicas.set_listener(quorum.clone());
         let waits = Measured::new(quorum.clone());

@@ -642,6 +642,7 @@ impl Election {
             ..ReceiveConfig::default()
         };
         let dial = HttpDial {
+            dialer: self.ports.dialer.clone(),
             is_takeover: true,
             ..HttpDial::default()
         };

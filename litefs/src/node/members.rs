@@ -27,6 +27,7 @@ use crate::http::NodeError;
 use crate::http::cluster::{
     Invitation, JoinReply, JoinRequest, NamedPeer, Overview, parse_id, show_id,
 };
+use crate::http::status::Protection;
 use crate::replication::Sink;
 
 const LOOK: Duration = Duration::from_millis(200);
@@ -167,11 +168,14 @@ impl Members {
                 self.settled();
             }
             if self.is_candidate && is_removed && invitation.is_none() {
+                let fate = match super::security::protection(&election.ports.dialer) {
+                    Protection::Tls => format!("{} sends it nothing", primary.hostname),
+                    _ => format!("it follows {} without a vote", primary.hostname),
+                };
                 anyhow::bail!(
-                    "this node was removed from cluster {}: it follows {} without a vote; stop \
-                     it, or add it again (litefs cluster add {})",
+                    "this node was removed from cluster {}: {fate}; stop it, or add it again \
+                     (litefs cluster add {})",
                     ours.unwrap_or_default(),
-                    primary.hostname,
                     election.me.url
                 );
             }

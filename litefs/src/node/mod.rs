@@ -22,6 +22,7 @@ mod proxied;
 mod quorum;
 mod resolve;
 mod roles;
+mod security;
 #[cfg(test)]
 mod sim;
 mod status;
@@ -41,8 +42,9 @@ use crate::db::log::{LogOptions, ltx_meta};
 use crate::db::{NodeContext, Trust};
 use crate::exec::{Programs, Signals, Supervisor, asks_to_stop};
 use crate::history::History;
-use crate::http::{HttpDial, Server, listen};
+use crate::http::{HttpDial, Server};
 use crate::lag::Lag;
+use crate::net::{LocalClients, listen};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
@@ -73,17 +75,22 @@ const STATIC_EPOCH: u64 = 1;
 /// # Errors
 /// Whatever keeps the node from starting or running; `crate::exit::code_of` maps it.
 pub fn run(config: Resolved) -> anyhow::Result<i32> {
+    // SAFETY: the process has one thread until the runtime is built.
+    let secrets = unsafe { security::read(&config) }?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(2)
         .build()?;
     crate::exec::raise_file_limit();
-    let result = runtime.block_on(run_node(config));
+    let result = runtime.block_on(run_node(config, secrets));
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
 
-async fn run_node(config: Resolved) -> anyhow::Result<i32> {
+async fn run_node(
+    config: Resolved,
+    secrets: Option<crate::security::Files>,
+) -> anyhow::Result<i32> {
     let mut signals = Signals::install().context("install signal handlers")?;
     let role = config.lease.role;
     original::refuse(&config.data.dir, config.http.addr.port())?;
@@ -115,6 +122,8 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
     };
     let was_replica = opens_as_primary && last_session.is_dead_replica;
     let node = make_context(&config, &data_dir, opens_as_primary, was_replica)?;
+    let dialer = security::start(secrets, &config, &node)?;
+    let local = LocalClients::beside(&listener, &dialer)?;
     node.survivors
         .remember(&outlived.mounts, &outlived.programs);
     let trust = match node.was_replica.load(Ordering::Acquire) {
@@ -183,6 +192,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
 
     let cluster_id = data_dir.cluster_id()?;
     let ports = Arc::new_cyclic(|this| Ports {
+        dialer: dialer.clone(),
         this: this.clone(),
         node: node.clone(),
         store: store.clone(),
@@ -252,7 +262,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
         false => None,
     };
     let lender = Lender::new(roles.clone(), tenure_of(&node, elected.as_ref()));
-    let borrower = Borrower::new(roles.clone(), target.clone())?;
+    let borrower = Borrower::new(roles.clone(), target.clone());
     let _ = roles.loans.set((lender.clone(), borrower.clone()));
     let _ = node.loans.set(borrower.clone());
     let for_winner = elected.as_ref().map(|_| {
@@ -281,7 +291,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
         ports.clone(),
         replicas.clone(),
         elected.as_ref().map(Elected::election),
-    )?;
+    );
     let front = crate::proxy::Front::new(
         Arc::new(proxied::Proxied {
             ports: ports.clone(),
@@ -289,8 +299,11 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
             target: target.subscribe(),
         }),
         config.proxy.as_ref(),
+        &dialer,
     );
-    let server = Server::new(api, sender.clone(), for_winner).with_forwarded(front.clone());
+    let server = Server::new(api, sender.clone(), for_winner)
+        .with_forwarded(front.clone())
+        .with_net(dialer.clone(), local);
     let (stop_http, http_stopped) = oneshot::channel::<()>();
     let http = {
         let lost = crate::http::lost::router(Arc::new(lost::Lost(ports.clone())));
@@ -302,7 +315,7 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
             .merge(crate::http::loans::router(lender.clone()))
             .merge(front.router());
         if let Some(elected) = &elected {
-            router = router.merge(crate::http::cluster::router(elected.api()));
+            router = router.merge(crate::http::cluster::router(elected.api(), dialer.clone()));
         }
         tokio::spawn(async move {
             server
@@ -314,7 +327,10 @@ async fn run_node(config: Resolved) -> anyhow::Result<i32> {
     if !is_primary {
         let receiver = Receiver::new(
             ports.clone(),
-            Arc::new(HttpDial::default()),
+            Arc::new(HttpDial {
+                dialer,
+                ..HttpDial::default()
+            }),
             ReceiveConfig {
                 hostname,
                 reconnect_delay: match role.is_elected() {

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use consensus::{BoxFuture, Member, NodeId, Transport, View};
+use hyper::Request;
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Builder;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,13 +19,14 @@ use crate::http::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
 use crate::http::status::NodeStatus;
+use crate::net::{Dialer, Pool};
 
 /// How long a node may take to answer that is asked for what it knows.
 const ASK: Duration = Duration::from_secs(2);
 /// The same where somebody waits for the answers of all.
 const STATUS: Duration = Duration::from_secs(1);
-/// How long it may take to connect.
-const CONNECT: Duration = Duration::from_secs(1);
+/// How long a call of Raft goes on after Raft has given it up, if it may be in a handshake.
+const HANDSHAKE: Duration = Duration::from_secs(1);
 
 /// Calls of Raft's in a row without an answer after which it is found out why.
 const LATE_CALLS: u32 = 20;
@@ -32,7 +36,8 @@ const TELL_LATE: Duration = Duration::from_secs(60);
 /// Asks other nodes, over connections that are kept.
 #[derive(Debug, Clone)]
 pub(super) struct Peers {
-    http: reqwest::Client,
+    pool: Pool,
+    has_tls: bool,
     late: Arc<Mutex<HashMap<NodeId, Late>>>,
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
 }
@@ -96,18 +101,13 @@ impl Drop for Call {
 }
 
 impl Peers {
-    pub(super) fn new() -> anyhow::Result<Peers> {
-        let http = reqwest::Client::builder()
-            .connect_timeout(CONNECT)
-            .tcp_nodelay(true)
-            .no_proxy()
-            .build()
-            .context("make an HTTP client")?;
-        Ok(Peers {
-            http,
+    pub(super) fn new(dialer: &Dialer) -> Peers {
+        Peers {
+            pool: Pool::new(dialer),
+            has_tls: dialer.security().is_some(),
             late: Arc::default(),
             moved: Arc::default(),
-        })
+        }
     }
 
     /// Remembers where a member was met.
@@ -167,14 +167,15 @@ impl Peers {
 
     pub(super) async fn overview(&self, url: &str) -> anyhow::Result<Overview> {
         let url = format!("{}/v1/cluster", base(url));
-        let request = self.http.get(&url).timeout(ASK);
-        answer(&url, request).await
+        self.ask_for_json(Request::get(url), Bytes::new(), ASK)
+            .await
     }
 
     /// What a node knows by itself.
     pub(super) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
         let url = format!("{}/v1/status?only=node", base(url));
-        answer(&url, self.http.get(&url).timeout(STATUS)).await
+        self.ask_for_json(Request::get(url), Bytes::new(), STATUS)
+            .await
     }
 
     pub(super) async fn fence(
@@ -205,9 +206,8 @@ impl Peers {
 
     async fn tell(&self, url: &str, path: &str, request: &FenceRequest) -> anyhow::Result<()> {
         let url = format!("{}{path}", base(url));
-        let request = self.http.post(&url).timeout(ASK).json(request);
-        request.send().await?.error_for_status()?;
-        Ok(())
+        let body = serde_json::to_vec(request)?.into();
+        self.ask(post_of_json(url), body, ASK).await.map(drop)
     }
 
     pub(super) async fn handoff(
@@ -217,7 +217,8 @@ impl Peers {
         patience: Duration,
     ) -> anyhow::Result<Peer> {
         let url = format!("{}/handoff?node={}", base(url), show_id(to));
-        answer(&url, self.http.post(&url).timeout(patience)).await
+        self.ask_for_json(Request::post(url), Bytes::new(), patience)
+            .await
     }
 
     async fn post<T: DeserializeOwned>(
@@ -228,7 +229,31 @@ impl Peers {
         patience: Duration,
     ) -> anyhow::Result<T> {
         let url = format!("{}{path}", base(url));
-        answer(&url, self.http.post(&url).timeout(patience).json(body)).await
+        let body = serde_json::to_vec(body)?.into();
+        self.ask_for_json(post_of_json(url), body, patience).await
+    }
+
+    async fn ask_for_json<T: DeserializeOwned>(
+        &self,
+        head: Builder,
+        body: Bytes,
+        patience: Duration,
+    ) -> anyhow::Result<T> {
+        let url = head.uri_ref().cloned().unwrap_or_default();
+        let bytes = self.ask(head, body, patience).await?;
+        serde_json::from_slice(&bytes).with_context(|| format!("answer of {url}"))
+    }
+
+    async fn ask(&self, head: Builder, body: Bytes, patience: Duration) -> anyhow::Result<Bytes> {
+        let url = head.uri_ref().cloned().unwrap_or_default();
+        let response = self.pool.ask(head, body, patience).await;
+        let response = response.with_context(|| format!("ask {url}"))?;
+        let status = response.status();
+        if !status.is_success() {
+            let text = String::from_utf8_lossy(response.body());
+            anyhow::bail!("{url} answered {status}: {}", text.trim());
+        }
+        Ok(response.into_body())
     }
 }
 
@@ -236,21 +261,8 @@ fn base(url: &str) -> &str {
     url.trim_end_matches('/')
 }
 
-async fn answer<T: DeserializeOwned>(
-    url: &str,
-    request: reqwest::RequestBuilder,
-) -> anyhow::Result<T> {
-    let response = request.send().await.with_context(|| format!("ask {url}"))?;
-    let status = response.status();
-    let bytes = response
-        .bytes()
-        .await
-        .with_context(|| format!("ask {url}"))?;
-    if !status.is_success() {
-        let text = String::from_utf8_lossy(&bytes);
-        anyhow::bail!("{url} answered {status}: {}", text.trim());
-    }
-    serde_json::from_slice(&bytes).with_context(|| format!("answer of {url}"))
+fn post_of_json(url: String) -> Builder {
+    Request::post(url).header(CONTENT_TYPE, "application/json")
 }
 
 impl Transport for Peers {
@@ -272,10 +284,16 @@ impl Transport for Peers {
             is_answered: false,
         };
         Box::pin(async move {
-            let response = self.http.post(&url).timeout(timeout).body(request);
-            let response = response.send().await.map_err(io::Error::other)?;
-            let response = response.error_for_status().map_err(io::Error::other)?;
-            let bytes = response.bytes().await.map_err(io::Error::other)?;
+            let head = Request::post(url);
+            let answer = if self.has_tls {
+                // A distant node's handshake outlasts a call. The next call gets its connection.
+                let peers = self.clone();
+                let asking = async move { peers.ask(head, request, timeout + HANDSHAKE).await };
+                tokio::time::timeout(timeout, tokio::spawn(asking)).await??
+            } else {
+                self.ask(head, request, timeout).await
+            };
+            let bytes = answer.map_err(|error| io::Error::other(format!("{error:#}")))?;
             call.answered();
             Ok(bytes)
         })

@@ -27,6 +27,7 @@ use crate::store::{Store, chain};
 /// The store of this node behind both ports.
 pub(super) struct Ports {
     pub(super) this: Weak<Ports>,
+    pub(super) dialer: crate::net::Dialer,
     pub(super) node: Arc<NodeContext>,
     pub(super) store: Arc<Store>,
     pub(super) lag: Arc<Lag>,
@@ -725,6 +726,7 @@ mod tests {
         let node = Arc::new(node);
         let store = Arc::new(Store::open(node.clone(), Trust::CleanEnd).unwrap());
         Arc::new_cyclic(|this| Ports {
+            dialer: crate::net::Dialer::Plain,
             this: this.clone(),
             node,
             store,

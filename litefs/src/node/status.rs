@@ -42,7 +42,7 @@ impl Desk {
         ports: Arc<Ports>,
         replicas: Arc<Replicas>,
         election: Option<Arc<Election>>,
-    ) -> anyhow::Result<Desk> {
+    ) -> Desk {
         let lease = &config.lease;
         let is_static_replica = lease.role == Role::Replica;
         let mut configured = lease.election.peers.clone();
@@ -59,16 +59,16 @@ impl Desk {
             region: lease.election.region.clone(),
             priority: lease.election.priority,
         };
-        Ok(Desk {
+        Desk {
+            peers: Peers::new(&ports.dialer),
             ports,
             replicas,
             election,
-            peers: Peers::new()?,
             is_candidate: config.is_candidate(),
             me,
             configured,
             resolver: Resolver::new(),
-        })
+        }
     }
 }
 
@@ -92,6 +92,7 @@ impl StatusApi for Desk {
             cluster_id: Sink::cluster_id(&*self.ports),
             node: self.me.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            protection: super::security::protection(&self.ports.dialer),
             is_primary,
             candidate: self.is_candidate,
             epoch: match &view {
@@ -234,6 +235,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
                 role,
                 votes: is_voter,
                 version: Some(status.version.clone()),
+                protection: Some(status.protection),
                 lag_ms: status.lag_ms,
                 error: None,
                 local: status.local.clone(),
@@ -265,6 +267,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
                 role: NodeRole::Unreachable,
                 votes,
                 version: None,
+                protection: None,
                 lag_ms: None,
                 error: Some(error_of(&member.url)),
                 local: Vec::new(),
@@ -347,6 +350,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
             },
             votes: false,
             version: None,
+            protection: None,
             lag_ms: None,
             error: (!replica.is_connected).then_some(error),
             local: Vec::new(),
@@ -371,6 +375,7 @@ fn outsider(
         role,
         votes: false,
         version,
+        protection: None,
         lag_ms: None,
         error: Some(error),
         local: Vec::new(),
@@ -491,6 +496,7 @@ mod tests {
             lease: LeaseType::Raft,
             cluster_id: Some("LFSC1".to_owned()),
             node: named(n),
+            protection: crate::http::status::Protection::Tls,
             version: "1".to_owned(),
             is_primary: false,
             candidate: true,

@@ -42,7 +42,7 @@ struct Desk {
 pub(super) fn router(positions: Arc<Positions>, nodes: Link) -> Router {
     Router::new()
         .route("/v1/wait", get(wait))
-        .route(confirm::PATH, get(positions_route))
+        .route("/v1/positions", get(positions_route))
         .with_state(Desk { positions, nodes })
 }
 

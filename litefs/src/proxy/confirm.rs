@@ -21,7 +21,7 @@ use crate::http::client::path_with_query;
 use crate::replication::{DatabaseFilter, DbName};
 
 /// Route of the node's port.
-pub(super) const PATH: &str = "/v1/positions";
+const PATH: &str = "/v1/positions";
 /// How long the primary may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Answers that this node was not at yet, of which so many are kept, for `bounded`.
@@ -223,7 +223,12 @@ mod tests {
         let positions = Positions::new(node.clone());
         let only: DbName = "app.db".parse().unwrap();
         let filter = DatabaseFilter::new(vec!["app.db".parse().unwrap()]);
-        let confirm = Confirm::new(positions, Link::to_nodes(), filter, Some(only));
+        let confirm = Confirm::new(
+            positions,
+            Link::to_nodes(&crate::net::Dialer::Plain),
+            filter,
+            Some(only),
+        );
         let bound = Duration::from_millis(500);
         assert!(!confirm.is_within(bound, Instant::now()));
         let before = Instant::now();

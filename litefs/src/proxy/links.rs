@@ -8,20 +8,16 @@ use hyper::body::Incoming;
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::body::Lent;
+use crate::net::{Connector, Dialer, NODE_IDLE};
 
 /// A program may close a connection that it was silent on at the very moment when a request is sent on it, and nobody knows
 /// then whether it was done. One that was used a moment ago is not closed yet.
 const TARGET_IDLE: Duration = Duration::from_secs(1);
-/// Nodes close theirs after ten seconds.
-const NODE_IDLE: Duration = Duration::from_secs(6);
 /// How long it may take to connect.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long a node may leave what was sent to it unacknowledged.
-const SILENCE: Duration = Duration::from_secs(10);
 /// Headers of an answer, at most. Nodes add theirs to those of a program.
 const MAX_HEAD_LEN: usize = 256 << 10;
 const MAX_HEADERS: usize = 200;
@@ -29,7 +25,7 @@ const MAX_NODE_HEADERS: usize = 300;
 
 /// Sends requests over pooled connections.
 #[derive(Clone)]
-pub(super) struct Link(legacy::Client<HttpConnector, Lent>);
+pub(super) struct Link(legacy::Client<Connector, Lent>);
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -53,16 +49,16 @@ impl SendError {
 impl Link {
     /// To the program.
     pub(super) fn to_target() -> Link {
-        Link(builder().pool_idle_timeout(TARGET_IDLE).build(connector()))
+        Link(
+            builder()
+                .pool_idle_timeout(TARGET_IDLE)
+                .build(Dialer::Plain.within(CONNECT)),
+        )
     }
 
     /// To other nodes.
-    pub(super) fn to_nodes() -> Link {
-        let mut connector = connector();
-        connector.set_keepalive(Some(SILENCE / 2));
-        connector.set_keepalive_interval(Some(SILENCE / 4));
-        connector.set_keepalive_retries(Some(2));
-        connector.set_tcp_user_timeout(Some(SILENCE));
+    pub(super) fn to_nodes(dialer: &Dialer) -> Link {
+        let connector = dialer.within(CONNECT).with_keepalive();
         let mut builder = builder();
         builder
             .pool_idle_timeout(NODE_IDLE)
@@ -92,13 +88,6 @@ fn builder() -> legacy::Builder {
         .http1_max_buf_size(MAX_HEAD_LEN)
         .http1_max_headers(MAX_HEADERS);
     builder
-}
-
-fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT));
-    connector
 }
 
 fn is_refused(error: &(dyn Error + 'static)) -> bool {

@@ -44,6 +44,7 @@ use hyper::{HeaderMap, Request, Response};
 
 use crate::config;
 use crate::http::Forwarded;
+use crate::net::Dialer;
 use answer::Refusal;
 use handle::Proxy;
 use links::Link;
@@ -70,9 +71,13 @@ pub struct Front {
 impl Front {
     /// Makes it; nothing is bound yet.
     #[must_use]
-    pub fn new(node: Arc<dyn ProxyNode>, config: Option<&config::Proxy>) -> Arc<Front> {
+    pub fn new(
+        node: Arc<dyn ProxyNode>,
+        config: Option<&config::Proxy>,
+        dialer: &Dialer,
+    ) -> Arc<Front> {
         let positions = Positions::new(node);
-        let nodes = Link::to_nodes();
+        let nodes = Link::to_nodes(dialer);
         let proxy =
             config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
         Arc::new(Front {

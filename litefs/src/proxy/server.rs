@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::body::AnswerBody;
 use super::handle::Proxy;
-use crate::http::{Clients, Slot, listen};
+use crate::net::{Clients, Slot, begins_with_http2, listen};
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 32_768;
@@ -48,8 +48,6 @@ const LINGER: Duration = Duration::from_secs(10);
 const LINGER_LEN: u64 = 256 << 20;
 /// An answer of which something still leaves ends by itself at `proxy.write-timeout`; this much later, its connection does.
 const STUCK: Duration = Duration::from_secs(1);
-/// With what a client of HTTP/2 begins.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The proxy while it serves; [`Running::stop`] ends it.
 pub(super) struct Running {
@@ -219,22 +217,6 @@ async fn within<T>(limit: Option<Duration>, what: impl Future<Output = T>) -> Op
     match limit {
         Some(limit) => tokio::time::timeout(limit, what).await.ok(),
         None => Some(what.await),
-    }
-}
-
-/// Looks at what the client sends first, and leaves it where it is.
-async fn begins_with_http2(tcp: &TcpStream) -> io::Result<bool> {
-    let mut first = [0; PREFACE.len()];
-    loop {
-        let n = tcp.peek(&mut first).await?;
-        if n == 0 || !PREFACE.starts_with(&first[..n]) {
-            return Ok(false);
-        }
-        if n == PREFACE.len() {
-            return Ok(true);
-        }
-        // The socket is readable all the while.
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

@@ -74,7 +74,11 @@ fn site(
         .unwrap();
     let port = listener.local_addr().unwrap().port();
     let _guard = runtime.enter();
-    let proxy = Proxy::new(config, Positions::new(node.clone()), Link::to_nodes());
+    let proxy = Proxy::new(
+        config,
+        Positions::new(node.clone()),
+        Link::to_nodes(&crate::net::Dialer::Plain),
+    );
     let stop = CancellationToken::new();
     tokio::spawn(server::serve(
         Arc::new(proxy),

@@ -1,7 +1,6 @@
 //! A connection after the upgrade: two halves of bytes, tuned for latency where it is plain TCP.
 
 use std::io;
-use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -12,11 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::frame::WireBuf;
-
-/// Unsent bytes the kernel may hold before it calls the socket full. Live records wait behind no more than this.
-const NOTSENT_LOWAT: libc::c_int = 256 << 10;
-const VALUE_LEN: libc::socklen_t = 4;
-const _: () = assert!(size_of::<libc::c_int>() == VALUE_LEN as usize);
+use crate::net::{Stream, tune};
 
 /// Both halves of a connection.
 pub struct Conn {
@@ -36,8 +31,18 @@ impl Conn {
     /// Takes an upgraded HTTP connection; plain TCP loses hyper's layers on the way.
     #[must_use]
     pub fn from_upgraded(upgraded: Upgraded) -> Conn {
-        match upgraded.downcast::<TokioIo<TcpStream>>() {
-            Ok(parts) => Conn::from_tcp(parts.io.into_inner(), parts.read_buf),
+        match upgraded.downcast::<TokioIo<Stream>>() {
+            Ok(parts) => match parts.io.into_inner() {
+                Stream::Plain(tcp) => Conn::from_tcp(tcp, parts.read_buf),
+                other => {
+                    let mut conn = Conn::from_io(other);
+                    conn.read = Box::new(AsyncReadExt::chain(
+                        io::Cursor::new(parts.read_buf),
+                        conn.read,
+                    ));
+                    conn
+                }
+            },
             Err(upgraded) => Conn::from_io(TokioIo::new(upgraded)),
         }
     }
@@ -65,23 +70,6 @@ impl Conn {
             read: Box::new(read),
             write: Box::new(write),
         }
-    }
-}
-
-/// Turns off Nagle's delay and bounds what the kernel queues. Best effort: a socket without them is only slower.
-pub fn tune(tcp: &TcpStream) {
-    let _ = tcp.set_nodelay(true);
-    let value: libc::c_int = NOTSENT_LOWAT;
-    // SAFETY: the descriptor is open for the length of the call, and the pointer and length are those of `value`.
-    // The standard library, tokio and rustix have no call for this option.
-    unsafe {
-        libc::setsockopt(
-            tcp.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_NOTSENT_LOWAT,
-            (&raw const value).cast(),
-            VALUE_LEN,
-        );
     }
 }
 

@@ -115,11 +115,14 @@ impl App {
         let modules = tools.join("node/node_modules");
         std::os::unix::fs::symlink(modules, home.join("node_modules")).unwrap();
         let mut config = fs::read_to_string(home.join("litefs.yml")).unwrap();
+        let secret = node.join("secret");
+        fs::write(&secret, "the-same-secret-on-every-node-of-this-test").unwrap();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let mount = node.join("mnt").display().to_string();
         for (theirs, ours) in [
             // Where many tests run at once, a shorter one is lost now and then.
             ("type: raft", "type: raft\n  ttl: 2s".to_owned()),
+            ("/etc/litefs.secret", secret.display().to_string()),
             ("/var/lib/litefs", node.join("data").display().to_string()),
             ("http://${HOSTNAME}:20202", url(peers[index])),
             ("http://node1:20202", url(peers[0])),

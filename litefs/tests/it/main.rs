@@ -37,6 +37,7 @@ mod recovery;
 mod removed;
 mod roles;
 mod scale;
+mod security;
 mod stand_ins;
 mod survivors;
 mod tools;

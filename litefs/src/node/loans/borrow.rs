@@ -12,16 +12,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use hyper::{Method, Request, StatusCode};
 use parking_lot::Mutex;
-use reqwest::{Method, StatusCode};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::halt::Locks;
 use crate::db::paths::with_suffix;
 use crate::db::{Db, DbError, Loans};
+use crate::http::client::path_with_queries;
 use crate::http::loans::{Loan, Taken};
 use crate::ltx::Pos;
+use crate::net::Pool;
 use crate::node::decide::loans;
 use crate::node::roles::Roles;
 use crate::replication::DbName;
@@ -104,7 +106,7 @@ enum Answer {
 pub(in crate::node) struct Borrower {
     pub(super) this: Weak<Borrower>,
     pub(super) roles: Arc<Roles>,
-    http: reqwest::Client,
+    pool: Pool,
     runtime: Handle,
     /// Whom this node follows.
     target: watch::Sender<Option<String>>,
@@ -118,23 +120,17 @@ impl Borrower {
     pub(in crate::node) fn new(
         roles: Arc<Roles>,
         target: watch::Sender<Option<String>>,
-    ) -> anyhow::Result<Arc<Borrower>> {
-        let http = reqwest::Client::builder()
-            .connect_timeout(Duration::from_secs(1))
-            .tcp_nodelay(true)
-            .no_proxy()
-            .build()
-            .context("make an HTTP client")?;
-        Ok(Arc::new_cyclic(|this| Borrower {
+    ) -> Arc<Borrower> {
+        Arc::new_cyclic(|this| Borrower {
             this: this.clone(),
+            pool: Pool::new(&roles.ports.dialer),
             roles,
-            http,
             runtime: Handle::current(),
             target,
             borrowed: Mutex::default(),
             asking: Mutex::default(),
             locks: Locks::default(),
-        }))
+        })
     }
 
     /// Gives everything back. Blocks.
@@ -186,17 +182,19 @@ impl Borrower {
         path: &str,
         query: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<reqwest::Response, Answer> {
+    ) -> Result<Bytes, Answer> {
         let url = format!("{}{path}", url.trim_end_matches('/'));
-        let request = self.http.request(method, &url).query(query).timeout(ANSWER);
-        let sent = request.body(body).send().await;
+        let head = Request::builder()
+            .method(method)
+            .uri(path_with_queries(&url, query));
+        let sent = self.pool.ask(head, body, ANSWER).await;
         let response = sent
             .map_err(|e| Answer::Unknown(anyhow::Error::from(e).context(format!("ask {url}"))))?;
         let status = response.status();
         if status.is_success() {
-            return Ok(response);
+            return Ok(response.into_body());
         }
-        let text = response.text().await.unwrap_or_default();
+        let text = String::from_utf8_lossy(response.body());
         let error = anyhow::anyhow!("{url} answered {status}: {}", text.trim());
         Err(match status {
             StatusCode::CONFLICT | StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
@@ -210,7 +208,7 @@ impl Borrower {
     async fn ask_for(&self, url: &str, db: &DbName, id: &str, renew: &str) -> Result<Loan, Answer> {
         let query = [("name", db.as_str()), ("id", id), ("renew", renew)];
         let response = self.ask(Method::POST, url, "/halt", &query, Bytes::new());
-        let loan = response.await?.json().await;
+        let loan = serde_json::from_slice(&response.await?);
         loan.map_err(|e| Answer::Unknown(e.into()))
     }
 
@@ -491,7 +489,7 @@ impl Borrower {
                 match self.runtime.block_on(asked) {
                     Ok(response) => {
                         *sent = pos;
-                        let taken = self.runtime.block_on(response.json::<Taken>());
+                        let taken = serde_json::from_slice::<Taken>(&response);
                         borrowed.heard(taken.is_ok_and(|taken| taken.is_wanted));
                     }
                     Err(answer) => return answer,

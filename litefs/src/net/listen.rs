@@ -15,7 +15,7 @@ use crate::config::ListenAddr;
 /// later.
 const BACKLOG: u32 = 4096;
 /// How long until a client is taken in again after that failed.
-const RETRY: Duration = Duration::from_millis(50);
+pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// Failures with less time between them are one failure in the log.
 const QUIET: Duration = Duration::from_secs(60);
 

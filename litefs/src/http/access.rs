@@ -1,0 +1,188 @@
+//! Which caller may use which route, on a node that has a secret.
+//!
+//! Every request is judged here before a route or the proxy sees it. A route that [`ROUTES`] does
+//! not list is closed to all but nodes, and a test names it.
+
+use axum::http::{HeaderMap, HeaderName, Method, Request, header};
+
+use super::NodeError;
+use crate::net::Origin;
+use crate::security::{Role, Token};
+
+/// What a route asks of its caller. Nodes of the cluster may use every route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Any token, or any process of this machine. The route shows no content of a database.
+    Observer,
+    /// The same, or a removed node: it learns of its removal here.
+    ObserverOrRemoved,
+    /// A token with this role, or the node's owner.
+    Role(Role),
+    /// A node's certificate.
+    Node,
+    /// The same, even of a removed node. It may have been added again and elected meanwhile, and
+    /// only Raft can tell that to a node which was away.
+    NodeOrRemoved,
+}
+
+const ROUTES: &[(&str, &str, Need)] = &[
+    ("GET", "/info", Need::Observer),
+    ("GET", "/events", Need::Observer),
+    ("GET", "/metrics", Need::Observer),
+    ("GET", "/debug/vars", Need::Observer),
+    ("GET", "/v1/status", Need::Observer),
+    ("GET", "/v1/wait", Need::Observer),
+    ("GET", "/v1/positions", Need::Observer),
+    ("GET", "/v1/cluster", Need::ObserverOrRemoved),
+    ("GET", "/export", Need::Role(Role::Read)),
+    ("GET", "/v1/lost", Need::Role(Role::Read)),
+    ("GET", "/v1/lost/{id}", Need::Role(Role::Read)),
+    ("GET", "/v1/lost/{id}/export", Need::Role(Role::Read)),
+    ("POST", "/import", Need::Role(Role::Write)),
+    ("DELETE", "/v1/lost/{id}", Need::Role(Role::Admin)),
+    ("POST", "/handoff", Need::Role(Role::Admin)),
+    ("POST", "/promote", Need::Role(Role::Admin)),
+    ("POST", "/v1/cluster/add", Need::Role(Role::Admin)),
+    ("POST", "/v1/cluster/remove", Need::Role(Role::Admin)),
+    ("POST", "/v1/cluster/durability", Need::Role(Role::Admin)),
+    (
+        "POST",
+        "/v1/cluster/preferred-region",
+        Need::Role(Role::Admin),
+    ),
+    ("POST", "/stream", Need::Node),
+    ("POST", "/halt", Need::Node),
+    ("DELETE", "/halt", Need::Node),
+    ("POST", "/tx", Need::Node),
+    ("POST", "/v1/cluster/fence", Need::Node),
+    ("POST", "/v1/cluster/join", Need::Node),
+    ("POST", "/v1/cluster/invite", Need::Node),
+    ("POST", "/v1/cluster/opened", Need::Node),
+    ("POST", "/v1/cluster/accepted", Need::Node),
+    ("POST", "/v1/raft", Need::NodeOrRemoved),
+];
+
+/// The sender of a request.
+enum Caller {
+    Stranger(&'static str),
+    Machine,
+    Owner,
+    Token(Token),
+    RemovedNode,
+    Node,
+}
+
+impl Caller {
+    fn of(origin: &Origin, headers: &HeaderMap) -> Caller {
+        match origin {
+            Origin::Network => {
+                Caller::Stranger("this node has a secret, and the request came without TLS")
+            }
+            Origin::Machine => Caller::Machine,
+            Origin::Owner => Caller::Owner,
+            Origin::Tls(session) if session.is_removed() => Caller::RemovedNode,
+            // The `Authorization` of a forwarded request is for the program.
+            Origin::Tls(session) if session.is_node() => Caller::Node,
+            Origin::Tls(session) => match bearer(headers).map(|text| session.present(text)) {
+                Some(Some(token)) => Caller::Token(token),
+                Some(None) => {
+                    Caller::Stranger("the token is not in this node's security.tokens-file")
+                }
+                None => Caller::Stranger("the request has no token"),
+            },
+        }
+    }
+
+    fn check(&self, need: Need) -> Result<(), NodeError> {
+        let forbidden = |what: String, remedy: String| Err(NodeError::Forbidden { what, remedy });
+        match (self, need) {
+            (Caller::Stranger(why), _) => Err(NodeError::Unauthorized(why)),
+            (Caller::Node, _)
+            | (Caller::RemovedNode, Need::ObserverOrRemoved | Need::NodeOrRemoved) => Ok(()),
+            (Caller::RemovedNode, _) => forbidden(
+                "the node that asks was removed from the cluster".to_owned(),
+                "stop it, or run `litefs cluster add` with its URL on a member".to_owned(),
+            ),
+            (_, Need::Observer | Need::ObserverOrRemoved) | (Caller::Owner, Need::Role(_)) => {
+                Ok(())
+            }
+            (Caller::Machine, _) => Err(NodeError::Unauthorized(
+                "this node has a secret, and the request came neither by TLS nor from its user",
+            )),
+            (Caller::Token(token), Need::Role(role)) if token.role >= role => Ok(()),
+            (Caller::Token(token), Need::Role(role)) => forbidden(
+                format!("the token {} has the role {}", token.name, token.role),
+                format!("use a token with the role {role}"),
+            ),
+            (_, Need::Node | Need::NodeOrRemoved) => forbidden(
+                "only nodes may use this route".to_owned(),
+                "see the routes in docs/security.md".to_owned(),
+            ),
+        }
+    }
+}
+
+/// Judges a request, and removes the headers that count only between nodes.
+pub(super) fn check<B>(origin: &Origin, request: &mut Request<B>) -> Result<(), NodeError> {
+    let caller = Caller::of(origin, request.headers());
+    if let (Caller::Node, Origin::Tls(session)) = (&caller, origin) {
+        if request.headers().contains_key(header::UPGRADE) {
+            session.mark_as_stream();
+        }
+        return Ok(());
+    }
+    remove_internal(request.headers_mut());
+    let (method, uri) = (request.method(), request.uri());
+    let Some(need) = need_of(method, uri.path()) else {
+        caller.check(Need::Observer)?;
+        return Err(NodeError::NoEndpoint(format!("{method} {}", uri.path())));
+    };
+    let verdict = caller.check(need);
+    if let Caller::Token(token) = &caller
+        && !matches!(need, Need::Observer | Need::ObserverOrRemoved)
+    {
+        tracing::info!(token = token.name, %method, %uri, allowed = verdict.is_ok(), "request");
+    }
+    verdict
+}
+
+fn need_of(method: &Method, path: &str) -> Option<Need> {
+    // The router answers HEAD by the route for GET.
+    let method = if method == Method::HEAD {
+        "GET"
+    } else {
+        method.as_str()
+    };
+    let fits = |pattern: &str| {
+        let (wanted, given) = (pattern.split('/'), path.split('/'));
+        wanted.clone().count() == given.clone().count()
+            && wanted
+                .zip(given)
+                .all(|(wanted, given)| wanted == given || wanted.starts_with('{'))
+    };
+    let route = ROUTES
+        .iter()
+        .find(|(listed, pattern, _)| *listed == method && fits(pattern));
+    route.map(|(_, _, need)| *need)
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+fn remove_internal(headers: &mut HeaderMap) {
+    let names = headers
+        .keys()
+        .filter(|name| name.as_str().starts_with("litefs-"));
+    for name in names.cloned().collect::<Vec<HeaderName>>() {
+        headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+//! An open connection of any kind.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsStream;
+
+use crate::security::Session;
+
+/// Unsent bytes that the kernel may hold. Live records wait behind no more than this.
+const NOTSENT_LOWAT: libc::c_int = 256 << 10;
+const VALUE_LEN: libc::socklen_t = 4;
+const _: () = assert!(size_of::<libc::c_int>() == VALUE_LEN as usize);
+
+/// A connection to or from a node.
+pub enum Stream {
+    /// TCP without TLS.
+    Plain(TcpStream),
+    /// TLS. No byte passes once the session is revoked; a command has no session.
+    Tls(Box<TlsStream<TcpStream>>, Option<Arc<Session>>),
+    /// The node's Unix socket.
+    Local(UnixStream),
+}
+
+trait Io: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+
+impl Stream {
+    /// Sets a connection up for replication: see [`tune`].
+    pub fn tune(&self) {
+        match self {
+            Stream::Plain(tcp) => tune(tcp),
+            Stream::Tls(tls, _) => tune(tls.get_ref().0),
+            Stream::Local(_) => {}
+        }
+    }
+
+    fn io(&mut self) -> io::Result<Pin<&mut dyn Io>> {
+        let io: &mut dyn Io = match self {
+            Stream::Plain(tcp) => tcp,
+            Stream::Local(unix) => unix,
+            Stream::Tls(tls, session) => {
+                if let Some(session) = session {
+                    session.check()?;
+                }
+                tls
+            }
+        };
+        Ok(Pin::new(io))
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Poll::Ready(match ready!(self.io()?.poll_read(cx, buf)) {
+            // rustls reports an end without `close_notify` so. HTTP bodies and the frames of the
+            // stream have lengths, and their readers notice a truncation.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            result => result,
+        })
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.io()?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.io()?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io()?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io()?.poll_shutdown(cx)
+    }
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+/// Turns off Nagle's delay and bounds what the kernel queues. A socket that refuses is only slower.
+pub fn tune(tcp: &TcpStream) {
+    let _ = tcp.set_nodelay(true);
+    let value: libc::c_int = NOTSENT_LOWAT;
+    // SAFETY: the descriptor is open during the call; pointer and length are those of `value`.
+    // The standard library, tokio and rustix have no call for this option.
+    unsafe {
+        libc::setsockopt(
+            tcp.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_NOTSENT_LOWAT,
+            (&raw const value).cast(),
+            VALUE_LEN,
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Connects the node's security to its configuration and to its members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use consensus::View;
+use tokio::sync::watch;
+
+use crate::config::{ConfigError, Resolved, Role, SecretSource};
+use crate::db::NodeContext;
+use crate::http::status::Protection;
+use crate::net::Dialer;
+use crate::security::{Files, Identity, Security};
+
+/// Reads the secrets and the tokens. Programs do not inherit the variable that holds the secrets.
+///
+/// # Safety
+/// No other thread uses the environment.
+pub(super) unsafe fn read(config: &Resolved) -> Result<Option<Files>, ConfigError> {
+    let Some(security) = &config.security else {
+        return Ok(None);
+    };
+    let files = Files::open(security)?;
+    if let SecretSource::Variable(name) = &security.secret {
+        // SAFETY: the caller's promise.
+        unsafe { std::env::remove_var(name) };
+    }
+    Ok(Some(files))
+}
+
+/// Makes the node's certificate, and warns if its port is open.
+pub(super) fn start(
+    files: Option<Files>,
+    config: &Resolved,
+    node: &NodeContext,
+) -> anyhow::Result<Dialer> {
+    let mut hosts = vec!["localhost", "127.0.0.1", "::1", &node.hostname];
+    if config.lease.role != Role::Replica {
+        hosts.push(config.lease.advertise_url.host());
+    }
+    let identity = Identity {
+        node_id: node.node_id,
+        hosts: hosts.into_iter().map(str::to_owned).collect(),
+    };
+    let dialer = Dialer::of_node(files.map(|files| files.follow(identity)).transpose()?);
+    if let Some(warning) = protection(&dialer).warning() {
+        tracing::warn!("open port {}: {warning}", config.http.addr);
+    }
+    Ok(dialer)
+}
+
+pub(super) fn protection(dialer: &Dialer) -> Protection {
+    match dialer.security() {
+        None => Protection::Open,
+        Some(security) if security.allows_plaintext() => Protection::Mixed,
+        Some(_) => Protection::Tls,
+    }
+}
+
+/// Keeps the list of removed nodes current, until Raft stops.
+pub(super) async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View>) {
+    loop {
+        security.set_removed(removed(&views.borrow_and_update()));
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// A node is marked before its removal, which may fail. The mark counts once it is no member.
+fn removed(view: &View) -> BTreeSet<u64> {
+    let is_member = |id: &u64| view.voters.contains_key(id) || view.learners.contains_key(id);
+    view.state
+        .removed
+        .iter()
+        .copied()
+        .filter(|id| !is_member(id))
+        .collect()
+}
