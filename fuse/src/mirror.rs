@@ -59,6 +59,7 @@ pub(crate) struct Shared<V: Volume> {
     want_passthrough: bool,
     passthrough: AtomicBool,
     is_root: bool,
+    allow_other: bool,
     umask: u32,
     /// How many more session threads may wait for other nodes.
     spare_threads: AtomicUsize,
@@ -148,6 +149,7 @@ impl<V: Volume> MirrorFs<V> {
                 want_passthrough: options.passthrough,
                 passthrough: AtomicBool::new(false),
                 is_root,
+                allow_other: options.allow_other,
                 umask,
                 spare_threads: AtomicUsize::new(thread_count.saturating_sub(KEPT_THREADS)),
                 user_space_locks: options.user_space_locks,
@@ -244,18 +246,31 @@ impl<V: Volume> Shared<V> {
                     self.inodes.intern(attr::key(&st), &path, st.st_nlink).ino,
                     &st,
                 ),
-                KEEP,
+                self.keep_name(&path),
             )),
-            Err(e) if e.code() == libc::ENOENT => {
-                let keep = if self.volume.may_appear(&path) {
-                    NO_KEEP
-                } else {
-                    KEEP
-                };
-                Ok((attr::negative(), keep))
-            }
+            Err(e) if e.code() == libc::ENOENT => Ok((attr::negative(), self.keep_name(&path))),
             Err(e) => Err(e),
         }
+    }
+
+    /// Returns how long the kernel may keep a name: not at all if a virtual file may take it.
+    fn keep_name(&self, path: &Path) -> Duration {
+        match self.volume.may_appear(path) {
+            true => NO_KEEP,
+            false => KEEP,
+        }
+    }
+
+    /// Returns the mode of a new file. In a mount that is open to all users (mode 0777), a file
+    /// that all may read is one that all may write. They could replace it anyway.
+    fn shared_mode(&self, mode: u32, parent: &libc::stat) -> Res<u32> {
+        let is_open = |dir: &libc::stat| dir.st_mode & 0o7777 == 0o777;
+        let is_ordinary = mode & 0o7644 == 0o644;
+        let is_shared = self.allow_other
+            && is_ordinary
+            && is_open(parent)
+            && is_open(&self.stat_path(Path::new(""))?);
+        Ok(if is_shared { mode | 0o022 } else { mode })
     }
 
     /// Interns what was just made at a path.
@@ -289,7 +304,8 @@ impl<V: Volume> Shared<V> {
                 libc::fchownat(root, c.as_ptr(), caller.uid, gid, libc::AT_SYMLINK_NOFOLLOW)
             })?;
         }
-        if !is_link && mode & self.umask != 0 {
+        let (asked, mode) = (mode, self.shared_mode(mode, &parent)?);
+        if !is_link && (mode != asked || mode & self.umask != 0) {
             let made = self.stat_path(path)?;
             let inherited = if is_dir(&made) {
                 made.st_mode & libc::S_ISGID

@@ -77,6 +77,8 @@ pub struct Programs {
     pub is_candidate: bool,
     /// Says whether the node goes on although a program failed. Blocks for a moment at most.
     pub outlives: Box<dyn Fn() -> bool + Send>,
+    /// Is called when all commands but the last have ended, and whenever one has failed.
+    pub after_setup: Box<dyn Fn() + Send>,
     /// A file that stays open for as long as anything of the programs is left.
     pub lock: Option<File>,
 }
@@ -267,6 +269,10 @@ impl Runner {
     fn run_all(&self) -> Progress {
         let commands = &self.programs.commands;
         for (index, command) in commands.iter().enumerate() {
+            let is_last = index + 1 == commands.len();
+            if is_last {
+                (self.programs.after_setup)();
+            }
             if command.if_candidate && !self.programs.is_candidate {
                 tracing::info!(program = %program(command), "not a candidate, program skipped");
                 continue;
@@ -276,7 +282,6 @@ impl Runner {
                 Ok(None) => return Progress::Ended(0),
                 Err(error) => return Progress::Failed(error),
             };
-            let is_last = index + 1 == commands.len();
             if is_last || code != 0 {
                 return Progress::Ended(code);
             }
@@ -299,6 +304,7 @@ impl Runner {
                 Ok(Some(code)) => format!("exit code {code}"),
                 Err(error) => crate::store::chain(error),
             };
+            (self.programs.after_setup)();
             if self.shared.current.lock().stopping || !(self.programs.outlives)() {
                 return end;
             }

@@ -729,7 +729,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             }
         });
         // One time for both: the kernel looks the name up once more when it is over.
-        let keep = KEEP_FILE_ATTRIBUTES;
+        let keep = KEEP_FILE_ATTRIBUTES.min(s.keep_name(name.as_ref()));
         match prepared {
             Ok((a, (flags, Some(id)), mark)) => {
                 reply.created_passthrough(&keep, &a, Generation(0), s.handle(mark), flags, &id);

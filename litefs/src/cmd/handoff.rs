@@ -60,11 +60,11 @@ pub(super) fn promote(args: &PromoteArgs) -> anyhow::Result<i32> {
     super::block_on(async {
         let client = Client::new(args.node.url.clone());
         let before = status::ask(&client).await?;
-        check_elected(&before)?;
         if before.primary.as_ref() == Some(&before.asked) {
             println!("this node is the primary already");
             return Ok(0);
         }
+        check_elected(&before)?;
         change(&client, "/promote", &before).await
     })
 }

@@ -8,7 +8,9 @@ use anyhow::Context as _;
 use futures_util::TryStreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
-use std::io::ErrorKind;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::io::ReaderStream;
@@ -61,20 +63,30 @@ async fn import(args: &Args) -> anyhow::Result<i32> {
     Ok(0)
 }
 
-/// Returns the WAL and the journal that the original LiteFS keeps beside a database, each with the
-/// suffix that it has for SQLite.
-fn companions_of_original(path: &Path) -> Vec<(PathBuf, &'static str)> {
-    match path.file_name() == Some(original::DATABASE.as_ref()) {
-        true => vec![
-            (path.with_file_name(original::WAL), "-wal"),
-            (path.with_file_name(original::JOURNAL), "-journal"),
-        ],
-        false => Vec::new(),
+/// Returns the directory of a database of the original LiteFS, if `path` is the file of one.
+///
+/// # Errors
+/// The file is where the original has it, but all its companions are missing.
+fn dir_of_original(path: &Path) -> anyhow::Result<Option<&Path>> {
+    let Some(dir) = path.parent().filter(|_| path.ends_with(original::DATABASE)) else {
+        return Ok(None);
+    };
+    let companions = [original::LTX, original::WAL, original::JOURNAL];
+    if companions.iter().any(|name| dir.join(name).exists()) {
+        return Ok(Some(dir));
     }
+    let risk = "without `ltx`, `wal` and `journal` beside it, a file of LiteFS 0.5 may lack \
+                commits or hold half a transaction";
+    anyhow::ensure!(
+        !dir.parent().is_some_and(|dbs| dbs.ends_with("dbs")),
+        "{risk}: copy its whole directory, or rename the file to import it as it is"
+    );
+    eprintln!("litefs: warning: {risk}");
+    Ok(None)
 }
 
 /// A database file with all that belongs to it. Transactions may be in its WAL, or a journal may have to be rolled
-/// back first; then it is a copy that SQLite made, removed when dropped.
+/// back first; then it is a copy, removed when dropped.
 enum WithCompanions<'a> {
     Itself(&'a Path),
     Copy(PathBuf),
@@ -86,53 +98,75 @@ impl WithCompanions<'_> {
         if !metadata.is_file() {
             anyhow::bail!("it is not an ordinary file");
         }
-        let has = |companion: &Path| std::fs::metadata(companion).is_ok_and(|m| m.len() > 0);
-        let name = format!("litefs-import-{:016x}.db", rand::random::<u64>());
-        let copy = std::env::temp_dir().join(name);
-        if !has(&with_suffix(path, "-wal")) && !has(&with_suffix(path, "-journal")) {
-            let originals = companions_of_original(path);
-            return match originals.iter().any(|(companion, _)| has(companion)) {
-                true => Self::of_original(path, &originals, copy),
-                false => Ok(WithCompanions::Itself(path)),
-            };
+        // The companions are beside the file, not beside a link to it.
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let has = |suffix| {
+            with_suffix(&real, suffix)
+                .metadata()
+                .is_ok_and(|m| m.len() > 0)
+        };
+        if has("-wal") || has("-journal") {
+            return Self::of_sqlite(&real);
         }
-        let copy = WithCompanions::Copy(copy);
-        let flags = rusqlite::OpenFlags::SQLITE_OPEN_READ_WRITE;
-        let database = rusqlite::Connection::open_with_flags(path, flags)?;
+        let Some(dir) = dir_of_original(&real)? else {
+            return Ok(WithCompanions::Itself(path));
+        };
+        let (copy, file) = Self::temporary()?;
+        let found = original::recover(dir, &file)?;
+        anyhow::ensure!(
+            found.checksums.page_count() > 0,
+            "the database was removed, or never written"
+        );
+        Ok(copy)
+    }
+
+    fn temporary() -> anyhow::Result<(WithCompanions<'static>, File)> {
+        let name = format!("litefs-import-{:016x}.db", rand::random::<u64>());
+        let path = std::env::temp_dir().join(name);
+        let mut options = File::options();
+        let file = options
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let file = file.with_context(|| format!("create {}", path.display()))?;
+        Ok((WithCompanions::Copy(path), file))
+    }
+
+    /// Has SQLite copy a database, which programs may have open. Database, WAL and journal stay.
+    fn of_sqlite(path: &Path) -> anyhow::Result<WithCompanions<'static>> {
+        let database = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         database.busy_timeout(BUSY_TIMEOUT)?;
+        database.execute_batch("BEGIN")?;
+        let read = database.query_row("PRAGMA schema_version", [], |_| Ok(()));
+        let code = read.as_ref().err().and_then(|e| e.sqlite_error_code());
+        if let Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen) = code {
+            // The journal is hot, or no wal-index can be made here. So no program is writing.
+            return Self::of_idle_files(path);
+        }
+        read?;
+        let (copy, _) = Self::temporary()?;
         database
             .backup("main", copy.path(), None::<fn(rusqlite::backup::Progress)>)
             .with_context(|| format!("copy to {}", copy.path().display()))?;
         Ok(copy)
     }
 
-    /// Copies a database of the original LiteFS under names by which SQLite finds what belongs to
-    /// it, and has SQLite finish the copy: it takes in the WAL, or rolls the journal back. The
-    /// files of the original are the way back to it, and only read.
-    fn of_original(
-        path: &Path,
-        companions: &[(PathBuf, &str)],
-        copy: PathBuf,
-    ) -> anyhow::Result<WithCompanions<'static>> {
-        let copy = WithCompanions::Copy(copy);
-        let files = companions
-            .iter()
-            .map(|(from, suffix)| (from.as_path(), *suffix));
-        for (from, suffix) in files.chain([(path, "")]) {
-            let to = with_suffix(copy.path(), suffix);
-            match std::fs::copy(from, &to) {
-                Err(error) if error.kind() == ErrorKind::NotFound && !suffix.is_empty() => {}
-                copied => {
-                    let what = || format!("copy {} to {}", from.display(), to.display());
-                    copied.map(drop).with_context(what)?;
-                }
+    /// Copies a database with its companions, and has SQLite recover the copy.
+    fn of_idle_files(path: &Path) -> anyhow::Result<WithCompanions<'static>> {
+        let (copy, _) = Self::temporary()?;
+        for suffix in ["", "-wal", "-journal"] {
+            let (from, to) = (with_suffix(path, suffix), with_suffix(copy.path(), suffix));
+            if from.exists() {
+                std::fs::copy(&from, &to)
+                    .and_then(|_| std::fs::set_permissions(&to, Permissions::from_mode(0o600)))
+                    .with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
             }
         }
         let finish = || -> rusqlite::Result<()> {
-            let flags = rusqlite::OpenFlags::SQLITE_OPEN_READ_WRITE;
-            let database = rusqlite::Connection::open_with_flags(copy.path(), flags)?;
-            // The first read rolls a journal back. In the other modes than WAL the checkpoint does
-            // nothing.
+            let database = Connection::open(copy.path())?;
+            // The first read rolls a journal back. Without a WAL the checkpoint does nothing.
             database.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
             database.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?;
             database.close().map_err(|(_, error)| error)
@@ -218,14 +252,10 @@ mod tests {
     async fn a_database_of_the_original_litefs_comes_with_its_wal_and_journal() {
         let databases = Databases::default();
         let node = node(Arc::clone(&databases)).await;
-        let dir = tempfile::tempdir().unwrap();
-        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/litefs-0.5.tar.gz");
-        let mut tar = std::process::Command::new("tar");
-        let unpacked = tar.args(["-xzf", archive, "-C"]).arg(dir.path()).status();
-        assert!(unpacked.unwrap().success());
+        let dir = original::tests::real_data();
         for (name, query, wanted) in OF_ORIGINAL {
             let files = || -> Vec<(std::ffi::OsString, Vec<u8>)> {
-                let entries = std::fs::read_dir(dir.path().join("dbs").join(name)).unwrap();
+                let entries = std::fs::read_dir(dir.path().join("primary/dbs").join(name)).unwrap();
                 let files = entries.map(|entry| entry.unwrap().path());
                 let files = files.filter(|path| path.is_file());
                 let mut files: Vec<_> = files
@@ -243,7 +273,7 @@ mod tests {
             let args = Args {
                 node: node.clone(),
                 name: name.to_owned(),
-                path: dir.path().join("dbs").join(name).join("database"),
+                path: dir.path().join("primary/dbs").join(name).join("database"),
             };
             assert_eq!(import(&args).await.unwrap(), 0);
             let taken = dir.path().join(name);
@@ -252,6 +282,36 @@ mod tests {
             let rows: i64 = taken.query_row(query, [], |row| row.get(0)).unwrap();
             assert_eq!(rows, wanted, "{name}");
             assert_eq!(files(), before, "{name}: the files of the original");
+        }
+    }
+
+    #[test]
+    fn a_file_of_the_original_without_its_companions_is_refused() {
+        let data = original::tests::real_data();
+        let dir = data.path().join("primary/dbs/cart.db");
+        let path = dir.join("database");
+        let refusal = || WithCompanions::of(&path).err().unwrap().to_string();
+        std::fs::remove_file(dir.join("wal")).unwrap();
+        assert!(refusal().contains("is missing"), "{}", refusal());
+        std::fs::remove_dir_all(dir.join("ltx")).unwrap();
+        assert!(refusal().contains("whole directory"), "{}", refusal());
+    }
+
+    #[test]
+    fn wal_and_journal_are_found_behind_a_link_and_stay_as_they_are() {
+        let data = original::tests::real_data();
+        for ((name, query, wanted), kind) in OF_ORIGINAL.into_iter().zip(["wal", "journal"]) {
+            let dir = data.path().join("primary/dbs").join(name);
+            let files = [dir.join("a.db"), dir.join(format!("a.db-{kind}"))];
+            std::fs::copy(dir.join("database"), &files[0]).unwrap();
+            std::fs::copy(dir.join(kind), &files[1]).unwrap();
+            let contents = || files.each_ref().map(|file| std::fs::read(file).unwrap());
+            let (before, link) = (contents(), data.path().join(name));
+            std::os::unix::fs::symlink(&files[0], &link).unwrap();
+            let whole = WithCompanions::of(&link).unwrap();
+            let db = Connection::open(whole.path()).unwrap();
+            assert_eq!(db.query_row(query, [], |row| row.get(0)), Ok(wanted));
+            assert!(contents() == before, "{name} was changed");
         }
     }
 

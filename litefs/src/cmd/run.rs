@@ -111,6 +111,18 @@ fn take_halt_lock(args: &Args, db: &Path) -> anyhow::Result<File> {
 }
 
 async fn decide(args: &Args) -> anyhow::Result<Decision> {
+    if let Some(db) = &args.with_halt_lock_on
+        && !args.if_candidate
+    {
+        // The lock needs only the mount, and the API may be at another address.
+        let client = Client::new(args.node.url.clone());
+        tokio::select! {
+            biased;
+            () = wait_for_lock_file(with_suffix(db, "-lock")) => {}
+            ready = wait_until_ready(&client, args.wait) => drop(ready?),
+        }
+        return Ok(Decision::Exec);
+    }
     args.say("waiting for the node to be ready");
     let client = Client::new(args.node.url.clone());
     let info = wait_until_ready(&client, args.wait).await?;
@@ -123,6 +135,13 @@ async fn decide(args: &Args) -> anyhow::Result<Decision> {
     }
     args.say("node is ready, starting the program");
     Ok(Decision::Exec)
+}
+
+/// Waits until a halt lock can be opened, which takes a running node that has the database.
+async fn wait_for_lock_file(path: PathBuf) {
+    while OpenOptions::new().write(true).open(&path).is_err() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Makes the node the primary; writes are open then.

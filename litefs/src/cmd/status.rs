@@ -4,7 +4,7 @@ use super::NodeArgs;
 use super::table::table;
 use crate::http::client::Client;
 use crate::http::cluster::Peer;
-use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status};
+use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS};
 use anyhow::{Context as _, bail};
 use std::time::Duration;
 
@@ -146,6 +146,8 @@ pub(super) fn show_nodes(status: &Status) -> String {
         let node = &row.node;
         let role = match row.role {
             NodeRole::Unreachable if row.votes => "unreachable voter",
+            NodeRole::Voter if row.is_witness => "witness",
+            NodeRole::Follower if row.is_witness => "waiting witness",
             role => role.as_str(),
         };
         [
@@ -160,6 +162,9 @@ pub(super) fn show_nodes(status: &Status) -> String {
     });
     let header = ["NODE", "ROLE", "URL", "REGION", "PRIORITY", "VERSION", "ID"];
     let mut out = table(header, &rows.collect::<Vec<_>>());
+    if status.nodes.iter().filter(|row| row.votes).count() == 2 {
+        out.push_str(&format!("warning: {TWO_VOTERS}\n"));
+    }
     if status.is_changing {
         out.push_str("voters are being changed: until that is done, a majority of the old ones is needed too\n");
     }
@@ -271,6 +276,7 @@ mod tests {
             role,
             votes: role != NodeRole::Follower,
             protection: None,
+            is_witness: false,
             version: Some("1".to_owned()),
             lag_ms: None,
             error: (role == NodeRole::Unreachable).then(|| "connection refused".to_owned()),

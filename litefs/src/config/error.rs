@@ -84,6 +84,16 @@ pub enum ConfigError {
         /// What to do.
         remedy: String,
     },
+    /// A file for LiteFS 0.5 that needs changes.
+    #[error(
+        "written for LiteFS 0.5; docs/migrate-from-litefs.md has the steps, also for two \
+         machines. Change this:{}",
+        changes.iter().map(|change| format!("\n- {change}")).collect::<String>()
+    )]
+    ForLiteFs {
+        /// Each setting that is refused.
+        changes: Vec<ConfigError>,
+    },
     /// A setting of LiteFS that would have an effect we do not have yet.
     #[error("{key}: {feature} is not in this version: {remedy}")]
     NotInThisVersion {

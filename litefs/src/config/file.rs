@@ -85,6 +85,7 @@ pub(crate) struct Lease {
     pub(crate) ttl: Option<GoDuration>,
     pub(crate) region: Option<String>,
     pub(crate) priority: Option<u32>,
+    pub(crate) witness: Option<Flag>,
     pub(crate) consul: Option<Consul>,
 }
 

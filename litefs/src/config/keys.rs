@@ -67,6 +67,7 @@ pub const KEYS: &[Key] = &[
     key("lease.ttl", Ours),
     key("lease.region", Ours),
     key("lease.priority", Ours),
+    key("lease.witness", Ours),
     key("lease.demote-delay", Ignored),
     key("lease.consul.url", Ignored),
     key("lease.consul.key", Ignored),

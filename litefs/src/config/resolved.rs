@@ -150,13 +150,15 @@ pub enum Role {
     Candidate,
     /// Follows whom the candidates elect.
     Follower,
+    /// Has a vote, and neither databases nor a mount.
+    Witness,
 }
 
 impl Role {
     /// Whether the primary is elected.
     #[must_use]
     pub fn is_elected(self) -> bool {
-        matches!(self, Role::Candidate | Role::Follower)
+        matches!(self, Role::Candidate | Role::Follower | Role::Witness)
     }
 }
 
@@ -221,7 +223,7 @@ impl Resolved {
         let data = Data::from_file(file.data.unwrap_or_default())?;
         let http = Http::from_file(file.http.unwrap_or_default())?;
         let durability = durability(file.durability.as_deref(), file.lease.as_ref())?;
-        let resolved = Self {
+        let mut resolved = Self {
             durability,
             forwards_writes: write_forwarding(file.write_forwarding.as_deref())?,
             exec: exec_commands(file.exec.unwrap_or_default(), overrides)?,
@@ -236,6 +238,12 @@ impl Resolved {
             http,
         };
         check_dirs_are_apart(&resolved.fuse.dir, &resolved.data.dir)?;
+        if resolved.lease.role == Role::Witness {
+            // A witness may share its file, and its machine, with a node that has a mount.
+            resolved.exec.clear();
+            resolved.proxy = None;
+            resolved.fuse.dir = resolved.data.dir.join("no-mount");
+        }
         Ok(resolved)
     }
 
@@ -331,12 +339,18 @@ impl Lease {
     ) -> Result<Self, ConfigError> {
         let is_elected = is_elected(file.r#type.as_deref())?;
         let role = match (is_elected, flag(file.candidate, true)) {
+            _ if flag(file.witness, false) => Role::Witness,
             (false, true) => Role::Primary,
             (false, false) => Role::Replica,
             (true, true) => Role::Candidate,
             (true, false) => Role::Follower,
         };
         let peers = file.peers.unwrap_or_default();
+        if role == Role::Witness && (!is_elected || peers.is_empty()) {
+            let problem = "a witness votes in the elections of other nodes";
+            let remedy = "write `type: raft` and `peers` under lease";
+            return Err(ConfigError::setting("lease.witness", problem, remedy));
+        }
         if !is_elected && !peers.is_empty() {
             let problem = "peers elect a primary, and a static lease names it";
             let remedy = "write `type: raft` under lease, or remove the list";
@@ -379,7 +393,7 @@ impl Lease {
         };
         let (hostname, advertise_url) = match (role, hostname, url) {
             (_, Some(hostname), Some(url)) => (hostname, url),
-            (Role::Primary | Role::Candidate | Role::Follower, hostname, url) => {
+            (Role::Primary | Role::Candidate | Role::Follower | Role::Witness, hostname, url) => {
                 let hostname = hostname.unwrap_or_else(|| os_hostname.to_owned());
                 let url = url.unwrap_or_else(|| NodeUrl::new(&hostname, listen.port()));
                 (hostname, url)
@@ -435,11 +449,12 @@ impl Log {
     }
 }
 
-/// Refuses settings that would switch on a part which does not exist yet.
+/// Refuses settings of LiteFS that would switch on a part which does not exist, all at once.
 fn refuse_what_is_missing(file: &file::File) -> Result<(), ConfigError> {
     let set = |value: Option<&String>| value.is_some_and(|value| !value.is_empty());
-    let refuse = |key, feature, remedy| {
-        Err(ConfigError::NotInThisVersion {
+    let mut errors = Vec::new();
+    let mut refuse = |key, feature, remedy| {
+        errors.push(ConfigError::NotInThisVersion {
             key,
             feature,
             remedy,
@@ -451,15 +466,23 @@ fn refuse_what_is_missing(file: &file::File) -> Result<(), ConfigError> {
         .is_some_and(|backup| set(backup.r#type.as_ref()))
     {
         let remedy = "remove `backup.type` and copy databases with `litefs export`";
-        return refuse("backup.type", "backup", remedy);
+        refuse("backup.type", "backup", remedy);
     }
     let traces =
         |tracing: &file::Tracing| flag(tracing.enabled, true) && set(tracing.path.as_ref());
     if file.tracing.as_ref().is_some_and(traces) {
         let remedy = "remove `tracing.path` and use `litefs mount -tracing`, which logs to stderr";
-        return refuse("tracing.path", "the trace file", remedy);
+        refuse("tracing.path", "the trace file", remedy);
     }
-    Ok(())
+    let lease_type = file.lease.as_ref().and_then(|l| l.r#type.as_deref());
+    let has_consul = lease_type == Some("consul");
+    if has_consul {
+        errors.extend(is_elected(lease_type).err());
+    }
+    if has_consul || errors.len() > 1 {
+        return Err(ConfigError::ForLiteFs { changes: errors });
+    }
+    errors.pop().map_or(Ok(()), Err)
 }
 
 const LEASE_REMEDY: &str = "write these three lines instead\n  \
@@ -543,8 +566,20 @@ fn database_filter(patterns: Vec<String>) -> Result<DatabaseFilter, ConfigError>
     Ok(DatabaseFilter::new(patterns))
 }
 
-/// Splits command lines as a shell would; the command of the command line comes split.
+/// Splits command lines as a shell would. The command after `--` comes split, unless it is one
+/// word with blanks that names no file: `litefs mount -- "npm start"`.
 fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecCommand>, ConfigError> {
+    if let [word] = &overrides.command[..]
+        && let Some(cmd) = word.to_str()
+        && cmd.contains(char::is_whitespace)
+        && !Path::new(cmd).exists()
+    {
+        let line = file::ExecLine {
+            cmd: cmd.to_owned(),
+            if_candidate: false,
+        };
+        return Ok(vec![exec_command(&line)?]);
+    }
     if !overrides.command.is_empty() {
         return Ok(vec![ExecCommand {
             argv: overrides.command.clone(),

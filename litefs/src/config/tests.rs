@@ -201,8 +201,19 @@ fn refusals_say_what_where_and_what_to_do() {
     let table = [
         ("", format!("lease.type: a type is required: {lease}")),
         (
-            "lease: {type: consul, consul: {url: 'http://c:8500'}}",
-            format!("lease.type: Consul is neither needed nor supported: {lease}"),
+            "lease: {type: consul, consul: {url: 'http://c:8500'}}\nbackup: {type: file}",
+            format!(
+                "written for LiteFS 0.5; docs/migrate-from-litefs.md has the steps, also for two \
+                 machines. Change this:\n- backup.type: backup is not in this version: remove \
+                 `backup.type` and copy databases with `litefs export`\n\
+                 - lease.type: Consul is neither needed nor supported: {lease}"
+            ),
+        ),
+        (
+            "lease: {type: static, witness: true}",
+            "lease.witness: a witness votes in the elections of other nodes: \
+             write `type: raft` and `peers` under lease"
+                .to_owned(),
         ),
         (
             "lease: {type: etcd}",

@@ -21,6 +21,8 @@
 //! This code is synchronous. Each database has one lock (`Inner`). No thread holds it across a call
 //! into the mount, except where `replica_wal` says so.
 
+mod activity;
+mod adopted;
 mod apply;
 mod capture_journal;
 mod capture_round;
@@ -129,6 +131,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
+pub use activity::{Activity, OnPosition};
 pub(crate) use apply::from_log as record_from_log;
 pub use capture_scan::Scanned;
 pub use drop::Ended;
@@ -226,6 +229,8 @@ pub struct NodeContext {
     pub hostname: String,
     /// Told of each history that lost.
     pub on_lost: std::sync::OnceLock<OnLost>,
+    /// Is told of each new position.
+    pub on_position: std::sync::OnceLock<OnPosition>,
 }
 
 impl std::fmt::Debug for NodeContext {
@@ -271,6 +276,7 @@ impl NodeContext {
             log_options: log::LogOptions::new(log::ltx_meta),
             hostname: String::new(),
             on_lost: std::sync::OnceLock::new(),
+            on_position: std::sync::OnceLock::new(),
         }
     }
 
@@ -386,6 +392,7 @@ pub struct Db {
     is_closed: AtomicBool,
     inner: Mutex<Inner>,
     published: Mutex<Published>,
+    activity: Activity,
     gate: Mutex<Gate>,
     /// Programs that have the wal-index open, through this mount.
     index_users: AtomicU32,
@@ -719,10 +726,13 @@ impl Db {
             .leave_segments(if is_burst { BURST_SEGMENTS } else { 0 });
         // What goes from the log is in them alone.
         let sync_files = || self.sync_files().map_err(std::io::Error::other);
-        self.log
+        let done = self
+            .log
             .maintain(crate::clock::wall_ms(), &compact, pinned, &sync_files)
-            .map(drop)
-            .map_err(self.log_error())
+            .map_err(self.log_error())?;
+        let reaped = &self.activity.reaped_count;
+        reaped.fetch_add(done.removed.into(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns whether there are pages; `None` if the first ones do not come to their end in time.
@@ -812,14 +822,16 @@ impl Db {
 
     /// Makes a new position known; the only place that does.
     fn publish(&self, inner: &Inner, timestamp_ms: i64) {
-        *self.published.lock() = Published {
+        let now = Published {
             pos: inner.pos,
             timestamp_ms,
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),
             hidden: inner.hidden.as_ref().map(|hidden| hidden.end),
         };
+        let before = std::mem::replace(&mut *self.published.lock(), now);
         self.node.hub.publish(&self.name);
+        self.report(&before, &now);
     }
 
     fn log_error(&self) -> impl Fn(log::Error) -> DbError {

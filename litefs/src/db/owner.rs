@@ -7,6 +7,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
+/// Creates the directory that the mount shows. With `is_shared` every user may write there, as in
+/// LiteFS. A directory that exists keeps the mode that its operator chose.
+pub(crate) fn create_root(files: &Path, is_shared: bool) -> io::Result<()> {
+    let is_new = !files.exists();
+    std::fs::create_dir_all(files)?;
+    if is_new && is_shared {
+        std::fs::set_permissions(files, Permissions::from_mode(0o777))?;
+    }
+    Ok(())
+}
+
 /// Gives a companion of a database, open in the mount, the database's owner and mode, as SQLite does.
 pub(super) fn as_database(companion: &File, main: &Path) -> io::Result<()> {
     let main = main.metadata()?;

@@ -197,6 +197,7 @@ impl Db {
                 held: None,
             }),
             published: Mutex::new(Published::default()),
+            activity: super::Activity::default(),
             gate: Mutex::new(Gate::default()),
             mounted_index: parking_lot::Mutex::default(),
             journal_writers: parking_lot::Mutex::default(),

@@ -173,6 +173,23 @@ impl View {
     }
 }
 
+impl super::Db {
+    /// Reads the database header as of the last commit in the files. It takes no lock.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(crate) fn header_bytes(&self) -> Result<Option<Vec<u8>>, DbError> {
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(None);
+        };
+        let mut page = vec![0; view.page_size.len()];
+        view.page(Pgno::ONE, &mut page)
+            .map_err(DbError::io("read", &self.paths.main))?;
+        page.truncate(DB_HEADER_LEN);
+        Ok(DbHeader::parse(&page).map(|_| page))
+    }
+}
+
 /// Returns whether the pages of a database file have checksums of their own.
 pub(super) fn has_page_sums(main: &File) -> bool {
     let mut head = [0; DB_HEADER_LEN];

@@ -33,6 +33,7 @@ fn start_on(commands: &[ExecCommand], is_candidate: bool, outlives: bool) -> Sup
         commands: commands.to_vec(),
         is_candidate,
         outlives: Box::new(move || outlives),
+        after_setup: Box::new(|| {}),
         lock: None,
     };
     Supervisor::start(programs).unwrap()

@@ -18,6 +18,7 @@
 //!
 //! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on to it, once.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -72,6 +73,9 @@ pub struct Overview {
     pub node: Peer,
     /// Whether it may be elected.
     pub candidate: bool,
+    /// Whether it votes without storing databases.
+    #[serde(default)]
+    pub is_witness: bool,
     /// Whether it is a member of the cluster that elects.
     pub is_member: bool,
     /// Newest tenure it knows of.
@@ -98,6 +102,12 @@ pub struct Overview {
     /// not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<Vec<NamedPeer>>,
+    /// Whether it keeps the primary's role until the setup commands of its `exec` have ended.
+    #[serde(default)]
+    pub is_in_setup: bool,
+    /// The databases that it has from LiteFS 0.5, until it has met its first primary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopted: Vec<super::status::DbStanding>,
 }
 
 /// A node that another one names in its `lease.peers`.
@@ -135,6 +145,18 @@ pub struct FenceReply {
     /// There are others that it cannot read.
     #[serde(default)]
     pub is_damaged: bool,
+    /// The note of a witness. Other nodes have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witnessed: Option<Witnessed>,
+}
+
+/// The positions that a witness saw on a primary.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witnessed {
+    /// The primary's epoch.
+    pub epoch: u64,
+    /// TXID and checksum of each database, as in the `-pos` file.
+    pub positions: BTreeMap<String, String>,
 }
 
 /// Where a database is on a node.
@@ -252,6 +274,16 @@ pub fn router(node: Node, dialer: Dialer) -> Router {
         .merge(for_primary)
         .layer(DefaultBodyLimit::max(MAX_RAFT_LEN))
         .with_state(node)
+}
+
+/// Makes `POST /promote` for a static lease; `primary` is this node, if it is the primary.
+pub fn static_router(primary: Option<Peer>) -> Router {
+    let refusal = || NodeError::Conflict {
+        what: "the primary is fixed (lease.type: static)".to_owned(),
+        remedy: "run the program on the primary, or use lease.type: raft".to_owned(),
+    };
+    let promote = move || std::future::ready(primary.map(Json).ok_or_else(refusal));
+    Router::new().route("/promote", post(promote))
 }
 
 #[derive(Deserialize)]

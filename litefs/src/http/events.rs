@@ -1,11 +1,10 @@
 //! `GET /events`: newline-delimited JSON, in LiteFS's shape.
 //!
-//! `init` once, then `tx` for every transaction that became visible here, `primaryChange` when this node's role or its
-//! primary changes, and `epochChange`, which LiteFS does not have, when a new tenure is heard of. An empty line every few seconds is the heartbeat: JSON readers, LiteFS's own clients among them, pass
-//! over it, and a connection that has gone dead is noticed. A reader that falls behind the buffer is disconnected.
+//! `init` comes once. `tx` comes for each new position of a database, and `primaryChange` when this
+//! node's role or its primary changes. `epochChange` and `lost` are not in LiteFS. Every line is
+//! one event. A reader that falls behind the buffer is disconnected.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use futures_util::stream;
@@ -15,8 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ltx::Pos;
 use crate::replication::DbName;
-
-const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// Something that happened on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +128,6 @@ pub(super) fn body(
                         Ok(event) => line(&event.to_json()),
                         Err(RecvError::Closed | RecvError::Lagged(_)) => return None,
                     },
-                    () = tokio::time::sleep(HEARTBEAT) => Bytes::from_static(b"\n"),
                 },
             };
             Some((Ok::<_, Infallible>(chunk), (None, events, closing)))

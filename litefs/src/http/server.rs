@@ -72,7 +72,7 @@ pub struct NodeInfo {
     pub candidate: bool,
     /// Where the databases are mounted.
     pub path: String,
-    /// The primary, if this node is a replica and knows it.
+    /// The primary, if one is known; it may be this node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary: Option<PrimaryHost>,
     /// Whether it serves current data: it is primary, or has caught up with one.

@@ -54,6 +54,10 @@ impl Protection {
     }
 }
 
+/// The warning of `litefs status` and of the log for a cluster of two voters.
+pub const TWO_VOTERS: &str = "this cluster has two voters, so writes stop whenever either is down: \
+    add a third candidate, or a witness (lease.witness: true)";
+
 /// What a node knows by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -74,6 +78,9 @@ pub struct NodeStatus {
     pub is_primary: bool,
     /// Whether it may be elected.
     pub candidate: bool,
+    /// Whether it votes without storing databases.
+    #[serde(default)]
+    pub is_witness: bool,
     /// Newest tenure it knows of.
     pub epoch: u64,
     /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
@@ -211,6 +218,9 @@ pub struct NodeRow {
     pub role: NodeRole,
     /// Whether it votes, also while it cannot be reached.
     pub votes: bool,
+    /// Whether it votes without storing databases.
+    #[serde(default)]
+    pub is_witness: bool,
     /// Of its program.
     pub version: Option<String>,
     /// How it guards its port, if it was asked.

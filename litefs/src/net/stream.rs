@@ -110,6 +110,9 @@ impl Connection for Stream {
 /// Turns off Nagle's delay and bounds what the kernel queues. A socket that refuses is only slower.
 pub fn tune(tcp: &TcpStream) {
     let _ = tcp.set_nodelay(true);
+    // `/events` may be silent for hours. Only these probes find a client that has vanished.
+    let probes = socket2::TcpKeepalive::new().with_time(std::time::Duration::from_secs(15));
+    let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&probes);
     let value: libc::c_int = NOTSENT_LOWAT;
     // SAFETY: the descriptor is open during the call; pointer and length are those of `value`.
     // The standard library, tokio and rustix have no call for this option.

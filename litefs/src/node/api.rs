@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{broadcast, watch};
 
 use super::election::Election;
 use super::loans::Tenure;
 use super::ports::Ports;
-use crate::db::{Db, owner};
+use crate::db::{Db, OnPosition, owner};
 use crate::http::{
     Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryHost,
 };
@@ -36,8 +36,6 @@ pub(super) struct Api {
     pub(super) mount: PathBuf,
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
-    /// Told that somebody listens to the events.
-    pub(super) listeners: Arc<Notify>,
     pub(super) election: Option<Arc<Election>>,
     pub(super) tenure: Tenure,
     /// Whom this node follows: its address.
@@ -153,6 +151,37 @@ fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {
     }
 }
 
+/// Begins a read transaction, and returns the database header that it sees.
+///
+/// Returns no header if writers change it during each try. The export is a sound database then
+/// too, with the counters that SQLite's backup gives it.
+fn begin_reading(from: &Connection, db: &Db) -> rusqlite::Result<Option<Vec<u8>>> {
+    const TRIES: usize = 8;
+    let header = || db.header_bytes().ok().flatten();
+    let mut before = header();
+    for _ in 0..TRIES {
+        from.execute_batch("BEGIN")?;
+        from.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
+        let after = header();
+        if after == before {
+            return Ok(after);
+        }
+        from.execute_batch("ROLLBACK")?;
+        before = after;
+    }
+    Ok(None)
+}
+
+/// Undoes what SQLite's backup changes in the header, so that the copy has the checksum of its
+/// position. These fields say nothing about the other pages.
+fn restore_header(copy: &File, header: &[u8]) -> std::io::Result<()> {
+    // Change counter; schema cookie; version-valid-for number and SQLite version.
+    for field in [24..28, 40..44, 92..100] {
+        copy.write_all_at(&header[field.clone()], field.start as u64)?;
+    }
+    Ok(())
+}
+
 impl NodeApi for Api {
     fn info(&self) -> NodeInfo {
         let is_primary = self.is_primary();
@@ -162,10 +191,7 @@ impl NodeApi for Api {
             candidate: self.is_candidate,
             path: self.mount.display().to_string(),
             primary: self
-                .ports
-                .lag
                 .primary_hostname()
-                .filter(|_| !is_primary)
                 .map(|hostname| PrimaryHost { hostname }),
             ready: is_primary || *self.ports.ready.borrow(),
         }
@@ -202,11 +228,13 @@ impl NodeApi for Api {
         let mut to = Connection::open(&path).map_err(sqlite_error(what()))?;
         to.pragma_update(None, "synchronous", "off")
             .map_err(sqlite_error(what()))?;
+        let header = begin_reading(&from, &db).map_err(sqlite_error(what()))?;
         copy(&from, &mut to).map_err(sqlite_error(what()))?;
         drop(to);
         drop(remove);
-        let len = file
-            .metadata()
+        let len = header
+            .map_or(Ok(()), |header| restore_header(&file, &header))
+            .and_then(|()| file.metadata())
             .map_err(|source| NodeError::Io {
                 what: what(),
                 source,
@@ -312,25 +340,15 @@ impl NodeApi for Api {
     }
 
     fn events(&self) -> broadcast::Receiver<Event> {
-        let events = self.events.subscribe();
-        self.listeners.notify_one();
-        events
+        self.events.subscribe()
     }
 
     fn metrics(&self, text: &mut MetricsText) {
-        if !self.is_primary() {
-            #[expect(
-                clippy::cast_precision_loss,
-                reason = "milliseconds as seconds, for a graph"
-            )]
-            let lag = self.ports.lag.ms(false) as f64 / 1000.0;
-            text.single(
-                "litefs_lag_seconds",
-                MetricKind::Gauge,
-                "How far behind the primary this node is.",
-                lag,
-            );
-        }
+        let is_witness = self.election.as_ref().is_some_and(|e| e.is_witness);
+        let lag = self.ports.lag.ms(self.is_primary() || is_witness) as f64 / 1000.0;
+        let help = "How far behind the primary this node is.";
+        text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);
+        super::metrics::add(&self.ports.store, text);
         super::lost::metrics(&self.ports.store, text);
         #[expect(clippy::cast_precision_loss, reason = "a small count")]
         let connected = self.replicas.connected_count() as f64;
@@ -382,38 +400,16 @@ pub(super) async fn publish_roles(
     }
 }
 
-/// Sends an event for every move of a database while somebody listens.
-pub(super) async fn publish_events(
-    ports: Arc<Ports>,
-    events: broadcast::Sender<Event>,
-    listeners: Arc<Notify>,
-) {
-    loop {
-        // A commit wakes its subscribers: without listeners there is none.
-        listeners.notified().await;
-        let mut changes = ports.node.hub.subscribe();
-        while events.receiver_count() > 0 {
-            let Some(names) = changes.recv().await else {
-                return;
-            };
-            send_events(&ports, &events, names);
-        }
-    }
-}
-
-fn send_events(ports: &Ports, events: &broadcast::Sender<Event>, names: Vec<DbName>) {
-    for name in names {
-        let Some(db) = ports.store.get(name.as_str()) else {
-            continue;
-        };
-        let p = db.published();
+/// Returns the hook that sends an event for each new position of a database.
+pub(super) fn tx_events(events: broadcast::Sender<Event>) -> OnPosition {
+    Box::new(move |name, at| {
         // Nobody listening is not an error.
         let _ = events.send(Event::Tx {
-            db: name,
-            pos: p.pos,
-            page_size: p.page_size,
-            commit: p.page_count,
-            timestamp_ms: p.timestamp_ms,
+            db: name.clone(),
+            pos: at.pos,
+            page_size: at.page_size,
+            commit: at.page_count,
+            timestamp_ms: at.timestamp_ms,
         });
-    }
+    })
 }

@@ -208,6 +208,7 @@ impl ClusterApi for Cluster {
             cluster_id: Sink::cluster_id(&*election.ports),
             node: me,
             candidate: self.is_candidate,
+            is_witness: election.is_witness,
             is_member: election.cluster.is_initialized(),
             epoch: view.epoch,
             accepted_epoch: election.ports.accepted_epoch.load(Ordering::Acquire),
@@ -222,6 +223,8 @@ impl ClusterApi for Cluster {
                 false => Vec::new(),
             },
             peers: (!election.cluster.is_initialized()).then(|| self.joining.named()),
+            is_in_setup: is_primary && election.is_in_setup.load(Ordering::Acquire),
+            adopted: super::members::adopted(&election.ports),
         }
     }
 
@@ -248,7 +251,12 @@ impl ClusterApi for Cluster {
                 .map_err(|e| failed("fence")(e.into()))?
                 .map_err(failed("fence"))?;
             tracing::info!(epoch, winner = request.node, "fenced for a new epoch");
-            Ok(write_reply(&report))
+            let mut reply = write_reply(&report);
+            if self.election.is_witness {
+                let note = self.election.ports.data_dir.witnessed();
+                reply.witnessed = Some(note.map_err(failed("fence"))?);
+            }
+            Ok(reply)
         })
     }
 
@@ -268,7 +276,7 @@ impl ClusterApi for Cluster {
             })?;
             let added = Added {
                 node: found.node.clone(),
-                is_candidate: found.candidate,
+                is_candidate: found.candidate || found.is_witness,
             };
             let id = parse_id(&found.node.id)?;
             if election.cluster.view().voters.contains_key(&id) {
@@ -466,6 +474,12 @@ impl ClusterApi for Cluster {
                     primary: self.election.ports.lag.primary_hostname(),
                 });
             }
+            if self.election.is_in_setup.load(Ordering::Acquire) {
+                return Err(NodeError::Conflict {
+                    what: "handoff: the primary runs the setup commands of `exec`".to_owned(),
+                    remedy: "try again when they have ended".to_owned(),
+                });
+            }
             let handed = self.election.hand_over(to).await;
             handed.map_err(|error| NodeError::Conflict {
                 what: format!("handoff: {error:#}"),
@@ -484,6 +498,12 @@ impl ClusterApi for Cluster {
             let me = peer(election.node_id(), &election.me);
             if election.ports.node.is_primary() {
                 return Ok(me);
+            }
+            if election.is_witness {
+                return Err(NodeError::Conflict {
+                    what: "a witness has no databases, and is never the primary".to_owned(),
+                    remedy: "promote a candidate".to_owned(),
+                });
             }
             let conflict = |what: String| NodeError::Conflict {
                 what,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::Trust;
 use crate::disk::crash_point;
+use crate::http::cluster::Witnessed;
 use crate::survivors::MountRecord;
 
 /// Names of what is done to replace a small file of the node.
@@ -295,6 +296,23 @@ impl DataDir {
             }
             Err(e) => Err(e).with_context(|| format!("read {}", path.display())),
         }
+    }
+
+    /// Returns the note of a witness. It is read each time, because an operator may remove it.
+    pub(super) fn witnessed(&self) -> anyhow::Result<Witnessed> {
+        let path = self.root.join("witnessed");
+        let read = || match fs::read(&path) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Witnessed::default()),
+            bytes => anyhow::Ok(serde_json::from_slice(&bytes?)?),
+        };
+        read().with_context(|| format!("read {} (remove it if it is damaged)", path.display()))
+    }
+
+    pub(super) fn set_witnessed(&self, note: &Witnessed) -> anyhow::Result<()> {
+        if self.witnessed().is_ok_and(|known| known == *note) {
+            return Ok(());
+        }
+        self.write_durably(&self.root.join("witnessed"), &serde_json::to_vec(note)?)
     }
 
     pub(super) fn raft(&self) -> PathBuf {

@@ -1,7 +1,7 @@
 //! The tasks of a node that elects its primary: Raft, the election loop, and the lease guard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -46,6 +46,25 @@ impl Guard {
     }
 }
 
+/// Warns each time that the cluster comes to rest with two voters.
+async fn warn_of_two_voters(mut views: watch::Receiver<consensus::View>) {
+    /// A new cluster of three has two voters for a moment.
+    const PASSING: Duration = Duration::from_secs(5);
+    while views.wait_for(|view| view.voters.len() == 2).await.is_ok() {
+        tokio::time::sleep(PASSING).await;
+        if views.borrow().voters.len() == 2 {
+            tracing::warn!("{}", crate::http::status::TWO_VOTERS);
+        }
+        if views.wait_for(|view| view.voters.len() != 2).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn wants_role(config: &Resolved) -> bool {
+    config.lease.election.promote && config.lease.role == Role::Candidate
+}
+
 impl Elected {
     /// Opens Raft's files; nothing is decided yet.
     pub(super) async fn start(
@@ -64,6 +83,10 @@ impl Elected {
         let timing = (config.lease.election.ttl).map_or_else(Timing::default, Timing::of_lease);
         let peers = Peers::new(&roles.ports.dialer);
         let ports = roles.ports.clone();
+        let is_witness = config.lease.role == Role::Witness;
+        if is_witness {
+            super::witness::check_is_empty(&ports)?;
+        }
         let cluster = consensus::Cluster::open(Options {
             dir: data_dir.raft(),
             node_id: ports.node.node_id,
@@ -86,6 +109,7 @@ impl Elected {
             election: Arc::new(Election {
                 cluster,
                 me,
+                is_witness,
                 roles,
                 ports,
                 peers,
@@ -96,6 +120,7 @@ impl Elected {
                 given_up: AtomicU64::new(0),
                 unfenced: AtomicBool::new(false),
                 outsider: AtomicBool::new(false),
+                is_in_setup: AtomicBool::new(wants_role(config) && config.exec.len() > 1),
                 handing_over: tokio::sync::Mutex::new(()),
                 changing_voters: tokio::sync::Mutex::new(()),
                 last_failure: Mutex::new(None),
@@ -128,6 +153,17 @@ impl Elected {
         move || is_candidate && (names_others || election.cluster.view().voters.len() > 1)
     }
 
+    /// Asks for the primary's role if `lease.promote` says so. The task ends with the outcome.
+    pub(super) fn promote(&self) -> Option<tokio::task::JoinHandle<()>> {
+        wants_role(&self.config).then(|| tokio::spawn(super::promotion::take_role(self.election())))
+    }
+
+    /// Returns the hook that lets other nodes have the role again.
+    pub(super) fn after_setup(&self) -> impl Fn() + Send + 'static {
+        let election = self.election();
+        move || election.is_in_setup.store(false, Ordering::Release)
+    }
+
     fn is_candidate(&self) -> bool {
         self.config.lease.role == Role::Candidate
     }
@@ -141,6 +177,10 @@ impl Elected {
             .spawn(move || election.guard(&stopped))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
+        tokio::spawn(warn_of_two_voters(self.election.cluster.watch()));
+        if self.election.is_witness {
+            tokio::spawn(super::witness::keep_notes(self.election()));
+        }
         let members = Members {
             election: self.election.clone(),
             peers: self.config.lease.election.peers.clone(),
@@ -149,7 +189,6 @@ impl Elected {
             joining: self.joining.clone(),
             durability: self.config.durability,
             followed_at: std::time::Instant::now(),
-            wants_role: self.config.lease.election.promote && self.is_candidate(),
         };
         tokio::spawn(members.run());
         Ok(Guard { stop, thread })

@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::decide::takeover::{Arrival, Report, Round, Standing, Wanted, arrived};
+use super::decide::witness::{Floor, TooFarBehind, may_change_voters};
 use super::decide::{doubts, epochs, members};
 use super::lender::Borrowing;
 use super::peers::Peers;
@@ -36,6 +37,7 @@ use super::ports::Ports;
 use super::quorum::Quorum;
 use super::roles::Roles;
 use super::waits::Measured;
+use super::witness;
 use crate::db::{CommitGate, Db, DbError, Ended};
 use crate::http::cluster::{FenceReply, FenceRequest, Peer, show_id};
 use crate::http::cluster::{Standing as StandingText, parse_id};
@@ -64,6 +66,8 @@ const POLL: Duration = Duration::from_millis(1);
 pub(super) struct Election {
     pub(super) cluster: Cluster,
     pub(super) me: Member,
+    /// This node votes, and stores no databases.
+    pub(super) is_witness: bool,
     pub(super) roles: Arc<Roles>,
     pub(super) ports: Arc<Ports>,
     pub(super) peers: Peers,
@@ -78,6 +82,8 @@ pub(super) struct Election {
     pub(super) unfenced: AtomicBool,
     /// Raft says nothing to this node any more: it was removed, and follows without a vote.
     pub(super) outsider: AtomicBool,
+    /// The setup commands of `exec` need the role, and have not ended yet (`promotion`).
+    pub(super) is_in_setup: AtomicBool,
     pub(super) handing_over: tokio::sync::Mutex<()>,
     pub(super) changing_voters: tokio::sync::Mutex<()>,
     pub(super) last_failure: Mutex<Option<String>>,
@@ -147,6 +153,7 @@ impl Election {
         loop {
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
             match self.lease() {
+                Some(_) if self.is_witness => witness::pass_lead_on(&self).await,
                 Some(lease) if !self.is_primary_in(lease.epoch) => {
                     self.target.send_replace(None);
                     self.take_over(lease.epoch, &view).await;
@@ -303,6 +310,11 @@ impl Election {
                 self.announce(epoch, view);
             }
             Ok(false) => {}
+            // No other node that answers could do better, so this one keeps the lead.
+            Err(error) if error.is::<TooFarBehind>() => {
+                self.say_once(epoch, error.to_string());
+                tokio::time::sleep(10 * RETRY).await;
+            }
             Err(error) => {
                 self.say_once(epoch, format!("{error:#}"));
                 let since = {
@@ -508,11 +520,17 @@ impl Election {
             let asked = others.map(|(id, url)| async {
                 let reply = self.peers.fence(url, &request, FENCE_PATIENCE).await?;
                 let report = read_reply(*id, &reply)?;
-                anyhow::Ok(members::is_level(&report, epoch, &floor))
+                let is_witness = reply.witnessed.is_some();
+                anyhow::Ok((members::is_level(&report, epoch, &floor), is_witness))
             });
             let answers = futures_util::future::join_all(asked).await;
-            let level = answers.iter().filter(|a| matches!(a, Ok(true))).count();
-            if level + usize::from(goal.contains_key(&self.node_id())) > goal.len() / 2 {
+            let level = answers
+                .iter()
+                .filter(|a| matches!(a, Ok((true, false))))
+                .count();
+            let witnesses = answers.iter().filter(|a| matches!(a, Ok((_, true))));
+            let here = usize::from(goal.contains_key(&self.node_id()));
+            if may_change_voters(level + here, witnesses.count(), goal.len()) {
                 return Ok(());
             }
             anyhow::ensure!(
@@ -549,7 +567,7 @@ impl Election {
                 let (request, peers) = (&request, &self.peers);
                 async move {
                     let reply = peers.fence(&member.url, request, FENCE_PATIENCE).await;
-                    reply.and_then(|reply| read_reply(*id, &reply))
+                    reply.and_then(|r| Ok((read_reply(*id, &r)?, witness::floor_in(&r)?)))
                 }
             })
             .collect();
@@ -563,10 +581,14 @@ impl Election {
         };
         let mut round = Round::new(own);
         let mut failures = Vec::new();
+        let mut floors = Vec::new();
+        let check = |round: &Round, floors: &[Floor]| {
+            floors.iter().try_for_each(|f| f.check(&round.reports()))
+        };
         let mut stragglers_until = None;
         loop {
             if stragglers_until.is_none() && view.is_quorum(round.granted()) {
-                let patience = match round.is_damaged() {
+                let patience = match round.is_damaged() || check(&round, &floors).is_err() {
                     true => FENCE_PATIENCE,
                     false => STRAGGLERS,
                 };
@@ -593,7 +615,10 @@ impl Election {
                 () = wait => break,
             };
             match reply {
-                Ok(report) => round.heard(report),
+                Ok((report, floor)) => {
+                    round.heard(report);
+                    floors.extend(floor);
+                }
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
@@ -604,6 +629,9 @@ impl Election {
             view.voters.len(),
             failures.join("; ")
         );
+        if round.granted().len() < view.voters.len() {
+            check(&round, &floors)?; // INV-WITNESS-1
+        }
         Ok(round)
     }
 
@@ -793,6 +821,7 @@ pub(super) fn write_reply(report: &Report) -> FenceReply {
             })
             .collect(),
         is_damaged: report.is_damaged,
+        witnessed: None,
     }
 }
 

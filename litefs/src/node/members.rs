@@ -20,6 +20,8 @@ use anyhow::Context;
 use consensus::{Durability, Member, NodeId, View};
 use parking_lot::Mutex;
 
+pub(super) use self::beginning::adopted;
+use super::decide::witness;
 use super::election::{Election, peer};
 use super::resolve::Resolver;
 use crate::config::NodeUrl;
@@ -55,7 +57,6 @@ pub(super) struct Members {
     pub(super) resolver: Resolver,
     pub(super) is_candidate: bool,
     pub(super) joining: Arc<Joining>,
-    pub(super) wants_role: bool,
     /// What a cluster that this node begins starts with.
     pub(super) durability: Durability,
     /// When it last followed somebody, or was primary.
@@ -79,7 +80,6 @@ impl Members {
                 }
             }
             self.prefer(&mut preferred).await;
-            self.want_role().await;
             tokio::time::sleep(LOOK).await;
         }
     }
@@ -97,6 +97,9 @@ impl Members {
             return self.take_in(&view).await;
         }
         let is_member = view.voters.get(&election.node_id()) == Some(&election.me);
+        if election.is_witness && is_member {
+            election.ports.ready.send_replace(true);
+        }
         let is_led = view.leader.is_some() && self.followed_at.elapsed() < LOST;
         let invitation = self.joining.invitation.lock().clone();
         let is_content = is_connected || is_led && !election.is_outsider();
@@ -164,10 +167,19 @@ impl Members {
                 let me = show_id(election.node_id());
                 o.voters.iter().any(|p| p.id == me)
             });
-            if is_voter || !self.is_candidate {
+            if is_voter && election.is_witness {
+                // No stream tells a witness that its primary is there.
+                self.followed_at = Instant::now();
+                election
+                    .ports
+                    .lag
+                    .set_primary(Some(primary.hostname.clone()));
+            }
+            let wants_vote = self.is_candidate || election.is_witness;
+            if is_voter || !wants_vote {
                 self.settled();
             }
-            if self.is_candidate && is_removed && invitation.is_none() {
+            if wants_vote && is_removed && invitation.is_none() {
                 let fate = match super::security::protection(&election.ports.dialer) {
                     Protection::Tls => format!("{} sends it nothing", primary.hostname),
                     _ => format!("it follows {} without a vote", primary.hostname),
@@ -179,7 +191,7 @@ impl Members {
                     election.me.url
                 );
             }
-            if self.is_candidate {
+            if wants_vote {
                 self.ask_to_join(&primary.url).await?;
             }
             return Ok(());
@@ -239,7 +251,12 @@ impl Members {
             cluster_id: Sink::cluster_id(&*election.ports),
             node: peer(election.node_id(), &election.me),
         };
-        election.peers.join(url, &request).await.map(drop)
+        let reply = election.peers.join(url, &request).await?;
+        if election.is_witness && request.cluster_id.is_none() {
+            // Other nodes learn it from their stream.
+            election.ports.adopt_cluster_id(&reply.cluster_id)?;
+        }
+        Ok(())
     }
 
     /// Makes voters of nodes that asked and are level.
@@ -278,7 +295,7 @@ impl Members {
             match election.peers.overview(&member.url).await {
                 Ok(overview) if overview.node.id != show_id(id) => {}
                 Ok(_) if known.is_some() => drop(changed.insert(id, member)),
-                Ok(overview) => new.push((id, member, overview.accepted_epoch)),
+                Ok(overview) => new.push((id, member, overview)),
                 // It may not reach itself where the others do.
                 Err(_) if id == election.node_id() && !is_listed(view, &member.url) => {
                     changed.insert(id, member);
@@ -291,10 +308,14 @@ impl Members {
             election.cluster.update_members(changed).await?;
         }
         let epoch = election.ports.node.epoch.load(Ordering::Acquire);
-        for (id, member, accepted_epoch) in new {
-            if accepted_epoch == epoch // else it is not level yet
-                && let Err(error) = self.make_voter(id, member).await
-            {
+        for (id, member, overview) in new {
+            let voters = election.cluster.view().voters;
+            let others = voters.values().filter(|m| m.url != member.url);
+            let is_ready = match overview.is_witness {
+                true => witness::is_useful_beside(others.count()),
+                false => overview.accepted_epoch == epoch, // it has caught up
+            };
+            if is_ready && let Err(error) = self.make_voter(id, member).await {
                 failures.push(format!("{error:#}"));
             }
         }
@@ -351,7 +372,8 @@ impl Members {
     /// Gives the role to a voter that is wanted more, by region and priority, and is level.
     async fn prefer(&self, preferred: &mut Option<(NodeId, Instant)>) {
         let election = &self.election;
-        let best = if election.ports.node.is_primary() {
+        let is_in_setup = election.is_in_setup.load(Ordering::Acquire);
+        let best = if election.ports.node.is_primary() && !is_in_setup {
             let view = election.cluster.view();
             let connected = election.replicas.list();
             let own = view.state.preference(&election.me);
@@ -383,34 +405,6 @@ impl Members {
             }
             (Some(id), _) => *preferred = Some((id, Instant::now())),
             (None, _) => *preferred = None,
-        }
-    }
-
-    /// `lease.promote`: asks for the role, once.
-    async fn want_role(&mut self) {
-        let election = &self.election;
-        if !self.wants_role || !*election.ports.ready.borrow() {
-            return;
-        }
-        if election.ports.node.is_primary() {
-            self.wants_role = false;
-            return;
-        }
-        let view = election.cluster.view();
-        if let Some((_, leader)) = view.leader
-            && view.voters.contains_key(&election.node_id())
-        {
-            self.wants_role = false;
-            if let Err(error) = election
-                .peers
-                .handoff(&leader.url, election.node_id(), FORGET)
-                .await
-            {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "lease.promote: the primary keeps its role"
-                );
-            }
         }
     }
 }

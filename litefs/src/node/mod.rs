@@ -16,8 +16,10 @@ mod lender;
 mod loans;
 mod lost;
 mod members;
+mod metrics;
 mod peers;
 mod ports;
+mod promotion;
 mod proxied;
 mod quorum;
 mod resolve;
@@ -28,6 +30,7 @@ mod sim;
 mod status;
 mod upkeep;
 mod waits;
+mod witness;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -93,8 +96,7 @@ async fn run_node(
 ) -> anyhow::Result<i32> {
     let mut signals = Signals::install().context("install signal handlers")?;
     let role = config.lease.role;
-    original::refuse(&config.data.dir, config.http.addr.port())?;
-    let data_dir = DataDir::open(&config.data.dir)?;
+    let data_dir = open_data_dir(&config)?;
     for mount in data_dir.mounts() {
         mount.abort_if_dead();
     }
@@ -117,7 +119,7 @@ async fn run_node(
     // Who is to be elected first finds what its last tenure left behind.
     let opens_as_primary = match role {
         Role::Primary => true,
-        Role::Replica => false,
+        Role::Replica | Role::Witness => false,
         Role::Candidate | Role::Follower => !last_session.is_replica,
     };
     let was_replica = opens_as_primary && last_session.is_dead_replica;
@@ -164,19 +166,23 @@ async fn run_node(
         lag.clone(),
         config.fuse.list_virtual,
     );
-    let _ = node.bare.set(clear_mount_point(&config)?);
-    let mounted = fuse::mount(
-        Arc::new(volume),
-        &fuse::MountOptions {
-            mount_point: config.fuse.dir.clone(),
-            backing: data_dir.files(),
-            allow_other: config.fuse.allow_other,
-            passthrough: config.fuse.passthrough == Passthrough::Auto,
-            threads: usize::from(config.fuse.threads.get()),
-            user_space_locks: config.forwards_writes,
-        },
-    )
-    .inspect_err(|_| release_bare(&node))?;
+    let mount = || {
+        let _ = node.bare.set(clear_mount_point(&config)?);
+        let mounted = fuse::mount(
+            Arc::new(volume),
+            &fuse::MountOptions {
+                mount_point: config.fuse.dir.clone(),
+                backing: data_dir.files(),
+                allow_other: config.fuse.allow_other,
+                passthrough: config.fuse.passthrough == Passthrough::Auto,
+                threads: usize::from(config.fuse.threads.get()),
+                user_space_locks: config.forwards_writes,
+            },
+        )
+        .inspect_err(|_| release_bare(&node))?;
+        anyhow::Ok(mounted)
+    };
+    let mounted = (role != Role::Witness).then(mount).transpose()?;
     let mut mounts = outlived.mounts;
     let daemon = i32::try_from(std::process::id()).unwrap_or(0);
     let own = DataDir::describe_mount(&config.fuse.dir, daemon);
@@ -188,7 +194,9 @@ async fn run_node(
     } else {
         None
     };
-    tracing::info!(mount = %config.fuse.dir.display(), passthrough = mounted.passthrough(), "mounted");
+    if let Some(mounted) = &mounted {
+        tracing::info!(mount = %config.fuse.dir.display(), passthrough = mounted.passthrough(), "mounted");
+    }
 
     let cluster_id = data_dir.cluster_id()?;
     let ports = Arc::new_cyclic(|this| Ports {
@@ -221,7 +229,6 @@ async fn run_node(
         role_changes: AtomicU64::new(0),
     });
     let (events, _) = broadcast::channel(1024);
-    let listeners = Arc::new(tokio::sync::Notify::new());
     let replicas = Replicas::new(node.history.clone());
     let hostname = node.hostname.clone();
     let sender = Sender::new(
@@ -238,11 +245,7 @@ async fn run_node(
         events.clone(),
         hostname.clone(),
     ));
-    tokio::spawn(api::publish_events(
-        ports.clone(),
-        events.clone(),
-        listeners.clone(),
-    ));
+    let _ = node.on_position.set(api::tx_events(events.clone()));
     let (target, targets) = watch::channel(None);
     let roles = Arc::new(Roles {
         ports: ports.clone(),
@@ -280,7 +283,6 @@ async fn run_node(
         mount: config.fuse.dir.clone(),
         replicas: replicas.clone(),
         events,
-        listeners,
         election: elected.as_ref().map(Elected::election),
         tenure: tenure_of(&node, elected.as_ref()),
         target: target.subscribe(),
@@ -292,6 +294,7 @@ async fn run_node(
         replicas.clone(),
         elected.as_ref().map(Elected::election),
     );
+    let fixed_primary = is_primary.then(|| desk.me.clone());
     let front = crate::proxy::Front::new(
         Arc::new(proxied::Proxied {
             ports: ports.clone(),
@@ -316,6 +319,8 @@ async fn run_node(
             .merge(front.router());
         if let Some(elected) = &elected {
             router = router.merge(crate::http::cluster::router(elected.api(), dialer.clone()));
+        } else {
+            router = router.merge(crate::http::cluster::static_router(fixed_primary));
         }
         tokio::spawn(async move {
             server
@@ -324,7 +329,7 @@ async fn run_node(
         })
     };
     let mut receiving = None;
-    if !is_primary {
+    if !is_primary && role != Role::Witness {
         let receiver = Receiver::new(
             ports.clone(),
             Arc::new(HttpDial {
@@ -369,9 +374,20 @@ async fn run_node(
             Some(elected) => Box::new(elected.vote_is_needed()),
             None => Box::new(|| false),
         },
+        after_setup: match &elected {
+            Some(elected) => Box::new(elected.after_setup()),
+            None => Box::new(|| {}),
+        },
         lock: Some(programs),
     };
-    let code = supervise(&config, &mut signals, &ports, &front, programs).await;
+    let promotion = elected.as_ref().and_then(Elected::promote);
+    let asking = promotion
+        .as_ref()
+        .map(tokio::task::JoinHandle::abort_handle);
+    let code = supervise(&config, &mut signals, &ports, &front, programs, promotion).await;
+    if let Some(asking) = asking {
+        asking.abort();
+    }
 
     tracing::info!("stopping");
     let given_back = tokio::task::spawn_blocking(move || borrower.stop());
@@ -417,7 +433,9 @@ async fn run_node(
             }
         }
         // Who has a database open would make its next journal in the bare directory, and commit where nobody sees it.
-        if mounted.unmount(!is_in_use).context("unmount")? {
+        if let Some(mounted) = mounted
+            && mounted.unmount(!is_in_use).context("unmount")?
+        {
             mounts.pop();
             data_dir.set_mounts(&mounts)?;
         } else if node.forwards_writes
@@ -448,6 +466,21 @@ async fn run_node(
     code
 }
 
+/// Opens the data directory. At the first start it takes over the databases of LiteFS 0.5.
+fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
+    let (dir, is_shared) = (&config.data.dir, config.fuse.allow_other);
+    if original::awaits_adoption(dir)? {
+        // This fails while LiteFS still serves the mount.
+        prepare_mount_point(config)?;
+        original::adopt(dir, is_shared)?;
+    }
+    let root = original::data_root(dir)?;
+    let files = root.join("files");
+    crate::db::owner::create_root(&files, is_shared)
+        .with_context(|| format!("create directory {} (in data.dir)", files.display()))?;
+    DataDir::open(&root)
+}
+
 /// Says in which epoch this node may act as the primary.
 fn tenure_of(node: &Arc<NodeContext>, elected: Option<&Elected>) -> Tenure {
     if let Some(elected) = elected {
@@ -468,6 +501,7 @@ async fn supervise(
     ports: &Ports,
     front: &crate::proxy::Front,
     programs: Programs,
+    promotion: Option<tokio::task::JoinHandle<()>>,
 ) -> anyhow::Result<i32> {
     let mut ready = ports.ready.subscribe();
     if !config.skip_sync {
@@ -483,6 +517,14 @@ async fn supervise(
     if config.exec.is_empty() {
         while !asks_to_stop(signals.recv().await) {}
         return Ok(0);
+    }
+    if let Some(mut promotion) = promotion.filter(|_| !config.skip_sync) {
+        loop {
+            tokio::select! {
+                ended = &mut promotion => break ended?,
+                signal = signals.recv() => if asks_to_stop(signal) { return Ok(0); },
+            }
+        }
     }
     let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
     let end = run_programs(&supervisor, signals, ports).await;

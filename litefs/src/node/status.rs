@@ -29,7 +29,7 @@ pub(super) struct Desk {
     peers: Peers,
     is_candidate: bool,
     /// This node, as its configuration has it; of a static replica its own address is not known.
-    me: Peer,
+    pub(super) me: Peer,
     /// Where others may be, by configuration.
     configured: Vec<NodeUrl>,
     resolver: Resolver,
@@ -95,6 +95,7 @@ impl StatusApi for Desk {
             protection: super::security::protection(&self.ports.dialer),
             is_primary,
             candidate: self.is_candidate,
+            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness),
             epoch: match &view {
                 Some(view) => view.epoch.max(self.ports.newest_epoch()),
                 None if is_primary => node.epoch.load(Ordering::Acquire),
@@ -234,6 +235,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
                 node: status.node.clone(),
                 role,
                 votes: is_voter,
+                is_witness: status.is_witness,
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
@@ -266,6 +268,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
                 node: member.clone(),
                 role: NodeRole::Unreachable,
                 votes,
+                is_witness: false,
                 version: None,
                 protection: None,
                 lag_ms: None,
@@ -349,6 +352,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
                 false => NodeRole::Unreachable,
             },
             votes: false,
+            is_witness: false,
             version: None,
             protection: None,
             lag_ms: None,
@@ -374,6 +378,7 @@ fn outsider(
         node,
         role,
         votes: false,
+        is_witness: false,
         version,
         protection: None,
         lag_ms: None,
@@ -417,6 +422,7 @@ fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> V
             .iter()
             // What cannot be reached and was never heard says nothing about its databases.
             .filter(|f| f.row.role != NodeRole::Unreachable || !f.databases.is_empty())
+            .filter(|f| !f.row.is_witness)
             .map(|f| copy(f, name, reference));
         DbRow {
             name: name.clone(),
@@ -500,6 +506,7 @@ mod tests {
             version: "1".to_owned(),
             is_primary: false,
             candidate: true,
+            is_witness: false,
             epoch: 4,
             lag_ms: Some(7),
             durability: Some("quorum".to_owned()),

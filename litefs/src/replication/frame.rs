@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, IoSlice};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -333,6 +334,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
+static SENT_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// Returns how many frames this process has queued for sending.
+pub fn sent_count() -> u64 {
+    SENT_COUNT.load(Ordering::Relaxed)
+}
+
 /// Frames on their way out: small ones gathered, large bodies kept where they are for a vectored write.
 #[derive(Debug, Default)]
 pub struct WireBuf {
@@ -372,6 +380,7 @@ impl WireBuf {
             self.full.push_back(body.clone());
         }
         self.len += HEADER_LEN + payload_len;
+        SENT_COUNT.fetch_add(1, Ordering::Relaxed);
     }
 }
 

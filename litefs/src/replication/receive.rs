@@ -62,7 +62,7 @@ pub enum DialError {
         source: io::Error,
     },
     /// Reachable, but no stream.
-    #[error("{target} answered {status}: {body}")]
+    #[error("{target} answered {status}: {body}{}", hint_for(body))]
     Refused {
         /// The address.
         target: String,
@@ -71,6 +71,14 @@ pub enum DialError {
         /// What it said.
         body: String,
     },
+}
+
+/// Explains the answer that a primary of the original LiteFS gives to our replicas.
+fn hint_for(body: &str) -> &'static str {
+    match body.contains("Upgrade to HTTP/2 required") {
+        true => " (that node runs LiteFS 0.5, which this program cannot follow: upgrade it too)",
+        false => "",
+    }
 }
 
 /// Settings of the receiving side.

@@ -315,7 +315,7 @@ impl Store {
             true => Trust::Running,
             false => Trust::PageCache,
         };
-        let meta = self.make_meta(name)?;
+        let meta = make_meta(&self.node.metas, name)?;
         let open = || {
             if let Some(ended) = self.removed.before(name, self.node.is_primary()) {
                 Db::begin_after(&self.node, name, &meta, &ended)?;
@@ -334,28 +334,6 @@ impl Store {
         // What opening found was published before anybody could find the database here.
         self.node.hub.publish(name);
         Ok(db)
-    }
-
-    fn make_meta(&self, name: &DbName) -> Result<PathBuf, DbError> {
-        let meta = self
-            .node
-            .metas
-            .join(format!("{:016x}", rand::random::<u64>()));
-        crash_point(steps::MAKE_DIR);
-        fs::create_dir_all(&meta).map_err(DbError::io("create directory", &meta))?;
-        let path = meta.join("name");
-        let write = || {
-            crash_point(steps::MAKE_NAME);
-            let mut file = fs::File::create(&path)?;
-            crash_point(steps::WRITE_NAME);
-            file.write_all(name_file(name).as_bytes())?;
-            file.sync_all()?;
-            crash_point(steps::MAKE_SYNC);
-            fs::File::open(&meta)?.sync_all()?;
-            fs::File::open(&self.node.metas)?.sync_all()
-        };
-        write().map_err(DbError::io("write", &path))?;
-        Ok(meta)
     }
 
     /// Makes a database of a file that has become one; returns it if it is one.
@@ -394,13 +372,33 @@ impl Store {
     }
 }
 
+/// Makes the directory of a new database in `metas`, durably.
+fn make_meta(metas: &Path, name: &DbName) -> Result<PathBuf, DbError> {
+    let meta = metas.join(format!("{:016x}", rand::random::<u64>()));
+    crash_point(steps::MAKE_DIR);
+    fs::create_dir_all(&meta).map_err(DbError::io("create directory", &meta))?;
+    let path = meta.join("name");
+    let write = || {
+        crash_point(steps::MAKE_NAME);
+        let mut file = fs::File::create(&path)?;
+        crash_point(steps::WRITE_NAME);
+        file.write_all(name_file(name).as_bytes())?;
+        file.sync_all()?;
+        crash_point(steps::MAKE_SYNC);
+        fs::File::open(&meta)?.sync_all()?;
+        fs::File::open(metas)?.sync_all()
+    };
+    write().map_err(DbError::io("write", &path))?;
+    Ok(meta)
+}
+
 /// A database of the original LiteFS may be the only copy there is.
 fn say_original(meta: &Path) {
     if meta.join(original::DATABASE).is_file() {
         tracing::warn!(
             path = %meta.display(),
             "a database of the original LiteFS 0.5 is here, and not in the mount; to copy it there, unless that has been done: {}",
-            original::import_command(meta, None)
+            original::import_command(meta)
         );
     }
 }

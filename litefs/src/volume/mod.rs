@@ -669,6 +669,14 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn after(&self, op: &Op<'_>, _caller: Caller) {
+        if let Op::Rename { to, .. } = op
+            && self.may_appear(to)
+        {
+            // The kernel would keep the new name as long as the old one, and so hide a virtual
+            // file. It holds the directory until this request ends, hence the thread.
+            let (node, to) = (self.node.clone(), to.to_path_buf());
+            let _ = std::thread::Builder::new().spawn(move || node.invalidate_name(&to));
+        }
         if let Some(db) = self.held_at(op) {
             db.was_written();
         }

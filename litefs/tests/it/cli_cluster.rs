@@ -25,13 +25,13 @@ fn litefs(at: &Node, words: &[&str]) -> (bool, String, String) {
     (status.success(), text(stdout), text(stderr))
 }
 
-fn succeeds(at: &Node, words: &[&str]) -> String {
+pub(crate) fn succeeds(at: &Node, words: &[&str]) -> String {
     let (is_ok, out, err) = litefs(at, words);
     assert!(is_ok, "{words:?}: {out}{err}");
     out
 }
 
-fn fails(at: &Node, words: &[&str]) -> String {
+pub(crate) fn fails(at: &Node, words: &[&str]) -> String {
     let (is_ok, out, err) = litefs(at, words);
     assert!(!is_ok, "{words:?}: {out}");
     err
@@ -214,7 +214,7 @@ fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
     node.launch();
     wait_for("the cluster to know the region", || {
         let (is_ok, out, _) = litefs(&cluster.nodes[0], &["cluster", "prefer", "ams"]);
-        assert!(!is_ok || out.contains("region ams"), "{out}");
+        assert!(!is_ok || out.contains("is ams"), "{out}");
         is_ok
     });
     let error = fails(&cluster.nodes[0], &["cluster", "prefer", "mars"]);

@@ -18,6 +18,7 @@ mod hidden;
 mod history;
 mod killed_writers;
 mod large;
+mod litefs_habits;
 mod litestream;
 mod loan_faults;
 mod loans;
@@ -41,6 +42,8 @@ mod security;
 mod stand_ins;
 mod survivors;
 mod tools;
+mod upgrade;
+mod witness;
 
 use std::path::PathBuf;
 

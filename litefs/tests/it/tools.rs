@@ -814,6 +814,7 @@ fn as_nobody(dir: &Path, text: &str) -> String {
 }
 
 const MODES: &str = r#"
+    chmod 755 .
     umask 022; mkdir own sticky group secret setgid; chown 65534:65534 own; chmod 1777 sticky; chown 0:65534 group; chmod 770 group
     chmod 700 secret; echo s >secret/f; chmod 644 secret/f; chown 0:65534 setgid; chmod 2777 setgid
     for m in 600 640 644 666 755; do echo $m >f$m; chmod $m f$m; echo $m >g$m; chmod $m g$m; chown 0:65534 g$m; done

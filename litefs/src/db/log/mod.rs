@@ -355,6 +355,13 @@ impl Log {
         self.state.lock().base()
     }
 
+    /// Returns how many files the log has.
+    #[must_use]
+    pub fn file_count(&self) -> usize {
+        let state = self.state.lock();
+        state.sealed.len() + state.segments.len()
+    }
+
     /// Returns how long the files of the log are together.
     #[must_use]
     pub fn len_bytes(&self) -> u64 {

@@ -10,9 +10,14 @@
 //! Proof: a node creates a cluster only if every candidate that it reaches also reaches it. If one
 //! of two such nodes reaches the other, both reach the same candidates, so both choose the same
 //! first node.
+//!
+//! INV-BEGIN-2: no node begins a cluster while a node that it reaches has a newer copy of a
+//! database from LiteFS 0.5.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ltx::{Checksum, Pos};
 
 /// A node that belongs to no cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,9 +25,51 @@ pub(crate) struct Newcomer {
     /// Whether it may be elected, and so may begin a cluster.
     pub(crate) is_candidate: bool,
     pub(crate) databases: u64,
+    /// Whether its data directory names a cluster. Such a node joins no cluster of another name.
+    pub(crate) has_cluster_id: bool,
+    /// Its databases from LiteFS 0.5, until it has met a primary.
+    pub(crate) adopted: BTreeMap<String, Adopted>,
     /// Nodes that its `lease.peers` names. Nothing if its version does not tell: it counts as
     /// naming all.
     pub(crate) names: Option<BTreeSet<String>>,
+}
+
+/// A node's copy of a database from LiteFS 0.5.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Adopted {
+    pub(crate) pos: Pos,
+    pub(crate) committed_ms: i64,
+}
+
+impl Newcomer {
+    /// Returns whether its databases have been with a primary of this program. They are newer than
+    /// anything from LiteFS then.
+    fn has_moved_on(&self) -> bool {
+        self.databases > 0 && self.adopted.is_empty()
+    }
+
+    /// Returns whether another node's copy of a database is newer than this node's.
+    ///
+    /// LiteFS has no epochs, and a deposed primary can have the higher TXID. So the time of the
+    /// last commit comes first.
+    fn lacks(&self, db: &str, other: &Adopted) -> bool {
+        let rank = |copy: &Adopted| (copy.committed_ms, copy.pos.txid);
+        match self.adopted.get(db) {
+            Some(own) => own.pos != other.pos && rank(own) < rank(other),
+            None => !self.has_moved_on() && other.pos.post_apply_checksum != Checksum::EMPTY,
+        }
+    }
+
+    /// Finds a node and a database of which that node has a newer copy.
+    fn behind<'a>(&self, all: &'a BTreeMap<String, Newcomer>) -> Option<(&'a str, &'a str)> {
+        all.iter().find_map(|(id, node)| {
+            let (db, _) = node
+                .adopted
+                .iter()
+                .find(|(db, copy)| self.lacks(db, copy))?;
+            Some((id.as_str(), db.as_str()))
+        })
+    }
 }
 
 /// Who begins the cluster, as one of the nodes sees it.
@@ -34,6 +81,8 @@ pub(crate) enum Beginner {
     Other(String),
     /// Not this node: the one with this id may begin a cluster without knowing of it.
     Unaware(String),
+    /// None: this node would, but another has a newer copy of a database.
+    Behind { node: String, db: String },
 }
 
 /// Decides who begins the cluster. `all` has this node, `me`, and each that it reaches.
@@ -43,9 +92,24 @@ pub(crate) fn beginner(me: &str, all: &BTreeMap<String, Newcomer>) -> Beginner {
     if let Some((id, _)) = unaware.next() {
         return Beginner::Unaware(id.clone());
     }
-    let first = candidates().max_by_key(|(id, node)| (node.databases, Reverse(id.as_str())));
-    match first {
+    // All nodes must rank alike, and older versions do not look at the cluster id.
+    let are_current = all.values().all(|node| node.names.is_some());
+    let first = candidates().max_by_key(|(id, node)| {
+        // `databases` drops when a removed one expires, which `adopted` still lists.
+        let count = node.databases.max(node.adopted.len() as u64);
+        let data = (node.has_moved_on(), node.behind(all).is_none(), count);
+        (
+            data,
+            are_current && node.has_cluster_id,
+            Reverse(id.as_str()),
+        )
+    });
+    match first.map(|(id, node)| (id, node.behind(all))) {
         Some((id, _)) if id != me => Beginner::Other(id.clone()),
+        Some((_, Some((node, db)))) => Beginner::Behind {
+            node: node.to_owned(),
+            db: db.to_owned(),
+        },
         _ => Beginner::This,
     }
 }
@@ -75,6 +139,8 @@ mod tests {
         Newcomer {
             is_candidate: true,
             databases: 0,
+            has_cluster_id: false,
+            adopted: BTreeMap::new(),
             names: Some(names.iter().map(ToString::to_string).collect()),
         }
     }
@@ -115,6 +181,34 @@ mod tests {
         let mut all = nodes(&[("a", &["b"]), ("b", &[])]);
         all.get_mut("b").unwrap().names = None;
         assert_eq!(decides("a", &all), Beginner::This);
+    }
+
+    #[test]
+    fn a_node_with_a_cluster_id_begins_before_an_empty_one() {
+        let mut all = nodes(&[("a", &["b"]), ("b", &["a"])]);
+        all.get_mut("b").unwrap().has_cluster_id = true;
+        assert_eq!(decides("a", &all), Beginner::Other("b".into()));
+        assert_eq!(decides("b", &all), Beginner::This);
+    }
+
+    #[test]
+    fn the_node_with_the_last_commit_of_litefs_begins_or_none_does() {
+        let mut all = nodes(&[("a", &["b"]), ("b", &["a"])]);
+        // Node a is a deposed primary with a longer history.
+        for (id, txid, committed_ms) in [("a", 9, 100), ("b", 7, 200)] {
+            let pos = Pos {
+                txid: crate::ltx::Txid(txid),
+                post_apply_checksum: Checksum::new(txid),
+            };
+            let node = all.get_mut(id).unwrap();
+            node.adopted = [("x.db".into(), Adopted { pos, committed_ms })].into();
+            node.databases = 1;
+        }
+        assert_eq!(decides("a", &all), Beginner::Other("b".into()));
+        assert_eq!(decides("b", &all), Beginner::This);
+        all.get_mut("b").unwrap().is_candidate = false;
+        let (node, db) = ("b".into(), "x.db".into());
+        assert_eq!(decides("a", &all), Beginner::Behind { node, db });
     }
 
     /// INV-BEGIN-1, for every seventh of the lists that four nodes can have, with and without

@@ -14,3 +14,4 @@ pub(crate) mod loans;
 pub(crate) mod members;
 mod mutation;
 pub(crate) mod takeover;
+pub(super) mod witness;

@@ -84,6 +84,11 @@ impl Round {
         self.reports.iter().chain([&self.own]).any(|r| r.is_damaged)
     }
 
+    /// Returns all reports, the winner's own too.
+    pub(crate) fn reports(&self) -> Vec<&Report> {
+        self.reports.iter().chain([&self.own]).collect()
+    }
+
     /// Returns who takes nothing older.
     pub(crate) fn granted(&self) -> &BTreeSet<u64> {
         &self.granted

@@ -8,7 +8,9 @@ use consensus::{Command, Durability};
 
 use super::Members;
 use crate::http::cluster::{NamedPeer, Overview, show_id};
-use crate::node::decide::beginning::{Beginner, Newcomer, beginner};
+use crate::http::status::DbStanding;
+use crate::node::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
+use crate::node::ports::Ports;
 use crate::replication::Sink;
 
 impl Members {
@@ -30,6 +32,8 @@ impl Members {
         let own = Newcomer {
             is_candidate: self.is_candidate,
             databases: self.election.ports.positions().len() as u64,
+            has_cluster_id: Sink::cluster_id(&*self.election.ports).is_some(),
+            adopted: by_name(&adopted(&self.election.ports)),
             names: Some(peers.iter().map(|peer| peer.node.id.clone()).collect()),
         };
         let found = self.find_all(&me, peers).await?;
@@ -41,6 +45,12 @@ impl Members {
         match beginner(&me, &all) {
             Beginner::This => self.begin_here().await,
             Beginner::Other(_) => Ok(()),
+            Beginner::Behind { node, db } => anyhow::bail!(
+                "{} has a newer copy of {db} from LiteFS 0.5, so this node begins no cluster. \
+                 Start the former primary as a candidate. If it is gone, start the node whose \
+                 databases are to win without lease.peers: the others join it",
+                found[&node].node.url
+            ),
             Beginner::Unaware(id) => {
                 let other = &found[&id].node;
                 anyhow::bail!(
@@ -122,6 +132,34 @@ impl Members {
     }
 }
 
+/// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5.
+pub(in crate::node) fn adopted(ports: &Ports) -> Vec<DbStanding> {
+    if ports.newest_epoch() > 0 {
+        return Vec::new();
+    }
+    let open = ports.store.all().into_iter().map(|db| {
+        let at = db.published();
+        (db.name().clone(), at.pos, at.timestamp_ms)
+    });
+    let removed = ports.store.all_ended().into_iter();
+    open.chain(removed.map(|(name, ended)| (name, ended.pos, ended.when_ms)))
+        .filter(|(_, pos, _)| pos.txid.0 > 0)
+        .map(|(name, pos, committed_ms)| DbStanding {
+            name: name.to_string(),
+            pos: pos.to_string(),
+            committed_ms,
+        })
+        .collect()
+}
+
+fn by_name(databases: &[DbStanding]) -> BTreeMap<String, Adopted> {
+    let entry = |db: &DbStanding| {
+        let (pos, committed_ms) = (db.pos.parse().ok()?, db.committed_ms);
+        Some((db.name.clone(), Adopted { pos, committed_ms }))
+    };
+    databases.iter().filter_map(entry).collect()
+}
+
 fn newcomer(overview: &Overview) -> Newcomer {
     let names = |peers: &Vec<NamedPeer>| -> BTreeSet<String> {
         peers.iter().filter_map(|peer| peer.id.clone()).collect()
@@ -129,6 +167,8 @@ fn newcomer(overview: &Overview) -> Newcomer {
     Newcomer {
         is_candidate: overview.candidate,
         databases: overview.database_count,
+        has_cluster_id: overview.cluster_id.is_some(),
+        adopted: by_name(&overview.adopted),
         names: overview.peers.as_ref().map(names),
     }
 }

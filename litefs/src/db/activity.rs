@@ -1,0 +1,51 @@
+//! What a database reports about its transactions, for events and metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::{Db, Published};
+use crate::replication::DbName;
+
+/// Is told each new position of a database, in order, under the database's lock. Must not block.
+pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;
+
+/// Counters of one database since the node started.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// Transactions that programs committed on this node.
+    pub commit_count: AtomicU64,
+    /// Milliseconds from the last commit on the primary until readers here could see it.
+    pub lag_ms: AtomicU64,
+    /// Log files that retention removed.
+    pub reaped_count: AtomicU64,
+}
+
+impl Db {
+    /// Returns the counters.
+    #[must_use]
+    pub fn activity(&self) -> &Activity {
+        &self.activity
+    }
+
+    /// Reports a step from one published state to the next, if it is a transaction.
+    pub(super) fn report(&self, before: &Published, now: &Published) {
+        // It is set once the databases are open: positions found at the start are no news.
+        let Some(on_position) = self.node.on_position.get() else {
+            return;
+        };
+        if now.pos == before.pos || now.page_count == 0 && before.page_count == 0 {
+            return;
+        }
+        let (commits, lag_ms) = match self.is_primary() {
+            true => (now.pos.txid.0.saturating_sub(before.pos.txid.0), 0),
+            false => (0, crate::clock::wall_ms().saturating_sub(now.timestamp_ms)),
+        };
+        let Activity {
+            commit_count,
+            lag_ms: lag,
+            ..
+        } = &self.activity;
+        commit_count.fetch_add(commits, Ordering::Relaxed);
+        lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
+        on_position(&self.name, now);
+    }
+}

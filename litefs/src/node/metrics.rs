@@ -1,0 +1,91 @@
+//! Metrics of the databases and of the process, under the names that LiteFS 0.5 has for them.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::db::Db;
+use crate::http::MetricKind::{self, Counter, Gauge};
+use crate::http::MetricsText;
+use crate::store::Store;
+
+type Family = (&'static str, MetricKind, &'static str, fn(&Db) -> f64);
+
+const OF_DATABASES: [Family; 5] = [
+    (
+        "litefs_db_commit_count",
+        Counter,
+        "Transactions that programs committed on this node.",
+        |db| db.activity().commit_count.load(Relaxed) as f64,
+    ),
+    (
+        "litefs_db_lag_seconds",
+        Gauge,
+        "How long the last transaction took from the primary to this node.",
+        |db| db.activity().lag_ms.load(Relaxed) as f64 / 1000.0,
+    ),
+    ("litefs_db_ltx_count", Gauge, "Files of the log.", |db| {
+        db.log().file_count() as f64
+    }),
+    ("litefs_db_ltx_bytes", Gauge, "Size of the log.", |db| {
+        db.log().len_bytes() as f64
+    }),
+    (
+        "litefs_db_ltx_reap_count",
+        Counter,
+        "Files of the log that retention removed.",
+        |db| db.activity().reaped_count.load(Relaxed) as f64,
+    ),
+];
+
+/// Adds all of them.
+pub(super) fn add(store: &Store, text: &mut MetricsText) {
+    let databases = store.all();
+    for (name, kind, help, value) in OF_DATABASES {
+        text.family(name, kind, help);
+        for db in databases.iter().filter(|db| db.pos().txid.0 > 0) {
+            text.sample(name, &[("db", db.name().as_str())], value(db));
+        }
+    }
+    let frames = crate::replication::frame::sent_count();
+    let help = "Frames sent on replication streams.";
+    text.count("litefs_http_frame_send_count", help, frames);
+    let of_process = [
+        (
+            "process_cpu_seconds_total",
+            Counter,
+            "CPU time.",
+            cpu_seconds(),
+        ),
+        (
+            "process_resident_memory_bytes",
+            Gauge,
+            "Resident memory.",
+            resident_bytes(),
+        ),
+        ("process_open_fds", Gauge, "Open files.", open_files()),
+    ];
+    for (name, kind, help, value) in of_process {
+        if let Some(value) = value {
+            text.single(name, kind, help, value);
+        }
+    }
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: `time` is valid, and lives through the call.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    (result == 0).then(|| time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+}
+
+fn resident_bytes() -> Option<f64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.split_once("VmRSS:")?.1.split_whitespace().next()?;
+    Some(kib.parse::<f64>().ok()? * 1024.0)
+}
+
+fn open_files() -> Option<f64> {
+    Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as f64)
+}
