@@ -286,6 +286,95 @@ fn every_command_in_the_manual_is_understood() {
     assert!(count >= 40, "{count} commands found");
 }
 
+/// The subcommands and flags of a `litefs` command, without their values.
+fn shape(command: &str) -> BTreeSet<&str> {
+    let words: Vec<&str> = command.split_whitespace().skip(1).collect();
+    let is_group = matches!(
+        words.first(),
+        Some(&("cluster" | "lost" | "bench" | "secret" | "token"))
+    );
+    let own = words
+        .into_iter()
+        .take_while(|word| !matches!(*word, "--" | "#" | "|"));
+    own.enumerate()
+        .filter(|(index, word)| *index <= usize::from(is_group) || word.starts_with('-'))
+        .map(|(_, word)| word.trim_start_matches('-'))
+        .collect()
+}
+
+/// Everything that `it::manual` runs: its scripts, the blocks that they name, and the quick start.
+fn scripts_of_the_manual_tests(pages: &[Page]) -> String {
+    let files = fs::read_dir(top().join("litefs/tests/it/manual")).unwrap();
+    let scripts: String = files
+        .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
+        .collect();
+    let blocks_of = |name: &str| {
+        let page = pages.iter().find(|page| page.path.ends_with(name));
+        page.unwrap_or_else(|| panic!("no page {name}")).blocks()
+    };
+    let mut all = scripts.clone();
+    for call in scripts.lines().filter(|line| line.starts_with("block ")) {
+        let words = shlex::split(call).unwrap();
+        let block = blocks_of(&words[1])
+            .into_iter()
+            .find(|(_, text)| text.contains(&words[2]));
+        all += &block
+            .unwrap_or_else(|| panic!("the manual has no {call}"))
+            .1;
+    }
+    for (language, text) in blocks_of("quick-start.md") {
+        if language == "sh" {
+            all += &text;
+        }
+    }
+    all
+}
+
+#[test]
+fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
+    let pages = pages();
+    let scripts = scripts_of_the_manual_tests(&pages);
+    let lines = scripts.lines().filter(|line| !line.starts_with('#'));
+    let mut run: Vec<BTreeSet<&str>> = lines
+        .flat_map(|line| {
+            line.match_indices("litefs ")
+                .map(|(at, _)| shape(&line[at..]))
+        })
+        .collect();
+    // `it::cli_cluster` runs this one, which starts a cluster of its own.
+    run.push(shape("litefs bench failover --kills --handoffs"));
+    let mut missing: Vec<String> = pages.iter().flat_map(commands).collect();
+    missing.retain(|command| {
+        let wanted = shape(command);
+        !wanted.contains("COMMAND") && !run.iter().any(|shape| shape.is_superset(&wanted))
+    });
+    assert!(
+        missing.is_empty(),
+        "add these to a script in litefs/tests/it/manual: {missing:#?}"
+    );
+}
+
+#[test]
+fn every_make_target_and_script_in_the_manual_exists() {
+    let makefile = read("Makefile");
+    for page in pages() {
+        let blocks = page.blocks();
+        let lines = blocks
+            .iter()
+            .flat_map(|(_, text)| text.lines().map(str::to_owned));
+        for line in lines.chain(page.spans()) {
+            let exists = match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["make", target, ..] => makefile.contains(&format!("\n{target}:")),
+                [path, ..] if path.starts_with("scripts/") || path.starts_with("benches/") => {
+                    top().join(path).exists()
+                }
+                _ => true,
+            };
+            assert!(exists, "{}: {line}", page.path.display());
+        }
+    }
+}
+
 /// What `docs/limits.md` says, and where the code says it.
 const LIMITS: [(&str, &str, &str); 18] = [
     (

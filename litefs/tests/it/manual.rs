@@ -1,57 +1,113 @@
-//! The quick start of the manual, typed as it stands there.
+//! Runs the commands of the manual as they stand there, against real nodes.
+//!
+//! The scripts in `manual/` set the scene and check the outcome. `manual_tests` in the library
+//! checks that they leave out no command.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Runs a script with a network, mounts and processes of its own: ports of the manual are free
-/// there, and nothing stays.
-fn alone(script: &str, dir: &Path) -> Command {
-    let litefs = Path::new(env!("CARGO_BIN_EXE_litefs"));
-    let path = std::env::var("PATH").unwrap_or_default();
+use crate::find_program;
+
+fn top() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Prepares a script with its own network, mounts and processes. The manual's ports are free there,
+/// and nothing outlives the script. `litefs` and `programs` are in its `PATH`.
+fn isolated(shell: &str, script: &str, dir: &Path, programs: &[PathBuf]) -> Command {
+    let litefs = PathBuf::from(env!("CARGO_BIN_EXE_litefs"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = [&litefs].into_iter().chain(programs);
+    let dirs = dirs.map(|program| program.parent().unwrap().to_owned());
+    let path = std::env::join_paths(dirs.chain(std::env::split_paths(&path))).unwrap();
     let mut command = Command::new("unshare");
     command
-        .args([
-            "--net",
-            "--mount",
-            "--pid",
-            "--fork",
-            "--mount-proc",
-            "--kill-child",
-        ])
-        .args(["timeout", "120", "sh", "-euc"])
+        .args(["--net", "--mount", "--pid", "--fork"])
+        .args(["--mount-proc", "--kill-child"])
+        .args(["timeout", "180", shell, "-euc"])
         .arg(format!("ip link set lo up\n{script}"))
-        .env(
-            "PATH",
-            format!("{}:{path}", litefs.parent().unwrap().display()),
-        )
+        .env_clear()
+        .env("PATH", path)
+        .env("TOP", top())
         .current_dir(dir);
     command
+}
+
+/// Runs a script that must succeed, and returns its output. Returns `None` if the test is skipped.
+fn run(shell: &str, script: &str, dir: &Path, needs: &[&str]) -> Option<String> {
+    let probe = isolated(shell, "", dir, &[]).output();
+    if !probe.is_ok_and(|done| done.status.success()) {
+        testkit::note_skip("needs unshare and ip");
+        return None;
+    }
+    let find = |name: &&str| find_program(name, &name.to_uppercase());
+    let programs: Vec<PathBuf> = needs.iter().map(find).collect::<Option<_>>()?;
+    let done = isolated(shell, script, dir, &programs).output().unwrap();
+    let stdout = String::from_utf8_lossy(&done.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.success(), "{}\n{stdout}\n{stderr}", done.status);
+    Some(stdout)
+}
+
+/// Runs `manual/NAME.sh`, with a trace that shows which command failed.
+fn follow(name: &str, needs: &[&str]) {
+    let dir = testkit::fixture!();
+    let scripts = "\"$TOP\"/litefs/tests/it/manual";
+    let script = format!("set -xo pipefail; . {scripts}/common.sh; . {scripts}/{name}.sh");
+    run("bash", &script, dir.path(), needs);
+}
+
+fn assert_empty(dir: &Path) {
+    let left: Vec<_> = fs::read_dir(dir).unwrap().collect();
+    assert!(left.is_empty(), "{left:?} stays");
 }
 
 #[test]
 fn the_quick_start_works_as_it_stands_in_the_manual() {
     let dir = testkit::fixture!();
-    if !alone("ip link show lo", dir.path())
-        .output()
-        .is_ok_and(|done| done.status.success())
-    {
-        testkit::skip!("needs unshare and ip");
-    }
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/quick-start.md");
-    let page = fs::read_to_string(page).unwrap();
+    let page = fs::read_to_string(top().join("docs/quick-start.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1);
     let script: String = blocks
         .map(|block| block.split("```").next().unwrap())
         .collect();
-    let done = alone(&script, dir.path()).output().unwrap();
-    let said = String::from_utf8_lossy(&done.stdout);
-    let complaints = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{said}\n{complaints}");
-    assert!(
-        said.ends_with("hello\nstill here\n"),
-        "{said}\n{complaints}"
-    );
-    let left: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
-    assert!(left.is_empty(), "{left:?} stays");
+    if let Some(output) = run("sh", &script, dir.path(), &["sqlite3"]) {
+        assert!(output.ends_with("hello\nstill here\n"), "{output}");
+        assert_empty(dir.path());
+    }
+}
+
+#[test]
+fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
+    let dir = testkit::fixture!();
+    let script = r#"LITEFS=$(command -v litefs) TMPDIR=$PWD DEMO_SECONDS=0 "$TOP/scripts/demo""#;
+    if let Some(output) = run("sh", script, dir.path(), &["sqlite3", "python3"]) {
+        assert!(output.contains("is back, and has all rows"), "{output}");
+        assert_empty(dir.path());
+    }
+}
+
+#[test]
+fn the_commands_for_operating_a_cluster_work() {
+    follow("operations", &["sqlite3"]);
+}
+
+#[test]
+fn the_commands_for_migrations_and_jobs_work() {
+    follow("jobs", &["sqlite3", "python3"]);
+}
+
+#[test]
+fn the_commands_for_diverged_transactions_bring_a_row_back() {
+    follow("diverged", &["sqlite3"]);
+}
+
+#[test]
+fn the_commands_for_backups_restore_a_deleted_row() {
+    follow("backups", &["litestream", "sqlite3", "curl"]);
+}
+
+#[test]
+fn the_commands_for_a_secret_and_a_token_work() {
+    follow("security", &["sqlite3", "curl"]);
 }

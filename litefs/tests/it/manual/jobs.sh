@@ -1,0 +1,27 @@
+# shellcheck shell=bash
+# Migrations, jobs under the halt lock, and waiting for a position.
+start_cluster
+litefs promote --url "$(url 1)"
+
+# The reader's own programs.
+cat >manage.py <<'PY'
+import sqlite3
+for name in ("app", "my"):
+    sqlite3.connect(f"litefs/{name}.db", timeout=30).executescript(
+        "pragma journal_mode=wal; create table notes(text)")
+PY
+echo 'create table items(name);' >schema.sql
+cat >migrate <<'SH'
+#!/bin/sh
+sqlite3 -cmd '.timeout 30000' litefs/my.db "insert into notes values('from a replica')"
+SH
+chmod +x migrate
+
+block use-cases.md 'manage.py migrate'
+litefs wait -db shop.db -consistency strong -url "$(url 3)"
+prints items sql mnt3/shop.db .tables
+
+litefs handoff --to node1
+block write-forwarding.md './migrate'
+eventually prints 'from a replica' sql mnt1/my.db 'select * from notes'
+block clients.md 'litefs wait'

@@ -1,0 +1,29 @@
+# shellcheck shell=bash
+# The tasks of docs/operations.md.
+prints '^litefs ' litefs version
+start_cluster
+prints '"nodes"' litefs status --json
+
+sql old.db "create table notes(text); insert into notes values('imported')"
+litefs import --name app.db old.db
+litefs wait -db app.db -consistency strong
+prints imported sql litefs/app.db 'select * from notes'
+prints '[0-9]' cat litefs/.lag
+
+litefs promote
+eventually is_primary 2
+litefs handoff --to node1
+eventually is_primary 1
+
+litefs cluster durability quorum
+eventually prints '^durability +quorum' litefs status
+prints async litefs cluster durability async --db app.db
+
+litefs cluster remove node3
+eventually prints '^node3 +follower ' litefs cluster list
+litefs cluster add "$(url 3)"
+eventually all_vote
+
+litefs cluster prefer region3
+eventually is_primary 3
+litefs cluster prefer --none
