@@ -225,7 +225,7 @@ impl Node {
         &self,
         ask: impl AsyncFnOnce(Client) -> Result<T, crate::http::client::ClientError>,
     ) -> anyhow::Result<T> {
-        let client = Client::new(self.url.clone());
+        let client = Client::with_dialer(self.url.clone(), &crate::net::Dialer::Plain);
         crate::cmd::block_on(async {
             match tokio::time::timeout(REQUEST, ask(client)).await {
                 Ok(answer) => Ok(answer?),
