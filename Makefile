@@ -54,11 +54,13 @@ it: setup
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test --workspace --lib node::sim::tests::a_seed_replays -- --nocapture
 
+test it: PACKAGES += curl
 test: tools $(LINTERS)
 	@scripts/test
 
 demo: setup
-	cargo build --release -p litefs
+	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
+	cargo build --profile demo -p litefs
 	@scripts/demo
 
 bench: setup
