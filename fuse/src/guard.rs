@@ -1,15 +1,16 @@
-//! Ends a connection whose daemon was killed.
+//! Aborts the FUSE connection of a daemon that was killed.
 //!
-//! A daemon that opens files in its own mount may be killed while one of its threads waits for another. The kernel does
-//! not interrupt a request that a daemon has taken, and closes the daemon's descriptors only when its last thread is
-//! gone: both would wait for ever, and every program in the mount with them. So a small process watches the daemon and
-//! aborts the connection, which is what the kernel does for a daemon that ends whole.
+//! The daemon opens and maps files in its own mount. When it is killed, one of its threads may wait
+//! for an answer from another. Its last thread also closes those files, and waits for that. The
+//! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
+//! hang for ever. A small process, the guard, therefore watches the daemon and aborts the connection.
 //!
-//! It holds the kernel's file for that from the beginning: once the connection is gone, its number may be that of the next
-//! daemon's, or of a stranger's.
+//! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex before
+//! it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A parent-death
+//! signal or a pidfd would come after those steps, and so never.
 //!
-//! It also gives back the directory below the mount ([`BareDir`](crate::BareDir)), which the daemon
-//! cannot do any more.
+//! The guard opens the connection's `abort` file at the start, because the kernel reuses the numbers
+//! of connections. It also releases the directory below the mount ([`BareDir`](crate::BareDir)).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -17,12 +18,14 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::ptr;
 
 use rustix::fs::{Mode, OFlags, openat};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
-/// The process that watches; ends when dropped.
+/// The process that watches the daemon. Dropping this aborts the connection and ends the process.
 #[derive(Debug)]
 pub struct Guard {
     pid: libc::pid_t,
+    abort: File,
 }
 
 impl Guard {
@@ -36,22 +39,25 @@ impl Guard {
     pub fn start(connection: u32, bare: Option<BorrowedFd<'_>>) -> io::Result<Guard> {
         let abort = abort_file(connection)?;
         let bare = bare.map_or(-1, |fd| fd.as_raw_fd());
-        // SAFETY: `getpid` has no conditions; the child calls nothing but system calls until it ends.
-        let parent = unsafe { libc::getpid() };
-        // SAFETY: as above.
+        let life = lock_until_death()?;
+        // SAFETY: the child only locks that mutex and makes system calls until it ends.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => {
                 // SAFETY: we are the only thread of a new process, and `abort` is never closed in it.
-                unsafe { watch(parent, abort.as_raw_fd(), bare) }
+                unsafe { watch(life, abort.as_raw_fd(), bare) }
             }
-            pid => Ok(Guard { pid }),
+            pid => Ok(Guard { pid, abort }),
         }
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
+        // The daemon may still have files open in a mount that stays, and could not end then.
+        if let Err(error) = self.abort.write_all(b"1") {
+            tracing::debug!(%error, "cannot abort the connection");
+        }
         // SAFETY: the child is ours and not yet waited for.
         unsafe {
             libc::kill(self.pid, libc::SIGKILL);
@@ -88,15 +94,35 @@ fn abort_file(connection: u32) -> io::Result<File> {
     Ok(openat(&root, name, how, Mode::empty())?.into())
 }
 
+/// Makes a mutex that child processes share, and locks it for the life of the calling thread.
+fn lock_until_death() -> io::Result<*mut libc::pthread_mutex_t> {
+    let check = |code| match code {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(code)),
+    };
+    let len = size_of::<libc::pthread_mutex_t>();
+    let access = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: the mapping is new and never unmapped. Each object is initialised before its use.
+    unsafe {
+        let mutex = mmap_anonymous(ptr::null_mut(), len, access, MapFlags::SHARED)?.cast();
+        let mut kind = std::mem::zeroed();
+        check(libc::pthread_mutexattr_init(&raw mut kind))?;
+        check(libc::pthread_mutexattr_setpshared(&raw mut kind, libc::PTHREAD_PROCESS_SHARED))?;
+        check(libc::pthread_mutexattr_setrobust(&raw mut kind, libc::PTHREAD_MUTEX_ROBUST))?;
+        check(libc::pthread_mutex_init(mutex, &raw const kind))?;
+        check(libc::pthread_mutex_lock(mutex))?;
+        Ok(mutex)
+    }
+}
+
 /// # Safety
-/// In a process of its own, with `abort` open.
-unsafe fn watch(parent: libc::pid_t, abort: RawFd, bare: RawFd) -> ! {
+/// In a process of its own, with `abort` open and `life` from [`lock_until_death`].
+unsafe fn watch(life: *mut libc::pthread_mutex_t, abort: RawFd, bare: RawFd) -> ! {
     // SAFETY: system calls with arguments that live through them.
     unsafe {
         let mut all = std::mem::zeroed();
         libc::sigfillset(&raw mut all);
         libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
-        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGUSR1, 0, 0, 0);
         libc::prctl(libc::PR_SET_NAME, c"litefs-guard".as_ptr(), 0, 0, 0);
         // The daemon's descriptors would keep the connection.
         let abort = libc::fcntl(abort, libc::F_DUPFD, 3);
@@ -107,13 +133,7 @@ unsafe fn watch(parent: libc::pid_t, abort: RawFd, bare: RawFd) -> ! {
             _ => libc::dup2(bare, 1),
         };
         libc::syscall(libc::SYS_close_range, 2, libc::c_uint::MAX, 0);
-        let mut death = std::mem::zeroed();
-        libc::sigemptyset(&raw mut death);
-        libc::sigaddset(&raw mut death, libc::SIGUSR1);
-        let mut signal = 0;
-        while libc::getppid() == parent && signal != libc::SIGUSR1 {
-            libc::sigwait(&raw const death, &raw mut signal);
-        }
+        libc::pthread_mutex_lock(life);
         libc::write(0, c"1".as_ptr().cast(), 1);
         crate::bare_dir::release_raw(1);
         libc::_exit(0)

@@ -108,3 +108,27 @@ fn a_commit_that_waited_is_seen_at_once() {
     drop(db);
     assert!(is_seen(), "after the last close");
 }
+
+/// The daemon has the wal-index open in its own mount, and closing it writes pages back.
+#[test]
+fn a_daemon_with_files_open_in_its_own_mount_ends_at_a_signal() {
+    let dir = testkit::fixture!();
+    let mut primary = Node::primary(dir.path(), OFF);
+    let mut replica = Node::replica(dir.path(), "replica", &primary, OFF);
+    drop(create(&primary, "a.db", "wal"));
+    let signals = [libc::SIGTERM, libc::SIGKILL].repeat(4);
+    for (count, signal) in (1..).zip(signals) {
+        let writer = primary.open("a.db");
+        insert(&writer, "row").unwrap();
+        wait_for("the replica to have the row", || rows(&replica) == Some(count));
+        let reader = replica.open("a.db");
+        assert_eq!(crate::election::count(&reader), count);
+        for node in [&mut replica, &mut primary] {
+            crate::election::signal(node, signal);
+            wait_for("the daemon to end", || node.has_ended());
+        }
+        drop((writer, reader));
+        primary.launch();
+        replica.launch();
+    }
+}
