@@ -107,8 +107,14 @@ fn lock_until_death() -> io::Result<*mut libc::pthread_mutex_t> {
         let mutex = mmap_anonymous(ptr::null_mut(), len, access, MapFlags::SHARED)?.cast();
         let mut kind = std::mem::zeroed();
         check(libc::pthread_mutexattr_init(&raw mut kind))?;
-        check(libc::pthread_mutexattr_setpshared(&raw mut kind, libc::PTHREAD_PROCESS_SHARED))?;
-        check(libc::pthread_mutexattr_setrobust(&raw mut kind, libc::PTHREAD_MUTEX_ROBUST))?;
+        check(libc::pthread_mutexattr_setpshared(
+            &raw mut kind,
+            libc::PTHREAD_PROCESS_SHARED,
+        ))?;
+        check(libc::pthread_mutexattr_setrobust(
+            &raw mut kind,
+            libc::PTHREAD_MUTEX_ROBUST,
+        ))?;
         check(libc::pthread_mutex_init(mutex, &raw const kind))?;
         check(libc::pthread_mutex_lock(mutex))?;
         Ok(mutex)

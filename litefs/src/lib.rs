@@ -21,6 +21,7 @@ mod manual_tests;
 mod mutants;
 pub mod net;
 pub mod node;
+mod parallel;
 pub mod proxy;
 pub mod replication;
 pub mod security;

@@ -230,20 +230,23 @@ impl Db {
 
     /// Makes files durable of which the log has not all: it began anew with what is in them.
     pub(super) fn sync_files(&self) -> Result<(), DbError> {
-        for path in [&self.paths.main, &self.paths.wal] {
+        let paths = [&*self.paths.main, &self.paths.wal].into_iter();
+        let mut files = Vec::new();
+        for path in paths.chain(self.paths.main.parent()) {
             match File::open(path) {
-                Ok(file) => file.sync_data().map_err(DbError::io("sync", path))?,
+                Ok(file) => files.push((file, path)),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => return Err(DbError::io("open", path)(error)),
             }
         }
-        let dir = self.paths.main.parent().map(File::open);
-        match dir {
-            Some(Ok(dir)) => dir
-                .sync_all()
-                .map_err(DbError::io("sync", &self.paths.main)),
-            _ => Ok(()),
-        }
+        crate::parallel::try_each(&files, |(file, path)| {
+            let synced = if path.is_dir() {
+                file.sync_all()
+            } else {
+                file.sync_data()
+            };
+            synced.map_err(DbError::io("sync", path))
+        })
     }
 
     /// Returns where the copy here is.
@@ -393,7 +396,7 @@ impl Db {
         timestamp_ms: i64,
     ) -> Result<(), DbError> {
         crash_point(steps::APPLY_LOGGED);
-        self.write_pages(inner, merged)?;
+        self.show_pages(inner, merged, target)?;
         crash_point(steps::APPLY_WRITTEN);
         if inner.page_size != Some(merged.page_size) {
             inner.checksums = PageChecksums::new(merged.page_size);
@@ -470,8 +473,20 @@ impl Db {
         }
     }
 
-    /// Writes pages where readers find them.
-    pub(super) fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+    /// Writes the pages that lead to `target` where readers find them. Readers may see them before
+    /// the position is published, so `target` is announced first.
+    pub(super) fn show_pages(
+        &self,
+        inner: &mut Inner,
+        pages: &dyn Pages,
+        target: Pos,
+    ) -> Result<(), DbError> {
+        self.published.lock().arriving = Some(target);
+        self.write_pages(inner, pages)
+            .inspect_err(|_| self.published.lock().arriving = None)
+    }
+
+    fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
         if pages.page_count() > 0 && inner.replica_wal.is_some() {
             return self.install_in_wal(inner, pages);
         }

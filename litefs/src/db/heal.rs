@@ -216,22 +216,25 @@ impl Db {
 
     pub(super) fn begin_healing(&self) -> Result<(), DbError> {
         let mark = self.healing_mark();
-        File::create(&mark)
-            .and_then(|file| file.sync_all())
-            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
-            .map_err(DbError::io("write", &mark))
+        crate::parallel::create_marker(&mark).map_err(DbError::io("write", &mark))
     }
 
     /// The WAL that was folded is gone for good before the mark is.
     pub(super) fn end_healing(&self) -> Result<(), DbError> {
-        let mark = self.healing_mark();
         let files = self.paths.main.parent().unwrap_or(&self.paths.main);
         File::open(files)
             .and_then(|dir| dir.sync_all())
-            .and_then(|()| match std::fs::remove_file(&mark) {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
-                _ => File::open(&self.paths.meta)?.sync_all(),
-            })
-            .map_err(DbError::io("remove", &mark))
+            .map_err(DbError::io("sync", files))?;
+        self.remove_healing_mark()
+    }
+
+    /// Removes the mark durably. The database's files and their directory are synced.
+    pub(super) fn remove_healing_mark(&self) -> Result<(), DbError> {
+        let mark = self.healing_mark();
+        let removed = match std::fs::remove_file(&mark) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
+            _ => File::open(&self.paths.meta).and_then(|dir| dir.sync_all()),
+        };
+        removed.map_err(DbError::io("remove", &mark))
     }
 }

@@ -450,6 +450,8 @@ pub struct Published {
     pub page_size: u32,
     /// Where the database is with a commit that readers do not see yet.
     pub hidden: Option<Pos>,
+    /// The position whose pages a replica is writing. Readers may see them already.
+    pub arriving: Option<Pos>,
 }
 
 /// Who has a replica's database open, and whether it is served through a WAL of ours.
@@ -828,6 +830,7 @@ impl Db {
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),
             hidden: inner.hidden.as_ref().map(|hidden| hidden.end),
+            arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);
         self.node.hub.publish(&self.name);

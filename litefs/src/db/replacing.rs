@@ -275,7 +275,7 @@ impl Db {
             page_count: difference.page_count,
             sums: &sums,
         };
-        self.write_pages(inner, &pages)?;
+        self.show_pages(inner, &pages, end.pos())?;
         self.copy_is_written(inner, all, &end)?;
         tracing::info!(db = %self.name, pos = %inner.pos, "installed the delta snapshot that had failed before");
         Ok(())

@@ -15,6 +15,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -37,6 +38,8 @@ const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 const NOT_WHOLE: &str = "the file that replaces the database is not complete yet: the database";
 /// Why an attempt fails although no program holds a lock.
 const NOT_READY: &str = "its files are not ready for a change of the role: the database";
+
+type Step = fn(&Db) -> Result<(), DbError>;
 
 /// What was found at one try to fence.
 pub(super) enum Try {
@@ -457,10 +460,15 @@ impl Db {
     /// # Errors
     /// Disk.
     pub fn prepare_for_writers(&self) -> Result<(), DbError> {
-        if let Err(error) = self.settle_files() {
+        let is_marked = self.hidden_pos().is_some();
+        let mut steps: Vec<Step> = vec![Db::settle_files];
+        if is_marked {
+            steps.push(Db::begin_healing);
+        }
+        if let Err(error) = crate::parallel::try_each(&steps, |step| step(self)) {
             tracing::error!(db = %self.name, error = crate::store::chain(&error), "the files are behind the log");
             self.begin_healing()?;
-        } else if self.hidden_pos().is_some() {
+        } else if self.hidden_pos().is_some() && !(is_marked && self.healing_mark().exists()) {
             self.begin_healing()?;
         }
         Ok(())
@@ -498,10 +506,22 @@ impl Db {
     /// # Errors
     /// Disk.
     pub fn sync_idle(&self) -> Result<(), DbError> {
-        match self.inner.try_lock() {
-            Some(mut inner) => self.sync_for_writers(&mut inner),
-            None => Ok(()),
+        let unsynced = |inner: &Inner| {
+            let is_due =
+                !self.is_primary() && inner.page_count > 0 && inner.synced != Some(inner.pos);
+            let stamp = |path: &Path| path.metadata().ok().map(|m| Stamp::from(&m));
+            is_due.then(|| (inner.pos, stamp(&self.paths.main), stamp(&self.paths.wal)))
+        };
+        let Some(before) = self.inner.try_lock().and_then(|inner| unsynced(&inner)) else {
+            return Ok(());
+        };
+        // Without the lock: databases become idle when their primary dies, and a takeover follows.
+        self.sync_files()?;
+        let mut inner = self.lock();
+        if unsynced(&inner) == Some(before) {
+            inner.synced = Some(inner.pos);
         }
+        Ok(())
     }
 
     fn sync_for_writers(&self, inner: &mut Inner) -> Result<(), DbError> {
@@ -537,8 +557,9 @@ impl Db {
             });
         }
         if was_hidden {
-            self.sync_for_writers(&mut inner)?;
-            self.end_healing()?;
+            self.sync_files()?;
+            inner.synced = Some(inner.pos);
+            self.remove_healing_mark()?;
         }
         self.sync_for_writers(&mut inner)?;
         self.forget_replacing()?;

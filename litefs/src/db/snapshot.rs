@@ -610,7 +610,7 @@ impl PageCopyWriter {
         crate::disk::crash_point(super::steps::COPY_LOGGED);
         // Programs may have the empty file open that it is to be: then it comes into that one.
         if !is_whole || inner.page_count == 0 && db.is_awaited() {
-            self.install_difference(&mut inner, page_count)?;
+            self.install_difference(&mut inner, page_count, target)?;
         } else if !(is_read && self.replace(&mut inner, page_count)) {
             if is_other_size {
                 db.abandon_readers(&mut inner)?;
@@ -697,13 +697,18 @@ impl PageCopyWriter {
         false
     }
 
-    fn install_difference(&self, inner: &mut super::Inner, page_count: u32) -> Result<(), DbError> {
+    fn install_difference(
+        &self,
+        inner: &mut super::Inner,
+        page_count: u32,
+        target: Pos,
+    ) -> Result<(), DbError> {
         let pages = InFile {
             file: &self.file,
             page_size: self.page_size,
             page_count,
             sums: &self.sums,
         };
-        self.db.write_pages(inner, &pages)
+        self.db.show_pages(inner, &pages, target)
     }
 }

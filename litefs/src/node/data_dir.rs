@@ -330,7 +330,8 @@ impl DataDir {
             return Ok(());
         }
         if was {
-            return self.write_durably(&path, b"\n");
+            return crate::parallel::create_marker(&path)
+                .with_context(|| format!("write {}", path.display()));
         }
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
     }

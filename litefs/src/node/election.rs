@@ -229,27 +229,28 @@ impl Election {
             }
         }
         let epoch = self.ports.node.epoch.load(Ordering::Acquire);
-        self.doubtful.lock().retain(|(db, pos)| {
-            if !self.is_primary_in(epoch) || db.logged_pos() != *pos {
-                return false; // another tenure decided
-            }
-            if self.lease().is_none() || !self.quorum.has(db, *pos) {
-                return true;
-            }
-            let tenure = || self.lease().map(|lease| lease.epoch);
-            match self.roles.reopen_unless_draining(epoch, tenure, db) {
-                Ok(false) => true,
+        let mut doubtful = self.doubtful.lock();
+        // Another epoch has decided about the others.
+        doubtful.retain(|(db, pos)| self.is_primary_in(epoch) && db.logged_pos() == *pos);
+        let confirmed: Vec<_> = doubtful
+            .extract_if(.., |(db, pos)| {
+                self.lease().is_some() && self.quorum.has(db, *pos)
+            })
+            .collect();
+        let dbs: Vec<_> = confirmed.iter().map(|(db, _)| db.clone()).collect();
+        let tenure = || self.lease().map(|lease| lease.epoch);
+        let reopened = self.roles.reopen_each_unless_draining(epoch, tenure, &dbs);
+        for ((db, pos), reopened) in confirmed.into_iter().zip(reopened) {
+            match reopened {
+                Ok(false) => doubtful.push((db, pos)),
                 Ok(true) => {
                     tracing::warn!(db = %db.name(), %pos, "the commit that was in doubt took place");
-                    false
                 }
-                Err(error) => {
-                    self.roles.leave_closed(db, &error);
-                    false
-                }
+                Err(error) => self.roles.leave_closed(&db, &error),
             }
-        });
-        let is_settled = self.doubtful.lock().is_empty();
+        }
+        let is_settled = doubtful.is_empty();
+        drop(doubtful);
         match is_settled {
             true => self.roles.settled(epoch),
             false => node.has_doubts.store(true, Ordering::Release),
@@ -431,9 +432,7 @@ impl Election {
         }
         if *self.ports.seen_epoch.read() == epoch {
             let report = self.report();
-            for db in self.ports.store.all() {
-                db.sync_log()?;
-            }
+            crate::parallel::try_each(&self.ports.store.all(), |db| db.sync_log())?;
             if !self.ports.node.is_primary() || self.is_primary_in(epoch) {
                 return Ok(report);
             }

@@ -149,10 +149,9 @@ impl Ports {
     /// # Errors
     /// Disk.
     pub(super) fn accept_epoch(&self, epoch: u64) -> anyhow::Result<bool> {
-        for db in self.store.all() {
-            db.sync_log()?;
-        }
-        // Held until it is written: who is fenced says what it has accepted, and must not add to that.
+        crate::parallel::try_each(&self.store.all(), |db| db.sync_log())?;
+        // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
+        // that it accepted, and the answer must stay true.
         let seen = self.seen_epoch.read();
         if !epochs::may_accept(epoch, *seen) {
             return Ok(false);

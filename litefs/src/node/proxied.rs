@@ -103,6 +103,19 @@ impl ProxyNode for Proxied {
         })
     }
 
+    fn newest_visible(&self, name: &DbName) -> Option<Standing> {
+        let db = self.ports.store.get(name.as_str());
+        let arriving = db.and_then(|db| {
+            Some(Standing {
+                pos: db.published().arriving?,
+                epoch: db.log().end()?.epoch,
+                timestamp_ms: crate::clock::wall_ms(),
+            })
+        });
+        // The standing of a primary includes its last commit in any case.
+        (arriving.filter(|_| !self.ports.node.is_primary())).or_else(|| self.standing(name))
+    }
+
     fn may_come(&self, db: &DbName) -> bool {
         let is_companion = ["-wal", "-shm", "-journal", "-pos"]
             .iter()

@@ -19,6 +19,7 @@ use super::holders::Holders;
 use super::loans::{Borrower, Lender};
 use super::ports::Ports;
 use crate::db::{Db, DbError, NodeContext};
+use crate::parallel;
 use crate::store::chain;
 use crate::watch::Watcher;
 
@@ -65,9 +66,7 @@ impl Roles {
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
             let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
-            for db in self.ports.store.all() {
-                db.prepare_for_writers()?;
-            }
+            parallel::try_each(&self.ports.store.all(), |db| db.prepare_for_writers())?;
             let joined = noting
                 .join()
                 .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
@@ -98,19 +97,17 @@ impl Roles {
             lender.recall(); // also where the same tenure begins anew
         }
         *self.closed.lock() = None;
-        for db in self.ports.store.all() {
+        parallel::map(&self.ports.store.all(), |db| {
             db.loan_ended();
-            if is_hiding(&db) {
+            if is_hiding(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
-                node.has_doubts.store(true, Ordering::Release);
-                continue;
+                return node.has_doubts.store(true, Ordering::Release);
             }
-            if let Err(error) = db.promote() {
-                self.leave_closed(&db, &error);
-                continue;
+            match db.promote() {
+                Ok(()) => self.watcher.written_at(&db.paths().relative),
+                Err(error) => self.leave_closed(db, &error),
             }
-            self.watcher.written_at(&db.paths().relative);
-        }
+        });
         drop(seen);
         self.watcher.take_in(&self.ports.store);
         if !is_settling {
@@ -210,6 +207,20 @@ impl Roles {
             return Ok(false);
         }
         self.reopen_locked(epoch, tenure, [db])
+    }
+
+    /// Like [`reopen_unless_draining`](Roles::reopen_unless_draining), for several databases at once.
+    pub(super) fn reopen_each_unless_draining(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64> + Sync,
+        dbs: &[Arc<Db>],
+    ) -> Vec<Result<bool, DbError>> {
+        let _changing = (!dbs.is_empty()).then(|| self.changing.lock());
+        let is_draining = self.ports.node.is_draining.load(Ordering::Acquire);
+        parallel::map(dbs, |db| {
+            Ok(!is_draining && self.reopen_locked(epoch, &tenure, [db])?)
+        })
     }
 
     fn reopen_locked<'a>(

@@ -38,6 +38,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn databases(&self) -> Vec<DbName>;
     /// Where a database is; nothing if it is not there.
     fn standing(&self, db: &DbName) -> Option<Standing>;
+    /// The newest position that a program here can have seen. It is ahead of
+    /// [`standing`](ProxyNode::standing) while a replica applies a transaction.
+    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
+        self.standing(db)
+    }
     /// Whether a database could come to be here.
     fn may_come(&self, db: &DbName) -> bool;
     /// Whether it is plain that the standing of a database is that of its last commit here.

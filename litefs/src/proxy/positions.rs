@@ -90,7 +90,7 @@ impl Positions {
 
     /// Where these databases are. Of many, those that moved last: a token has room for so many.
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
-        let here = |db: &DbName| Some((db.clone(), self.node.standing(db)?));
+        let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
         let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
         if found.len() > 1 {
             let since = crate::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);

@@ -39,6 +39,7 @@ mod removed;
 mod roles;
 mod scale;
 mod security;
+mod slow_disks;
 mod stand_ins;
 mod survivors;
 mod tools;

@@ -120,7 +120,9 @@ fn a_daemon_with_files_open_in_its_own_mount_ends_at_a_signal() {
     for (count, signal) in (1..).zip(signals) {
         let writer = primary.open("a.db");
         insert(&writer, "row").unwrap();
-        wait_for("the replica to have the row", || rows(&replica) == Some(count));
+        wait_for("the replica to have the row", || {
+            rows(&replica) == Some(count)
+        });
         let reader = replica.open("a.db");
         assert_eq!(crate::election::count(&reader), count);
         for node in [&mut replica, &mut primary] {

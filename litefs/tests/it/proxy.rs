@@ -238,6 +238,32 @@ fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
     assert_eq!(read.cookie().as_deref(), Some(here.as_str()));
 }
 
+/// After 1,000 pages a replica checkpoints, between showing a commit and publishing its position.
+#[test]
+fn a_replica_answers_with_a_position_that_includes_what_the_client_read() {
+    let dir = testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), "");
+    let db = primary.node.open("app.db");
+    for _ in 0..5 {
+        let before = get(replica.proxy, "/count", "");
+        let after = std::thread::scope(|scope| {
+            let until = std::time::Instant::now() + crate::harness::PATIENCE;
+            let (port, old) = (replica.proxy, &before.body);
+            let reader = scope.spawn(move || {
+                std::iter::repeat_with(|| get(port, "/count", ""))
+                    .find(|answer| answer.body != *old || std::time::Instant::now() > until)
+            });
+            db.execute("INSERT INTO t(v) VALUES(zeroblob(9000000))", [])
+                .unwrap();
+            reader.join().unwrap().unwrap()
+        });
+        assert_ne!(
+            after.header("litefs-position"),
+            before.header("litefs-position")
+        );
+    }
+}
+
 #[test]
 fn a_get_that_writes_is_noticed_and_a_read_is_followed() {
     let dir = testkit::fixture!();
