@@ -347,7 +347,7 @@ impl Source for Ports {
     fn wants(&self, db: &DbName) -> Wants {
         let gate = self.node.gate_of(db);
         Wants {
-            // What is in doubt is so until a quorum has it on disk, whatever commits are to wait for by then.
+            // A commit in doubt is synced also if the durability has changed since.
             sync: gate.is_some() || self.node.has_doubts.load(Ordering::Acquire),
             hides_last: gate.is_some_and(|gate| gate.hides(db)),
         }

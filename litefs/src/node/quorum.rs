@@ -191,6 +191,10 @@ impl CommitGate for Quorum {
                 .cluster
                 .lease()
                 .is_some_and(|lease| lease.epoch == epoch);
+            // The durability has become `async`, so replicas may never report a sync of this commit.
+            if holds && !self.waits(db.name()) {
+                return true;
+            }
             let is_copied = match bound {
                 None => base == pos.txid,
                 Some(_) => (known.backlogs.get(db.name())).is_some_and(|b| b.lacks(base)),
@@ -208,6 +212,10 @@ impl CommitGate for Quorum {
     }
 
     fn has(&self, db: &Db, pos: Pos) -> bool {
+        // The durability has become `async`: a commit in doubt needs no majority any more.
+        if !self.waits(db.name()) {
+            return true;
+        }
         let epoch = self.node.epoch.load(Ordering::Acquire);
         let is_here = db.sync_log().is_ok();
         let acks = &mut self.known.lock().acks;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use crate::cli_cluster::succeeds;
 use crate::election::{count, create};
 use crate::harness::{Cluster, Node, Options, PATIENCE, cannot_mount, wait_for};
 use crate::hidden::Paused;
@@ -164,4 +165,25 @@ fn a_database_removed_while_its_commit_is_in_doubt_can_be_made_again() {
     wait_for_a_row(&cluster, "old.db");
     assert_eq!(count(&primary.open("old.db")), 1);
     cluster.assert_same("old.db");
+}
+
+#[test]
+fn a_change_to_async_ends_the_wait_of_pending_commits_and_of_those_in_doubt() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(cluster) = cluster(dir.path(), "delete") else {
+        return;
+    };
+    let primary = &cluster.nodes[cluster.primary()];
+    let pending = create(primary, "pending.db", "delete");
+    cluster.wait_until_level("pending.db");
+    let _immutable = Immutable::new(&others(&cluster, cluster.primary()), "dbs");
+    let insert = "INSERT INTO t(v) VALUES('on one node')";
+    assert!(primary.open("old.db").execute_batch(insert).is_err());
+    let writer = std::thread::spawn(move || pending.execute_batch(insert));
+    wait_for("the commit to begin", || {
+        primary.data().join("files/pending.db-journal").exists()
+    });
+    succeeds(primary, &["cluster", "durability", "async"]);
+    writer.join().unwrap().unwrap();
+    wait_for_a_row(&cluster, "old.db");
 }
