@@ -1,4 +1,5 @@
-//! Random faults and random work, then peace.
+//! One run: random faults and random work, then a time without faults in which the cluster must
+//! heal.
 
 use std::collections::BTreeSet;
 
@@ -30,17 +31,21 @@ const ROUNDS: u32 = 2;
 const CHAOS: Us = 5_000 * MS;
 /// How long a cluster may take, once all is well, until writes are open and all nodes are level.
 const HEAL: Us = 12_000 * MS;
+/// The same where disks stay slow.
+const HEAL_SLOWLY: Us = 40_000 * MS;
 
 struct Chaos {
     world: World,
     dbs: Vec<DbName>,
     is_peace: bool,
+    /// Whether the run also has slow disks, stopped machines and unusual programs.
+    has_everyday_faults: bool,
     /// Machines to start or to continue, and when.
     due: Vec<(Us, Id)>,
 }
 
-/// Runs one seed.
-pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
+/// Starts the cluster of a seed.
+fn start(seed: u64, keeps_log: bool) -> Chaos {
     let mut world = World::new(seed, keeps_log);
     let dbs: Vec<DbName> = ["a", "b", "c", "d", "e"]
         .iter()
@@ -58,12 +63,56 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     world.raft_form(&(1..=n).collect(), &durabilities);
     world.short_logs = if world.one_in(3) { 4 } else { 25 };
     world.compactions = if world.one_in(3) { 2 } else { 10 };
-    let mut chaos = Chaos {
+    // Slow disks leave time for fewer epochs and commits, so most seeds go without them.
+    let has_everyday_faults = seed % 3 == 1;
+    world.client.has_returning_values = has_everyday_faults;
+    world.stops_machines = has_everyday_faults && world.one_in(2);
+    Chaos {
         world,
         dbs,
         is_peace: false,
+        has_everyday_faults,
         due: Vec::new(),
-    };
+    }
+}
+
+/// Kills the primary of a busy cluster in which each sync takes `sync_time`. Returns how long it is
+/// until another node opens writes.
+pub(crate) fn failover(seed: u64, sync_time: Us) -> Us {
+    let mut chaos = start(seed, false);
+    let primary = chaos.wait_for_primary();
+    chaos.pass(500 * MS);
+    for node in chaos.world.nodes.values_mut() {
+        node.sync_time = Some(sync_time..sync_time + 1);
+    }
+    let time = chaos.world.random(500 * MS..1_000 * MS);
+    chaos.pass(time);
+    chaos.world.kill(primary, true);
+    let death = chaos.world.now;
+    chaos.wait_for_primary();
+    chaos.world.now - death
+}
+
+/// Has a program commit on an old primary after that node has caught up with the new one. No other
+/// program writes. Says whether all nodes are equal in the end.
+pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
+    let mut chaos = start(seed, false);
+    let (old, db) = (chaos.wait_for_primary(), chaos.dbs[0].clone());
+    chaos.pass(300 * MS);
+    let world = &mut chaos.world;
+    world.run_until(world.now + 2_000 * MS);
+    world.write(old, &db, 5_000 * MS);
+    world.set_paused(old, true, false);
+    world.run_until(world.now + 3_000 * MS);
+    world.set_paused(old, false, false);
+    world.run_until(world.now + 4_000 * MS);
+    world.check_healed();
+    world.failure.is_none()
+}
+
+/// Runs one seed.
+pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
+    let mut chaos = start(seed, keeps_log);
     chaos.live();
     let world = &mut chaos.world;
     let commits = world.client.committed.iter();
@@ -102,11 +151,17 @@ fn some_durability(world: &mut World) -> Durability {
 impl Chaos {
     fn live(&mut self) {
         for _ in 0..ROUNDS {
+            if self.has_everyday_faults && self.world.one_in(2) {
+                self.world.plot_comeback();
+            }
             let end = self.world.now + CHAOS;
             while self.world.now < end && self.world.failure.is_none() {
                 let wait = self.world.random(10..300) * MS;
                 self.pass(wait);
                 self.act();
+                if self.has_everyday_faults {
+                    self.everyday_fault();
+                }
             }
             self.make_peace();
         }
@@ -202,6 +257,46 @@ impl Chaos {
                 self.world.reset_streams(id);
             }
             _ => {}
+        }
+    }
+
+    fn everyday_fault(&mut self) {
+        // A plot is given its time.
+        if !self.world.plots.is_empty() && self.world.one_in(2) {
+            return;
+        }
+        let (id, db) = (self.victim(), self.any_db());
+        match self.world.random(0..40) {
+            0..2 => self.world.slow_syncs(),
+            2 => self.fast_syncs(),
+            3..5 => {
+                let is_shown = self.world.one_in(4);
+                self.world.stop_machine(id, is_shown);
+                self.later(id, 20, 2_500);
+            }
+            5..13 => self.world.keep_lock(id, &db),
+            13..19 => self.world.replace_db(id, &db),
+            _ => {}
+        }
+    }
+
+    fn fast_syncs(&mut self) {
+        self.world.note(|| "all disks are fast".to_owned());
+        for node in self.world.nodes.values_mut() {
+            node.sync_time = None;
+        }
+    }
+
+    fn wait_for_primary(&mut self) -> Id {
+        let end = self.world.now + HEAL_SLOWLY;
+        loop {
+            self.pass(10 * MS);
+            assert_eq!(self.world.failure, None);
+            assert!(self.world.now < end, "no primary: {}", self.state());
+            let mut nodes = self.world.nodes.values();
+            if let Some(node) = nodes.find(|node| node.is_up && node.process.is_primary) {
+                return node.id;
+            }
         }
     }
 
@@ -369,7 +464,16 @@ impl Chaos {
             }
         }
         self.last_blow();
-        let end = self.world.now + HEAL;
+        if self.has_everyday_faults && self.world.one_in(2) {
+            self.fast_syncs();
+        }
+        let is_slow = self
+            .world
+            .nodes
+            .values()
+            .any(|node| node.sync_time.is_some());
+        let patience = if is_slow { HEAL_SLOWLY } else { HEAL };
+        let end = self.world.now + patience;
         let before = self.world.client.committed.len();
         loop {
             self.pass(50 * MS);
@@ -384,7 +488,7 @@ impl Chaos {
             if self.world.now > end {
                 self.world.failure = Some(format!(
                     "not all databases take commits {} s after all was well: {}",
-                    HEAL / 1_000_000,
+                    patience / 1_000_000,
                     self.state()
                 ));
                 return;
@@ -394,7 +498,7 @@ impl Chaos {
         while !self.is_level() {
             let next = self.world.now + 50 * MS;
             self.world.run_until(next);
-            if self.world.failure.is_some() || self.world.now > end + HEAL {
+            if self.world.failure.is_some() || self.world.now > end + patience {
                 break;
             }
         }

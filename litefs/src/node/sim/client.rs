@@ -1,4 +1,5 @@
-//! Programs that commit, and what they were told. As the hooks of `volume`, `db::held` and `quorum`.
+//! Programs that commit, and the answers that they get. The steps follow `volume`, `db::held` and
+//! `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -85,6 +86,8 @@ pub(crate) struct Client {
     /// Went with a database that was removed.
     pub(crate) dropped: BTreeSet<u64>,
     pub(crate) news: Vec<News>,
+    /// Whether programs set values back to what they were.
+    pub(crate) has_returning_values: bool,
     waiting: BTreeMap<u64, Waiting>,
 }
 
@@ -124,12 +127,13 @@ impl World {
             }
             node.disk.dbs.entry(db.clone()).or_default().is_primary = true;
         }
-        let writer = self.no();
+        let (writer, has_returning_values) = (self.no(), self.client.has_returning_values);
         let copy = self.node(id).disk.dbs.get_mut(db).expect("a database");
         if !copy.is_primary || copy.writer.is_some() {
             return;
         }
         copy.writer = Some(writer);
+        copy.has_returning_values = has_returning_values;
         let db = db.clone();
         self.after(id, lasts..lasts + MS, What::WriteEnds { db, writer });
     }
@@ -230,7 +234,8 @@ impl World {
         // Its own sync comes first; the others have it on its way already.
         let usual = if self.one_in(8) { 150 * MS } else { 3 * MS };
         let slow = usual.max(self.nodes[&id].slow_disk);
-        self.after(id, 50..slow, What::Waits { no });
+        let sync = self.syncs_take(id, u64::from(bound.is_none()));
+        self.after(id, sync + 50..sync + slow, What::Waits { no });
     }
 
     fn doubt(&mut self, id: Id, db: &DbName) {
@@ -273,6 +278,11 @@ impl World {
             }
             return;
         }
+        if self.raft_lease(id) == Some(epoch) && !self.nodes[&id].raft.waits(&db) {
+            let w = self.client.waiting.remove(&no).expect("looked up before");
+            self.returns(id, &db, w.id, Promise::Nobody);
+            return;
+        }
         let until = self.client.waiting[&no].until;
         if self.raft_lease(id) != Some(epoch) || self.now >= until {
             self.client.waiting.remove(&no);
@@ -299,7 +309,7 @@ impl World {
     }
 
     /// The program goes on.
-    fn returns(&mut self, id: Id, db: &DbName, writer: u64, promise: Promise) {
+    pub(crate) fn returns(&mut self, id: Id, db: &DbName, writer: u64, promise: Promise) {
         if let Some(copy) = self.copy_of_writer(id, db, writer) {
             copy.writer = None;
         }
@@ -321,7 +331,7 @@ impl World {
         let Some(copy) = node.disk.dbs.get_mut(db) else {
             return;
         };
-        if !copy.is_primary || copy.writer.is_some() || copy.is_in_doubt || copy.is_dropped() {
+        if !copy.is_primary || copy.is_locked() || copy.is_in_doubt || copy.is_dropped() {
             return;
         }
         copy.capture(epoch);

@@ -1,4 +1,7 @@
-//! Who votes: nodes come in once they are level, machines with an empty disk in the place of the node they were. As `members`.
+//! Changes of the voters. The steps follow `node::members`.
+//!
+//! A node becomes a voter once it has caught up. A machine with an empty disk replaces the node
+//! that it was before.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,12 @@
-//! Faults put in on purpose, to see that the invariants notice them.
+//! Rules that are broken on purpose, to check that the invariants notice.
 //!
-//! `tests` says which are found by how many seeds; docs/TESTING.md has the table. Not found:
-//! - `AcceptedLate` is covered twice: who accepts tells only who leads now, and only if no newer election is known, while a
-//!   fence is answered only once its election is known; so no old primary ever counts it. And what is noted late is true:
-//!   all that tenure began with was on disk;
-//! - `ToldToTheOld`, the other half: nothing is left to be told, as nothing is accepted after a fence.
+//! `tests` says within how many seeds each mutant must be found. Two are not found, because each
+//! rule covers the other:
+//! - `AcceptedLate`: a node reports an accepted epoch only to the current leader, and only if it
+//!   knows of no newer election. So no old primary counts a late acceptance.
+//! - `ToldToTheOld`: a node accepts no older epoch after a fence, so it has nothing to report.
 //!
-//! Both together should be found, and are not yet.
+//! Both together should break a rule, but no seed is known to show it.
 
 use std::cell::Cell;
 
@@ -71,10 +71,14 @@ pub(crate) enum Mutant {
     BranchDropped,
     /// A machine whose disk was lost comes back as the node it was, vote included.
     EmptyDiskKeepsId,
+    /// A program that keeps SQLite's lock is never cut off.
+    HolderStays,
+    /// An old primary keeps its stream, although its programs committed after the stream began.
+    LateCommitsUntold,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 29] = [
+pub(crate) const ALL: [Mutant; 31] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -104,6 +108,8 @@ pub(crate) const ALL: [Mutant; 29] = [
     Mutant::AcceptedForgotten,
     Mutant::BranchDropped,
     Mutant::EmptyDiskKeepsId,
+    Mutant::HolderStays,
+    Mutant::LateCommitsUntold,
 ];
 
 thread_local! {

@@ -1,8 +1,8 @@
-//! Faults that wait for their moment: what random times hardly ever meet, in the steps between which it hurts.
+//! Faults that strike between two chosen steps, which random times seldom meet.
 //!
-//! A plot is a list of scenes. Each waits until some node comes to a [`Moment`], and then strikes: there, at the node of the
-//! first scene (the hero), or at all others. Most plots are of a kind that once was, or could be, a lost commit: a record held
-//! back until its sender's tenure is over, a disk that takes seconds to note what was accepted, a death between "noted" and "told".
+//! A plot is a list of scenes. Each scene waits until a node reaches a [`Moment`]. It then strikes
+//! that node, the node of the first scene (the hero), or the others. Most plots try to lose a
+//! commit. For example, one delays a record until its sender's epoch is over.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -294,6 +294,52 @@ impl World {
         );
     }
 
+    /// Lays a plot in which a primary is paused for one short epoch of another node, and is elected
+    /// again. The disks of the other nodes are too slow to note either epoch.
+    pub(crate) fn plot_comeback(&mut self) {
+        use {
+            Moment::{Committed, Opened},
+            Place::{Anywhere, AtHero, Elsewhere},
+            Whom::{Here, Hero, Others},
+        };
+        let pause = || (Here, Strike::Pause(3_000 * MS..4_000 * MS));
+        let stall = || {
+            (
+                Others,
+                Strike::Stall(Thread::Accept, 3_000 * MS..4_000 * MS),
+            )
+        };
+        let scenes = [
+            scene(Committed, Anywhere, [pause()]),
+            scene(Moment::Elected, Elsewhere, [(Hero, Strike::Resume(0..MS))]),
+            scene(
+                Opened,
+                Elsewhere,
+                [
+                    pause(),
+                    stall(),
+                    // Only the hero campaigns.
+                    (Others, Strike::Stall(Thread::Loop, 1_200 * MS..1_300 * MS)),
+                    (Hero, Strike::Stall(Thread::Loop, 0..1)),
+                ],
+            ),
+            scene(Opened, AtHero, [stall()]),
+            scene(
+                Committed,
+                AtHero,
+                [
+                    (Here, Strike::CutOff(2_000 * MS..3_000 * MS)),
+                    (Others, Strike::Resume(0..MS)),
+                ],
+            ),
+        ];
+        self.lay(
+            "plot: a paused primary comes back",
+            scenes.into(),
+            4_000 * MS,
+        );
+    }
+
     /// Lays a plot in which a process dies at some moment, and is back before anybody is elected.
     pub(crate) fn plot_short_death(&mut self) {
         let back = 1..60 * MS;
@@ -461,6 +507,11 @@ impl World {
             Strike::Die { is_power_cut, back } => {
                 self.kill(id, *is_power_cut);
                 self.relief(back, Relief::Start(id));
+            }
+            Strike::Pause(time) if self.stops_machines => {
+                let is_shown = self.one_in(4);
+                self.stop_machine(id, is_shown);
+                self.relief(time, Relief::Resume(id));
             }
             Strike::Pause(time) => {
                 let with_programs = self.one_in(2);

@@ -1,4 +1,7 @@
-//! A model of `consensus`: elections, leases and members, each in one step, with all that it promises and no more.
+//! A model of `consensus`. An election, a heartbeat and a change of the voters are one step each.
+//!
+//! An epoch has one leader. Its lease ends before another node is elected, unless its clock stands
+//! still. A node waits after a restart before it votes. Voters change through two sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,6 +65,10 @@ pub(crate) struct Raft {
     knows_settings: bool,
     /// Whether a quorum has the first entry of its term.
     is_ready: bool,
+    /// When the votes and that entry are on the disks of its voters.
+    written_at: Us,
+    /// Whether the machine stood still since the lease began, and no clock showed it.
+    pub(crate) is_lease_stale: bool,
     surrendered: u64,
     lease_from: Option<Us>,
     /// Until when it votes for nobody, by its clock.
@@ -99,6 +106,14 @@ impl Raft {
             bound_until: clock + PROMISE,
             ..Raft::default()
         };
+    }
+
+    /// Notes that the machine stops with its monotonic clock.
+    pub(crate) fn note_stop(&mut self, is_shown: bool) {
+        match is_shown {
+            true => self.lease_from = None,
+            false => self.is_lease_stale = true,
+        }
     }
 
     fn last(&self) -> (u64, usize) {
@@ -220,9 +235,11 @@ impl World {
             }
             acked.insert(other);
         }
+        let now = self.now;
         let raft = &mut self.node(id).raft;
         let sets = raft.sets();
-        if is_quorum(&sets, &acked) {
+        if is_quorum(&sets, &acked) && now >= raft.written_at {
+            raft.is_lease_stale = false;
             raft.is_ready = true;
             raft.lease_from = Some(sent_at);
             let committed = raft.log.len();
@@ -283,7 +300,10 @@ impl World {
             self.node(id).raft.term = newest;
             return false;
         }
+        // Each voter syncs twice: its vote, and the first entry of the term.
+        let mut written_at = self.now;
         for voter in votes {
+            written_at = written_at.max(self.now + self.syncs_take(voter, 2));
             self.step_down(voter, term);
         }
         self.note(|| format!("{id} is elected in {term}"));
@@ -291,6 +311,7 @@ impl World {
         let due = self.clock(id);
         let node = self.node(id);
         node.raft.leader = Some(id);
+        node.raft.written_at = written_at;
         node.raft.log.push(Entry {
             term,
             sets,

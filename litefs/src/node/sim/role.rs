@@ -1,4 +1,5 @@
-//! Roles: the guard of the lease, taking writes from programs and giving them back, handoffs. As `roles` and `election`.
+//! Changes of the role: the guard of the lease, revoking and granting writes, and handoffs. The
+//! steps follow `roles` and `election`.
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
@@ -76,7 +77,11 @@ impl World {
         }
         let process = self.process(id);
         let then = process.demotions.remove(&no).map(|d| d.then);
-        process.unfenced = is_left;
+        let had_left = std::mem::replace(&mut process.unfenced, is_left);
+        if had_left && !is_left && !is_on(Mutant::LateCommitsUntold) {
+            // Programs may have committed since the stream began. A new one says where the node is.
+            self.unfollow(id);
+        }
         if is_left {
             self.count("a program writes on after a tenure");
         }
@@ -100,7 +105,7 @@ impl World {
         let Some(copy) = self.node(id).disk.dbs.get_mut(db) else {
             return true;
         };
-        if copy.is_primary && copy.writer.is_some() {
+        if copy.is_primary && copy.is_locked() {
             return false;
         }
         if copy.is_primary {
@@ -120,6 +125,7 @@ impl World {
 
     /// The thread that ends a tenure with its lease.
     pub(crate) fn guard(&mut self, id: Id) {
+        self.cut_off_holders(id);
         let process = &self.nodes[&id].process;
         if !process.demotions.is_empty() {
             return;
@@ -158,7 +164,8 @@ impl World {
             }
             let copy = self.node(id).disk.dbs.get_mut(db).expect("a database");
             copy.sync();
-            let has = self.majority_has(id, epoch, db, pos.txid, |p| p == *pos, true);
+            let has = !self.nodes[&id].raft.waits(db)
+                || self.majority_has(id, epoch, db, pos.txid, |p| p == *pos, true);
             if self.tenure(id).is_none() || !has {
                 return true;
             }
@@ -302,14 +309,16 @@ impl World {
         }
         let slow = self.accepting_takes(id);
         self.moment(id, Moment::Accepting);
-        self.after(id, 100..slow, What::AcceptSynced { epoch });
+        let sync = self.syncs_take(id, 1);
+        self.after(id, sync + 100..sync + slow, What::AcceptSynced { epoch });
     }
 
     pub(crate) fn accept_synced(&mut self, id: Id, epoch: u64) {
         self.node(id).disk.sync_all();
         let slow = self.accepting_takes(id);
         self.moment(id, Moment::AcceptSynced);
-        self.after(id, 100..slow, What::AcceptWritten { epoch });
+        let sync = self.syncs_take(id, 1);
+        self.after(id, sync + 100..sync + slow, What::AcceptWritten { epoch });
     }
 
     fn accepting_takes(&mut self, id: Id) -> Us {

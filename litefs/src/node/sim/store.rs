@@ -1,7 +1,8 @@
-//! What a node has on its disk: histories of which a first part is synced.
+//! A node's disk. Each database is a list of transactions, of which a first part is synced.
 
 use std::collections::BTreeMap;
 
+use super::world::Us;
 use crate::ltx::{Checksum, Pos, Txid};
 use crate::replication::DbName;
 
@@ -14,8 +15,19 @@ pub(crate) struct Tx {
     pub(crate) epoch: u64,
     /// The database is removed; its TXIDs go on if it is made again.
     pub(crate) is_drop: bool,
-    /// Stands for all up to it.
+    /// Stands for the content of the database after it.
     sum: u64,
+}
+
+/// What becomes of SQLite's lock for writers between two transactions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Lock {
+    #[default]
+    Released,
+    /// A program keeps it.
+    Kept,
+    /// A program keeps it, and the daemon waits for it.
+    Wanted { since: Us },
 }
 
 /// A copy of a database.
@@ -34,6 +46,11 @@ pub(crate) struct Copy {
     pub(crate) is_primary: bool,
     /// The write transaction of a program.
     pub(crate) writer: Option<u64>,
+    pub(crate) lock: Lock,
+    /// Whether its programs set values back to what they were.
+    pub(crate) has_returning_values: bool,
+    /// A replica with fewer transactions than this needs a snapshot.
+    pub(crate) reset_at: usize,
     /// Has a commit that did not get its quorum.
     pub(crate) is_in_doubt: bool,
 }
@@ -74,7 +91,13 @@ impl Copy {
     }
 
     pub(crate) fn append(&mut self, id: u64, epoch: u64) {
-        let sum = mix(self.log.last().map_or(0, |last| last.sum), id);
+        let goes_back = self.has_returning_values && id.is_multiple_of(2);
+        let sum = match self.log[..] {
+            // Only within an epoch. Otherwise two histories could meet at one position, and the
+            // invariants, which follow transactions and not rows, would take that for a loss.
+            [.., earlier, _] if goes_back && earlier.epoch == epoch => earlier.sum,
+            _ => mix(self.log.last().map_or(0, |last| last.sum), id),
+        };
         self.log.push(Tx {
             id,
             epoch,
@@ -82,6 +105,10 @@ impl Copy {
             sum,
         });
         self.label = self.label.max(epoch);
+    }
+
+    pub(crate) fn is_locked(&self) -> bool {
+        self.writer.is_some() || self.lock != Lock::Released
     }
 
     pub(crate) fn is_dropped(&self) -> bool {
@@ -132,6 +159,8 @@ impl Disk {
             copy.durable = Pos::ZERO;
             copy.is_primary = false;
             copy.writer = None;
+            copy.lock = Lock::Released;
+            copy.has_returning_values = false;
             copy.is_in_doubt = false;
         }
         lost

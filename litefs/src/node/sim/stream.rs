@@ -1,4 +1,5 @@
-//! Streams from a primary to who follows it, and from a fenced node to who takes over. As `replication` and `ports`.
+//! Streams from a primary to its replicas, and from a fenced node to the winner of an election. The
+//! steps follow `replication` and `ports`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -385,11 +386,13 @@ impl World {
         };
         let from = usize::try_from(after.txid.0).unwrap_or(usize::MAX);
         let sync = self.nodes[&server].raft.waits(db);
-        let log = copy.log.clone();
+        if lead == Lead::Level {
+            return true;
+        }
+        let (log, is_reset) = (copy.log.clone(), from < copy.reset_at);
         // The log may not reach back so far.
-        let is_short = lead == Lead::Log && self.one_in(self.short_logs);
+        let is_short = lead == Lead::Log && (is_reset || self.one_in(self.short_logs));
         let (frame, peer) = match lead {
-            Lead::Level => return true,
             _ if log.last().is_some_and(|last| last.is_drop) => {
                 let frame = Frame::Dropped {
                     db: db.clone(),
@@ -421,7 +424,8 @@ impl World {
             _ => {
                 self.count("copies of pages");
                 let slow = if self.one_in(3) { 200 * MS } else { MS };
-                let at = self.now + self.random(0..slow);
+                let at =
+                    self.now + self.random(0..slow) + self.syncs_take(self.conns[&no].client, 2);
                 if let Some(conn) = self.conns.get_mut(&no) {
                     conn.to_client.last_at = conn.to_client.last_at.max(at);
                 }
@@ -465,10 +469,8 @@ impl World {
                 let dbs: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
                 for db in dbs {
                     let is_quorum = self.nodes[&id].raft.waits(&db);
-                    let copy = self.node(id).disk.dbs.get_mut(&db).expect("a database");
                     if is_quorum && !is_on(Mutant::RestartNotAcked) {
-                        copy.sync();
-                        copy.durable = copy.pos();
+                        self.sync_replica(id, no, &db);
                     }
                     self.ack(id, no, &db);
                 }
@@ -500,7 +502,7 @@ impl World {
         }
     }
 
-    fn ack(&mut self, id: Id, no: u64, db: &DbName) {
+    pub(crate) fn ack(&mut self, id: Id, no: u64, db: &DbName) {
         let copy = &self.nodes[&id].disk.dbs[db];
         let (pos, durable) = (copy.pos(), copy.durable);
         let db = db.clone();
@@ -556,10 +558,7 @@ impl World {
             copy.label = copy.label.max(label);
         }
         if sync {
-            if !is_on(Mutant::AckBeforeSync) {
-                copy.sync();
-            }
-            copy.durable = copy.pos();
+            self.sync_replica(id, no, &db);
             self.moment(id, Moment::TookRecords);
         }
         self.ack(id, no, &db);
@@ -574,7 +573,10 @@ impl World {
             self.break_conn(no);
             return;
         }
-        let is_kept = lineage::is_kept(copy.pos(), end_of(&log), was_primary);
+        // As `Db::relation`, which compares the two logs. For an old primary the model takes the
+        // harder case: the logs do not reach back far enough to tell.
+        let has_parted = !was_primary && !log.starts_with(&copy.log);
+        let is_kept = has_parted || lineage::is_kept(copy.pos(), end_of(&log), was_primary);
         let before = std::mem::take(&mut copy.log);
         *copy = Copy {
             synced: log.len(),

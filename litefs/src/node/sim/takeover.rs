@@ -1,4 +1,5 @@
-//! From elected to open: fence a quorum, fetch what is newer there, open. As `election`.
+//! The winner of an election fences a majority, fetches newer transactions, and opens writes. The
+//! steps follow `election`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +24,16 @@ const RETRY: Us = 50 * MS;
 /// How long a fence waits to hear of the election.
 const ELECTED: Us = 500 * MS;
 
+/// How many syncs `Roles::promote` waits for: the logs, the accepted epoch, and the session.
+/// The model has no database files, and no unconfirmed commits, which need more.
+const OPENING_SYNCS: u64 = 3;
+
 /// Whom a fenced node tells what it has.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     winner: Id,
     round: u64,
+    epoch: u64,
 }
 
 /// One try to take over.
@@ -51,7 +57,10 @@ enum Stage {
         stragglers_until: Option<Us>,
     },
     Fetching(BTreeMap<DbName, Fetching>),
-    Noted,
+    /// Writes down that the epoch begins here.
+    Noted {
+        written_at: Us,
+    },
 }
 
 #[derive(Debug)]
@@ -88,17 +97,27 @@ impl World {
         let answer = Answer {
             winner: id,
             round: no,
+            epoch,
         };
-        self.fence_here(id, epoch, answer);
+        self.fence_here(id, answer);
     }
 
     /// Ends older tenures here, and says what this node has.
-    fn fence_here(&mut self, id: Id, epoch: u64, answer: Answer) {
-        if !self.observe_epoch(id, epoch) {
+    fn fence_here(&mut self, id: Id, answer: Answer) {
+        if !self.observe_epoch(id, answer.epoch) {
             return;
         }
+        // The winner writes the epoch down while the others do.
+        match self.syncs_take(id, u64::from(answer.winner != id)) {
+            0 => self.end_older_role(id, answer),
+            time => self.at(self.now + time, id, What::FenceWritten(answer)),
+        }
+    }
+
+    /// Goes on with a fence once its epoch is on disk.
+    pub(crate) fn end_older_role(&mut self, id: Id, answer: Answer) {
         let process = &self.nodes[&id].process;
-        if process.is_primary && process.epoch < epoch {
+        if process.is_primary && process.epoch < answer.epoch {
             self.demote(id, FENCE_PATIENCE / 2, Then::Answer(answer));
         } else {
             self.answer_fence(id, answer);
@@ -128,7 +147,14 @@ impl World {
             }
             return;
         }
-        self.fence_here(id, epoch, Answer { winner, round });
+        self.fence_here(
+            id,
+            Answer {
+                winner,
+                round,
+                epoch,
+            },
+        );
     }
 
     pub(crate) fn report(&self, id: Id) -> Report {
@@ -252,7 +278,8 @@ impl World {
                 self.look_at_fetches(id, no);
                 return;
             }
-            Stage::Noted => {
+            Stage::Noted { written_at } if now < *written_at => {}
+            Stage::Noted { .. } => {
                 self.open(id, no);
                 return;
             }
@@ -357,8 +384,9 @@ impl World {
         let disk = &mut self.node(id).disk;
         disk.was_primary = true;
         disk.sync_all();
+        let written_at = self.now + self.syncs_take(id, OPENING_SYNCS);
         if let Some(task) = &mut self.process(id).taking_over {
-            task.stage = Stage::Noted;
+            task.stage = Stage::Noted { written_at };
         }
         self.after(id, 100..10 * MS, What::TakeOverStep { no });
     }

@@ -1,13 +1,13 @@
-//! Many seeds, one seed again, and the same with faults put in on purpose.
+//! The tests run many seeds, with all rules kept and with mutants.
 //!
-//! `LITEFS_SIM_SEED=n` replays one seed and prints its story; `LITEFS_SIM_SEEDS=n` sets how many are run,
-//! `LITEFS_SIM_FIRST=n` where they begin.
+//! `LITEFS_SIM_SEED=n` replays one seed and prints its story. `LITEFS_SIM_SEEDS=n` sets the number
+//! of seeds, and `LITEFS_SIM_FIRST=n` the first one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
 use super::mutants::{ALL, Mutant, set};
-use super::world::Counts;
+use super::world::{Counts, MS};
 
 fn env(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
@@ -81,6 +81,23 @@ fn whatever_happens_the_invariants_hold() {
     for (what, n) in &counts {
         println!("{n:>9} {what}");
     }
+}
+
+#[test]
+fn with_syncs_of_200_ms_another_node_opens_writes_within_3_s() {
+    let mut times: Vec<_> = (0..50)
+        .map(|seed| chaos::failover(seed, 200 * MS) / MS)
+        .collect();
+    times.sort_unstable();
+    println!("median {} ms, worst {} ms", times[25], times[49]);
+    assert!(times[49] < 3_000, "{times:?}");
+}
+
+#[test]
+fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
+    assert!((0..5).all(chaos::heals_after_a_late_commit));
+    set(&[Mutant::LateCommitsUntold]);
+    assert!(!(0..5).all(chaos::heals_after_a_late_commit));
 }
 
 #[test]
@@ -164,6 +181,7 @@ mutant_is_found! {
     a_choice_by_txid_only_is_found: TxidOnly within 300,
     a_bound_that_begins_anew_is_found: BacklogBeginsEmpty within 100,
     a_fetch_that_waits_forever_is_found: WaitsForever within 300,
+    a_program_that_is_never_cut_off_is_found: HolderStays within 100,
 }
 
 /// A bound counted whoever was as far as some transaction, in whatever history.

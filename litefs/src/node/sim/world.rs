@@ -14,7 +14,7 @@ use super::raft::Raft;
 use super::role::{Demotion, Handoff};
 use super::store::Disk;
 use super::stream::{Conn, Frame};
-use super::takeover::TakeOver;
+use super::takeover::{Answer, TakeOver};
 use crate::ltx::Pos;
 use crate::node::decide::acks::Acks;
 use crate::node::decide::backlog::Backlog;
@@ -80,6 +80,12 @@ pub(crate) struct Node {
     /// Whether its programs are paused too.
     pub(crate) is_frozen: bool,
     ppm: u64,
+    /// Since when the machine stands still with its monotonic clock.
+    stopped_at: Option<Us>,
+    /// How long that clock stood still before.
+    pub(crate) stood_still: Us,
+    /// How long each sync takes, if the disk is slow.
+    pub(crate) sync_time: Option<Range<Us>>,
     pub(crate) raft: Raft,
     pub(crate) raft_due: Us,
     pub(crate) raft_patience: Us,
@@ -138,6 +144,12 @@ pub(crate) enum What {
     AcceptWritten {
         epoch: u64,
     },
+    Synced {
+        conn: u64,
+        db: DbName,
+        pos: Pos,
+    },
+    FenceWritten(Answer),
     Capture {
         db: DbName,
     },
@@ -172,13 +184,14 @@ impl What {
             What::Tick => Some(Thread::Loop),
             What::Guard => Some(Thread::Guard),
             What::Message(_)
+            | What::FenceWritten(_)
             | What::Demoting { .. }
             | What::TakeOverStep { .. }
             | What::Reopen { .. } => Some(Thread::Roles),
             What::Held { .. } | What::Waits { .. } | What::Capture { .. } => Some(Thread::Commits),
             What::AcceptSynced { .. } | What::AcceptWritten { .. } => Some(Thread::Accept),
             What::Pump { .. } => Some(Thread::Sender),
-            What::Frame { .. } => Some(Thread::Receiver),
+            What::Frame { .. } | What::Synced { .. } => Some(Thread::Receiver),
             What::Broken { .. } | What::WriteEnds { .. } => None,
         }
     }
@@ -217,6 +230,8 @@ pub(crate) struct World {
     pub(crate) reliefs: BTreeMap<(Us, u64), Relief>,
     /// Until when programs take their time in write transactions.
     pub(crate) long_writes_until: Us,
+    /// Whether plots stop whole machines, and not only their processes.
+    pub(crate) stops_machines: bool,
     pub(crate) delay: Range<Us>,
     pub(crate) lose_percent: u32,
     /// How often a stream may stall before it breaks.
@@ -252,6 +267,7 @@ impl World {
             moments: Vec::new(),
             reliefs: BTreeMap::new(),
             long_writes_until: 0,
+            stops_machines: false,
             delay: 100..1_000,
             lose_percent: 0,
             stalls: 200,
@@ -306,6 +322,10 @@ impl World {
         self.rng.random_range(0..n) == 0
     }
 
+    pub(crate) fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.rng.random_range(0..all.len())]
+    }
+
     pub(crate) fn no(&mut self) -> u64 {
         self.next_no += 1;
         self.next_no
@@ -325,8 +345,10 @@ impl World {
 
     /// Returns the time by a node's monotonic clock.
     pub(crate) fn clock(&self, id: Id) -> Us {
+        let node = &self.nodes[&id];
+        let ran = node.stopped_at.unwrap_or(self.now) - node.stood_still;
         // Far from zero, so that any span can be taken from it.
-        10_000_000 + self.now * self.nodes[&id].ppm / 1_000_000
+        10_000_000 + ran * node.ppm / 1_000_000
     }
 
     // Machines.
@@ -341,6 +363,9 @@ impl World {
             is_paused: false,
             is_frozen: false,
             ppm,
+            stopped_at: None,
+            stood_still: 0,
+            sync_time: None,
             raft: Raft::default(),
             raft_due: 0,
             raft_patience: self.random(110_000..570_000),
@@ -392,6 +417,7 @@ impl World {
         let node = self.node(id);
         node.is_up = false;
         node.is_paused = false;
+        node.stopped_at = None;
         node.backlog.clear();
         if crate::node::sim::mutants::is_on(super::mutants::Mutant::AcceptedForgotten) {
             node.disk.accepted = 0;
@@ -416,15 +442,31 @@ impl World {
         }
     }
 
+    /// Stops a machine with its programs and its monotonic clock. Its lease ends only if another
+    /// clock shows the pause.
+    pub(crate) fn stop_machine(&mut self, id: Id, is_shown: bool) {
+        if !self.nodes[&id].is_up {
+            return;
+        }
+        self.set_paused(id, true, true);
+        self.count("machines stopped");
+        self.note(|| format!("machine {id} stops, a clock shows it: {is_shown}"));
+        let now = self.now;
+        let node = self.node(id);
+        node.stopped_at.get_or_insert(now);
+        node.raft.note_stop(is_shown);
+    }
+
     pub(crate) fn set_paused(&mut self, id: Id, is_paused: bool, with_programs: bool) {
-        let run = self.nodes[&id].run;
+        let (run, now) = (self.nodes[&id].run, self.now);
         let node = self.node(id);
         if !node.is_up {
             return;
         }
         node.is_paused = is_paused;
-        node.is_frozen = is_paused && with_programs;
+        node.is_frozen = is_paused && (with_programs || node.stopped_at.is_some());
         if !is_paused {
+            node.stood_still += node.stopped_at.take().map_or(0, |since| now - since);
             // Its threads go on in any order.
             let (to, run) = (id, Some(run));
             for what in std::mem::take(&mut self.node(id).backlog) {
@@ -585,6 +627,8 @@ impl World {
             What::Reopen { db, epoch, doubt } => self.reopen(id, &db, epoch, doubt),
             What::AcceptSynced { epoch } => self.accept_synced(id, epoch),
             What::AcceptWritten { epoch } => self.accept_written(id, epoch),
+            What::Synced { conn, db, pos } => self.synced(id, conn, &db, pos),
+            What::FenceWritten(answer) => self.end_older_role(id, answer),
             What::Capture { db } => self.capture(id, &db),
             What::WriteEnds { db, writer } => self.write_ends(id, &db, writer),
             What::Held { db, writer } => self.hold(id, &db, writer),

@@ -1,6 +1,8 @@
-//! Of what commits with a bound promised: when one returns, a majority lacks no more than so many transactions, none that
-//! returned longer ago than the bound says; and no more than so many of a tenure's are missing from a later one, but for what
-//! the primary had not synced when its power was cut: it counts itself all the same.
+//! Commits with a bound keep it.
+//!
+//! When a commit returns, the transactions that a majority lacks are within the bound, by number
+//! and by age. A later epoch lacks at most that number. Transactions that a power cut took from the
+//! primary are exempt, because the primary counts itself before its sync.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,8 @@ use crate::replication::DbName;
 
 #[derive(Default)]
 pub(super) struct Bounded {
-    returned_at: BTreeMap<u64, Us>,
+    /// When each commit returned, and how long the clock of its node had stood still by then.
+    returned_at: BTreeMap<u64, (Us, Us)>,
     /// What returned in a tenure, and how many of the last may be lost.
     tenures: BTreeMap<(DbName, u64), (Vec<u64>, u64)>,
     opened: Vec<Opened>,
@@ -51,8 +54,11 @@ impl Bounded {
         let ages = lacking
             .iter()
             .filter_map(|i| self.returned_at.get(&log[*i].id));
-        // Clocks differ by some percent.
-        let oldest = ages.min().map_or(0, |since| world.now - since);
+        // Clocks differ by some percent, and an age does not grow while the machine stands still.
+        let oldest = ages.min().map_or(0, |(since, stood_still)| {
+            let paused = world.nodes[node].stood_still.saturating_sub(*stood_still);
+            (world.now - since).saturating_sub(paused)
+        });
         if oldest > ms * MS * 105 / 100 {
             return Err(format!(
                 "{db} {} of {node} returned, and a majority lacks one that did so {oldest} us ago, more than {ms} ms",
@@ -91,7 +97,8 @@ impl Invariant for Bounded {
             match news {
                 News::Committed(commit) => {
                     self.check_commit(world, commit)?;
-                    self.returned_at.insert(commit.id, world.now);
+                    let stood_still = world.nodes[&commit.node].stood_still;
+                    self.returned_at.insert(commit.id, (world.now, stood_still));
                     if let Promise::Bounded {
                         epoch,
                         transactions,

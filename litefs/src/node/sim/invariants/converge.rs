@@ -1,4 +1,4 @@
-//! Once all is well, all nodes have what the primary has.
+//! After the faults have ended, all nodes catch up with the primary.
 
 use super::Invariant;
 use crate::node::sim::world::World;

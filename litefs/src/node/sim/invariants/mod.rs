@@ -1,4 +1,4 @@
-//! What must hold at every moment, whatever happens; one rule a file.
+//! The rules that must hold under all faults, one in each file.
 
 mod bounded;
 mod converge;

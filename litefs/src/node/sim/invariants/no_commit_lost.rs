@@ -1,4 +1,5 @@
-//! What a quorum acknowledged in one tenure, every later one begins with, but what went with a database that was removed.
+//! Each epoch begins with all commits that a quorum acknowledged in earlier ones. Commits of
+//! removed databases are exempt.
 
 use super::Invariant;
 use crate::node::sim::client::{Committed, News, Opened, Promise};

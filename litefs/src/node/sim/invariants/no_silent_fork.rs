@@ -1,4 +1,5 @@
-//! Nodes that are level with a primary have its history, but for databases that it had not heard of; and what a node committed itself and then gave up is kept there.
+//! A node that has caught up has the primary's history of each database that the primary knows. A
+//! node keeps its own diverged transactions.
 
 use std::collections::BTreeMap;
 

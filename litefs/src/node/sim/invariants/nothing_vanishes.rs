@@ -1,4 +1,5 @@
-//! What a program was told is committed is in some history in the end, or kept apart, or went with a disk or a power cut.
+//! Each acknowledged commit ends up in a history, or among the diverged transactions. Only a lost
+//! disk, a power cut or the removal of its database may take it.
 
 use std::collections::BTreeSet;
 

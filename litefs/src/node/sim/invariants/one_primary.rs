@@ -1,5 +1,7 @@
-//! At no moment two nodes have writes open, each by its own lease; an epoch belongs to one node; and where a node is not the
-//! primary, programs cannot write.
+//! At most one node has writes open under a lease, and each epoch belongs to one node. Programs
+//! cannot write on a replica.
+//!
+//! A lease from before a pause that no clock showed is exempt. All other rules hold for it too.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +31,7 @@ impl Invariant for OnePrimary {
             let process = &node.process;
             // What goes on when a lease ends, a guard ends; it may be some milliseconds late, a stopped one more.
             if process.is_primary
+                && !node.raft.is_lease_stale
                 && world.tenure(*id) == Some(process.epoch)
                 && let Some(other) = primary.replace(*id)
             {
