@@ -63,7 +63,8 @@ impl fmt::Debug for Options {
 /// One node's part in its cluster; clones are the same.
 ///
 /// All methods must be called within a tokio runtime, except [`lease`](Cluster::lease),
-/// [`view`](Cluster::view) and [`watch`](Cluster::watch).
+/// [`checked_lease`](Cluster::checked_lease), [`view`](Cluster::view) and
+/// [`watch`](Cluster::watch).
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) inner: Arc<Inner>,
@@ -96,6 +97,8 @@ pub(crate) struct Inner {
     /// Held while the identity is being written.
     adopting: Mutex<()>,
     closing: watch::Sender<bool>,
+    /// Asks for a heartbeat ahead of its time.
+    heartbeats: mpsc::Sender<()>,
 }
 
 impl Cluster {
@@ -144,7 +147,8 @@ impl Cluster {
         )
         .await
         .map_err(stopped)?;
-        let leases = Arc::new(Leases::new(options.node_id, options.timing.lease));
+        let leases = Arc::new(Leases::new(options.node_id, options.timing));
+        let (heartbeats, asked) = mpsc::channel(1);
         let metrics = raft.metrics();
         let feed = ViewFeed {
             metrics: raft.metrics(),
@@ -174,9 +178,11 @@ impl Cluster {
                 identity,
                 adopting: Mutex::new(()),
                 closing,
+                heartbeats,
             }),
         };
         TypeConfig::spawn(begin_rounds(cluster.inner.raft.clone(), late));
+        TypeConfig::spawn(send_heartbeats(cluster.inner.raft.clone(), asked));
         cluster.begin().await?;
         Ok(cluster)
     }
@@ -291,6 +297,25 @@ impl Cluster {
         self.inner
             .leases
             .current(&self.inner.metrics.borrow_watched())
+    }
+
+    /// Looks for signs that the machine was paused, and then returns the [`lease`](Cluster::lease).
+    ///
+    /// This may read a device, so it does not belong in a commit. Call it several times a second,
+    /// and before an act that rests on the lease alone.
+    #[must_use]
+    pub fn checked_lease(&self) -> Option<Lease> {
+        let jump = self.inner.leases.pauses.look();
+        let lease = self.lease()?;
+        if let Some(jump) = jump {
+            tracing::info!(
+                jump_ms = millis(jump),
+                "this machine was paused, or its clock was set: a majority must confirm the lease"
+            );
+            // If the queue is full, a heartbeat is about to be sent.
+            let _ = self.inner.heartbeats.try_send(());
+        }
+        Some(lease)
     }
 
     /// Asks a quorum whether this node still leads, and returns the epoch in which it does.
@@ -589,6 +614,17 @@ async fn begin_rounds(raft: Raft, mut late: mpsc::Receiver<Vote>) {
             Err(stopped) => Err(stopped),
         };
         if begun.is_err() {
+            return;
+        }
+    }
+}
+
+/// Sends a heartbeat to all followers whenever one is asked for.
+async fn send_heartbeats(raft: Raft, mut asked: mpsc::Receiver<()>) {
+    while asked.recv().await.is_some() {
+        // The heartbeat must be younger than the jump, also by a coarse clock.
+        TypeConfig::sleep(Duration::from_millis(1)).await;
+        if raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }

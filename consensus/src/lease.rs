@@ -23,8 +23,10 @@ use tokio::sync::watch;
 
 use crate::member::NodeId;
 use crate::mutation::mutated;
+use crate::pause::Pauses;
 use crate::raft::{Metrics, RaftInstant, TypeConfig, term_of};
 use crate::runtime;
+use crate::timing::Timing;
 
 /// Differences between two clocks that are read one after the other.
 const CLOCK_NOISE: Duration = Duration::from_millis(1);
@@ -36,6 +38,9 @@ pub struct Lease {
     pub epoch: u64,
     /// When the right ends, unless it is renewed. Compare it with the clock right before acting on it.
     pub until: Instant,
+    /// False from a sign that the machine was paused until a majority answers again. Another node
+    /// may lead meanwhile. See [`Cluster::checked_lease`](crate::Cluster::checked_lease).
+    pub is_confirmed: bool,
 }
 
 /// What decides about leases besides Raft's own state.
@@ -49,10 +54,12 @@ pub(crate) struct Leases {
     changes: AtomicU64,
     /// How long the machine was suspended as far as is known, and when that was noticed last.
     suspended: Mutex<(Duration, Option<RaftInstant>)>,
+    pub(crate) pauses: Pauses,
 }
 
 impl Leases {
-    pub(crate) fn new(node_id: NodeId, lease: Duration) -> Leases {
+    pub(crate) fn new(node_id: NodeId, timing: Timing) -> Leases {
+        let lease = timing.lease;
         Leases {
             node_id,
             lease: if mutated!(LeaseTooLong) {
@@ -63,6 +70,7 @@ impl Leases {
             surrendered: watch::Sender::new(0),
             changes: AtomicU64::new(0),
             suspended: Mutex::new((runtime::suspended(), None)),
+            pauses: Pauses::new(timing),
         }
     }
 
@@ -118,8 +126,8 @@ impl Leases {
         // too, which the metrics tell late.
         let is_alone = metrics.membership_config.voter_ids().eq([self.node_id])
             && (self.changes.load(Ordering::SeqCst) == 0 || mutated!(AloneWhileGrowing));
-        let until = if is_alone {
-            now + self.lease
+        let (until, is_confirmed) = if is_alone {
+            (now + self.lease, true)
         } else {
             let acked = metrics.last_quorum_acked?.into_inner();
             if self
@@ -132,8 +140,13 @@ impl Leases {
             if mutated!(LeaseFromAnswer) {
                 age = age.saturating_sub(Duration::from_millis(60));
             }
-            (now + self.lease).checked_sub(age)?
+            let until = (now + self.pauses.shorten(acked, self.lease)).checked_sub(age)?;
+            (until, !self.pauses.has_jumped_since(acked)) // INV-LEASE-4
         };
-        (now < until).then_some(Lease { epoch, until })
+        (now < until).then_some(Lease {
+            epoch,
+            until,
+            is_confirmed,
+        })
     }
 }

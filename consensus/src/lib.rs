@@ -15,6 +15,7 @@
 //! | INV-LEASE-1 | a lease ends before any other node can be elected, by each node's monotonic clock | `lease`, `timing` |
 //! | INV-LEASE-2 | a voter that starts keeps the promise it may have made before: it neither votes nor campaigns for `election_max` | `promise` |
 //! | INV-LEASE-3 | an epoch whose leader began a transfer has no lease any more | `lease` |
+//! | INV-LEASE-4 | after a clock jumps, a lease is unconfirmed until a majority answers | `pause` |
 //! | INV-RAFT-1 | what was acknowledged is durable: vote, log and snapshot are synced before the answer | `storage` |
 //! | INV-RAFT-4 | a leader's heartbeats, and the answers to them, wait for no disk | `storage::store`, `cluster` |
 //! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `promise` |
@@ -25,11 +26,14 @@ mod cluster;
 mod command;
 mod disk;
 mod error;
+#[cfg(not(test))]
+mod host_clock;
 mod lease;
 mod member;
 mod membership;
 mod mutation;
 mod network;
+mod pause;
 mod promise;
 mod raft;
 mod runtime;

@@ -15,6 +15,18 @@ pub(crate) use real::Runtime;
 #[cfg(test)]
 pub(crate) use crate::sim::runtime::SimRuntime as Runtime;
 
+#[cfg(not(test))]
+pub(crate) use crate::host_clock::host_time;
+#[cfg(test)]
+pub(crate) use crate::sim::runtime::{host_time, wall_time};
+
+/// Returns the time since 1970 by the wall clock.
+#[cfg(not(test))]
+pub(crate) fn wall_time() -> Option<std::time::Duration> {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
+    time.try_into().ok()
+}
+
 /// Returns the time of this node's monotonic clock.
 #[cfg(not(test))]
 pub(crate) fn now() -> Instant {

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::invariants::{self, Invariant};
+use super::runtime::Clock;
 use super::world::{self, World, member};
 use crate::command::{Command, Durability};
 use crate::error::Error;
@@ -242,9 +243,19 @@ impl Chaos {
 
     fn pause(&mut self) {
         let id = self.victim();
-        if self.rng.random_range(0..3) == 0 {
-            self.world.note(format!("suspend {id}"));
-            self.world.suspend(id);
+        let clocks = [
+            Some(Clock::BootTime),
+            Some(Clock::Wall),
+            Some(Clock::Host),
+            None,
+        ];
+        if let Some(&shown_by) = clocks.get(self.rng.random_range(0..7)) {
+            self.world
+                .note(format!("machine {id} stops, shown by {shown_by:?}"));
+            self.world.stop_machine(id, shown_by);
+            if shown_by == Some(Clock::Host) {
+                return self.later(id, 500, 3500);
+            }
         } else {
             self.world.note(format!("pause {id}"));
             self.world.set_paused(id, true);

@@ -25,6 +25,8 @@ pub(crate) enum Mutant {
     ElectWithoutAsking,
     /// A lease is believed after the machine was suspended.
     IgnoresSuspension,
+    /// Jumps of the wall clock and of the host's clock are ignored (INV-LEASE-4).
+    IgnoresJumps,
     /// Votes are written only once they are asked for.
     VotesLate,
     /// Raft's loop waits until entries are on disk.

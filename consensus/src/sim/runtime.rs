@@ -22,6 +22,14 @@ thread_local! {
     static START: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
+/// A clock that can get ahead of the monotonic one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clock {
+    BootTime,
+    Wall,
+    Host,
+}
+
 /// One run of a node's process.
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -30,7 +38,9 @@ pub(crate) struct Node {
     is_dead: AtomicBool,
     is_paused: AtomicBool,
     /// How long its clock stood still, in nanoseconds.
-    suspended: AtomicU64,
+    stood_still: AtomicU64,
+    /// How far each [`Clock`] is ahead of the monotonic one, in nanoseconds.
+    ahead: [AtomicU64; 3],
     waiting: Mutex<Vec<Waker>>,
 }
 
@@ -40,7 +50,8 @@ impl Node {
             clock_ppm,
             is_dead: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
-            suspended: AtomicU64::new(0),
+            stood_still: AtomicU64::new(0),
+            ahead: Default::default(),
             waiting: Mutex::new(Vec::new()),
         })
     }
@@ -59,8 +70,13 @@ impl Node {
     }
 
     /// Notes that its clock stood still.
-    pub(crate) fn suspended_for(&self, time: Duration) {
-        self.suspended.fetch_add(nanos(time), Ordering::Relaxed);
+    pub(crate) fn stood_still_for(&self, time: Duration) {
+        self.stood_still.fetch_add(nanos(time), Ordering::Relaxed);
+    }
+
+    /// Makes one of its clocks jump ahead.
+    pub(crate) fn advance(&self, clock: Clock, time: Duration) {
+        self.ahead[clock as usize].fetch_add(nanos(time), Ordering::Relaxed);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -139,13 +155,30 @@ fn ppm() -> u64 {
 /// Returns the time by the clock of the node whose task this is.
 pub(crate) fn now() -> SimInstant {
     let since = tokio::time::Instant::now().saturating_duration_since(start());
-    let since = since.saturating_sub(suspended());
+    let since = since.saturating_sub(span(|node| &node.stood_still));
     SimInstant(EPOCH + scale(nanos(since), ppm(), 1_000_000))
 }
 
-/// Returns how long the clock of the node whose task this is stood still.
+/// Returns how long the node whose task this is has suspended itself.
 pub(crate) fn suspended() -> Duration {
-    let nanos = |node: &Arc<Node>| node.suspended.load(Ordering::Relaxed);
+    span(|node| &node.ahead[Clock::BootTime as usize])
+}
+
+pub(crate) fn wall_time() -> Option<Duration> {
+    Some(time_by(Clock::Wall))
+}
+
+pub(crate) fn host_time() -> Option<Duration> {
+    Some(Duration::from_secs(time_by(Clock::Host).as_secs()))
+}
+
+fn time_by(clock: Clock) -> Duration {
+    Duration::from_nanos(now().0) + span(|node| &node.ahead[clock as usize])
+}
+
+/// Reads a time span of the node whose task this is.
+fn span(field: impl Fn(&Node) -> &AtomicU64) -> Duration {
+    let nanos = |node: &Arc<Node>| field(node).load(Ordering::Relaxed);
     Duration::from_nanos(NODE.with_borrow(|node| node.as_ref().map_or(0, nanos)))
 }
 

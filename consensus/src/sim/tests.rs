@@ -129,5 +129,6 @@ mutant_is_found! {
     a_transfer_that_keeps_the_lease_is_found: TransferKeepsLease within 500,
     an_election_without_asking_is_found: ElectWithoutAsking within 200,
     a_lease_over_a_suspension_is_found: IgnoresSuspension within 500,
+    a_lease_over_a_pause_by_the_host_is_found: IgnoresJumps within 500,
     a_restored_leader_is_found: LeaderRestored within 200,
 }

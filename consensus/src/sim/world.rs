@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use super::disk::SimDisk;
 use super::net::{self, Net};
-use super::runtime::{self, Node};
+use super::runtime::{self, Clock, Node};
 use crate::cluster::{Cluster, Options};
 use crate::error::Error;
 use crate::lease::Lease;
 use crate::member::{Member, NodeId};
+use crate::pause::HOST_INTERVAL;
 use crate::timing::Timing;
 use crate::view::View;
 
@@ -42,8 +43,36 @@ struct Slot {
 struct Process {
     node: Arc<Node>,
     cluster: Option<Cluster>,
-    /// Since when the machine is suspended.
-    suspended: Option<tokio::time::Instant>,
+    /// Since when the machine stands still, and which clock will show it.
+    suspended: Option<(tokio::time::Instant, Option<Clock>)>,
+    /// Until when, by its own clock, it may have a lease from before a pause by its host.
+    stale_until: Option<std::time::Instant>,
+    /// Until when it may also take that lease for confirmed.
+    unaware_until: Option<std::time::Instant>,
+}
+
+impl Process {
+    /// Moves the clocks of a machine that stood still.
+    fn resume(&mut self, timing: &Timing) {
+        let Some((since, shown_by)) = self.suspended.take() else {
+            return;
+        };
+        let time = since.elapsed();
+        self.node.stood_still_for(time);
+        if let Some(clock) = shown_by {
+            self.node.advance(clock, time);
+        }
+        let unaware = match shown_by {
+            Some(Clock::BootTime) => return,
+            Some(Clock::Wall) => Duration::ZERO,
+            // This is more than the error of two reads of a clock that counts seconds.
+            Some(Clock::Host) if time > Duration::from_millis(2100) => HOST_INTERVAL,
+            Some(Clock::Host) | None => timing.lease,
+        };
+        let now = self.node.enter(crate::runtime::now);
+        self.stale_until = Some(now + timing.lease);
+        self.unaware_until = self.unaware_until.max(Some(now + unaware));
+    }
 }
 
 /// Runs a plot in a world of its own, in virtual time.
@@ -125,6 +154,8 @@ impl World {
             node: node.clone(),
             cluster: None,
             suspended: None,
+            stale_until: None,
+            unaware_until: None,
         });
         let options = Options {
             dir: PathBuf::from("/raft"),
@@ -165,19 +196,17 @@ impl World {
     pub(crate) fn set_paused(&mut self, id: NodeId, paused: bool) {
         let slot = self.slots.get_mut(&id).expect("a machine");
         if let Some(process) = &mut slot.process {
-            if let Some(since) = process.suspended.take() {
-                process.node.suspended_for(since.elapsed());
-            }
+            process.resume(&self.timing);
             process.node.set_paused(paused);
         }
     }
 
-    /// Suspends a machine: nothing runs there, and its monotonic clock stands still.
-    pub(crate) fn suspend(&mut self, id: NodeId) {
+    /// Stops a machine: nothing runs there, and its monotonic clock stands still.
+    pub(crate) fn stop_machine(&mut self, id: NodeId, shown_by: Option<Clock>) {
         self.set_paused(id, true);
         let slot = self.slots.get_mut(&id).expect("a machine");
         if let Some(process) = &mut slot.process {
-            process.suspended = Some(tokio::time::Instant::now());
+            process.suspended = Some((tokio::time::Instant::now(), shown_by));
         }
     }
 
@@ -211,6 +240,21 @@ impl World {
         }
         let (node, cluster) = self.node(id)?;
         node.enter(|| cluster.lease())
+    }
+
+    /// Has a node look at its clocks, and says whether it has a confirmed lease then.
+    pub(crate) fn is_confirmed(&self, id: NodeId) -> bool {
+        let (node, cluster) = self.node(id).expect("a running node");
+        let lease = node.enter(|| cluster.checked_lease());
+        lease.is_some_and(|lease| lease.is_confirmed)
+    }
+
+    /// Says whether a pause by the host excuses a node's lease beside another's. The node must know
+    /// that the lease is unconfirmed, if a clock can tell it.
+    pub(crate) fn is_excused(&self, id: NodeId, lease: Lease) -> bool {
+        let process = self.slot(id).process.as_ref().expect("a running node");
+        let is_unaware = || Some(process.node.enter(crate::runtime::now)) < process.unaware_until;
+        Some(lease.until) <= process.stale_until && (!self.is_confirmed(id) || is_unaware())
     }
 
     /// Returns who holds a lease.

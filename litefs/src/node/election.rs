@@ -764,8 +764,10 @@ impl Election {
             }
             self.roles
                 .open_left(epoch, || self.lease().map(|lease| lease.epoch));
-            let until = self.cluster.lease().map(|lease| lease.until);
-            let wait = match until {
+            let lease = self.cluster.checked_lease();
+            let wait = match lease.map(|lease| lease.until) {
+                // The next answer may say that another node is the primary.
+                Some(_) if lease.is_some_and(|lease| !lease.is_confirmed) => POLL,
                 Some(_) if node.is_primary() && node.has_doubts.load(Ordering::Acquire) => {
                     10 * POLL
                 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::election::Election;
@@ -11,6 +13,9 @@ use crate::proxy::token::Standing;
 use crate::proxy::{Primary, ProxyNode, Waiting};
 use crate::replication::{Changes, DbName, Sink};
 use crate::store::chain;
+
+/// How often a request looks whether a majority has confirmed the lease.
+const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
@@ -69,6 +74,21 @@ impl ProxyNode for Proxied {
                 .map(|_| epoch),
             None => Some(epoch),
         }
+    }
+
+    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(election) = &self.election else {
+                return true;
+            };
+            while let Some(lease) = election.cluster.checked_lease() {
+                if lease.is_confirmed {
+                    return true;
+                }
+                tokio::time::sleep(POLL).await;
+            }
+            false
+        })
     }
 
     fn lag_ms(&self) -> Option<i64> {

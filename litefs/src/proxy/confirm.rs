@@ -189,6 +189,9 @@ pub(super) async fn own(
     filter: &DatabaseFilter,
     only: Option<&DbName>,
 ) -> Option<(u64, Token)> {
+    if !positions.node.confirm_lease().await {
+        return None;
+    }
     let epoch = positions.node.tenure()?;
     let names = positions.names(filter, only);
     positions.capture(&names).await;

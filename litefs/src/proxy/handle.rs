@@ -599,7 +599,9 @@ impl Proxy {
         let deadline = Instant::now() + TARGET_PATIENCE;
         let mut broken = 0;
         loop {
-            if as_primary && self.node.primary() != Primary::Here {
+            if as_primary
+                && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
+            {
                 return Local::NotPrimary;
             }
             let error = match self.target.send(inbound.for_target(target)).await {

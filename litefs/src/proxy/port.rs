@@ -32,6 +32,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn primary_changed(&self) -> Waiting;
     /// The tenure in which this node is primary at this moment: nobody else can have been since it began.
     fn tenure(&self) -> Option<u64>;
+    /// Says whether this node has the lease, or needs none. After a sign that the machine was
+    /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
+    fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
     /// How far this node is behind, in milliseconds; nothing before it was level once.
     fn lag_ms(&self) -> Option<i64>;
     /// Databases that there are.

@@ -1,4 +1,4 @@
-//! Who holds a lease has everything that was ever acknowledged to somebody.
+//! A node that holds a lease has all acknowledged entries. The exception of `one_lease` applies.
 
 use super::Invariant;
 use crate::sim::world::World;
@@ -7,7 +7,10 @@ pub(super) struct NoCommitLost;
 
 impl Invariant for NoCommitLost {
     fn check(&mut self, world: &World, acknowledged: &[String]) -> Result<(), String> {
-        for (id, _) in world.holders() {
+        for (id, lease) in world.holders() {
+            if world.is_excused(id, lease) {
+                continue;
+            }
             let (_, cluster) = world.node(id).expect("it holds a lease");
             let applied = cluster.inner.applied.borrow();
             let lost = acknowledged

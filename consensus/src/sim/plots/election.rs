@@ -4,6 +4,7 @@ use super::{ms, with_cluster, with_mutant};
 use crate::error::Error;
 use crate::member::NodeId;
 use crate::sim::mutants::Mutant;
+use crate::sim::runtime::Clock;
 use crate::sim::world::World;
 
 /// Returns the others of three.
@@ -153,7 +154,7 @@ fn a_leader_that_was_stopped_has_no_lease_when_it_continues() {
 /// Returns whether a leader believes its lease when its machine wakes up.
 fn lease_after_suspension() -> bool {
     with_cluster(3, 8, |mut world| async move {
-        world.suspend(1);
+        world.stop_machine(1, Some(Clock::BootTime));
         world.sleep(ms(3000)).await;
         assert_eq!(world.holders().len(), 1, "of the others");
         world.set_paused(1, false);

@@ -4,6 +4,7 @@ mod disk;
 mod election;
 mod identity;
 mod membership;
+mod pause;
 mod restart;
 mod slow_disk;
 mod transfer;
