@@ -72,6 +72,9 @@ impl Disk for RealDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        // A call goes on after its caller was cancelled, and the next one uses the same name.
+        static REPLACING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _alone = REPLACING.lock();
         let tmp = path.with_extension("tmp");
         let mut file = File::create(&tmp)?;
         file.write_all(bytes)?;
