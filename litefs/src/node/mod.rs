@@ -390,6 +390,7 @@ async fn run_node(
     }
 
     tracing::info!("stopping");
+    let borrowing = borrower.stopped.clone();
     let given_back = tokio::task::spawn_blocking(move || borrower.stop());
     if tokio::time::timeout(GIVE_BACK, given_back).await.is_err() {
         tracing::warn!("programs are still in transactions on borrowed databases");
@@ -416,6 +417,7 @@ async fn run_node(
     if let Some(receiving) = receiving {
         receiving.abort();
     }
+    borrowing.cancel();
     drop(stop_upkeep);
     let ended = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
         lender.stop();

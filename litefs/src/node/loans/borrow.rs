@@ -16,6 +16,7 @@ use hyper::{Method, Request, StatusCode};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::halt::Locks;
 use crate::db::paths::with_suffix;
@@ -108,6 +109,8 @@ pub(in crate::node) struct Borrower {
     pub(super) roles: Arc<Roles>,
     pool: Pool,
     runtime: Handle,
+    /// Ends all requests. Session threads outlive the runtime, whose timers panic once it stops.
+    pub(in crate::node) stopped: CancellationToken,
     /// Whom this node follows.
     target: watch::Sender<Option<String>>,
     borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
@@ -126,6 +129,7 @@ impl Borrower {
             pool: Pool::new(&roles.ports.dialer),
             roles,
             runtime: Handle::current(),
+            stopped: CancellationToken::new(),
             target,
             borrowed: Mutex::default(),
             asking: Mutex::default(),
@@ -187,7 +191,13 @@ impl Borrower {
         let head = Request::builder()
             .method(method)
             .uri(path_with_queries(&url, query));
-        let sent = self.pool.ask(head, body, ANSWER).await;
+        let sent = tokio::select! {
+            biased;
+            () = self.stopped.cancelled() => {
+                return Err(Answer::Unknown(anyhow::anyhow!("this node is stopping")));
+            }
+            sent = self.pool.ask(head, body, ANSWER) => sent,
+        };
         let response = sent
             .map_err(|e| Answer::Unknown(anyhow::Error::from(e).context(format!("ask {url}"))))?;
         let status = response.status();
