@@ -490,6 +490,20 @@ impl Pair {
         }
     }
 
+    /// Adds small records until the middle of the last segment is not in its last record. Damage
+    /// there can look like an interrupted write.
+    fn fill_last_segment(&mut self, on_primary: bool) {
+        let db = self.primary.open(NAME);
+        wait_for("a segment with several records", || {
+            add(&db, 1, 100);
+            self.rows += 1;
+            assert_same(&self.primary, &self.replica, NAME);
+            let segments = files(&self.node(on_primary).meta(NAME).join("log"), ".seg");
+            let len = fs::metadata(segments.last().unwrap()).map_or(0, |m| m.len());
+            (36 << 10..64 << 10).contains(&len)
+        });
+    }
+
     fn stop(&mut self, is_killed: bool) {
         for node in [&mut self.replica, &mut self.primary] {
             match is_killed {
@@ -525,6 +539,9 @@ fn damage(what: &str, mode: &str, harm: impl Fn(&Node), says: &[&str], kept: Opt
     for is_killed in [false, true] {
         for on_primary in [true, false] {
             let what = format!("{what}, {mode}, killed: {is_killed}, primary: {on_primary}");
+            if kept == Some(".seg") {
+                pair.fill_last_segment(on_primary);
+            }
             pair.stop(is_killed);
             harm(pair.node(on_primary));
             pair.check(&what);

@@ -83,6 +83,10 @@ impl Image {
     /// After a cut: the machine is up again.
     pub(crate) fn come_back(&self) {
         wait_for("the image to be free", || self.try_unmount());
+        // Another test's mount namespace may have a copy of the mount. Removing the mount point
+        // detaches it there too (`detach_mounts` in fs/namespace.c).
+        fs::remove_dir(&self.at).unwrap();
+        fs::create_dir(&self.at).unwrap();
         self.mount();
     }
 
