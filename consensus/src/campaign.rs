@@ -96,13 +96,29 @@ impl Turns {
     }
 
     /// Says whether this node lets another candidate go first, and notes that it campaigns.
-    pub(crate) fn is_of(&self, candidate: NodeId) -> bool {
-        // Of two that begin at the same moment, the one with the higher id goes first. Any other
-        // candidate that asks now is better than one that asked before: it may reach nodes that the
-        // other one does not.
+    pub(crate) fn is_of(&self, candidate: NodeId, has_longer_log: bool) -> bool {
+        // Of two candidates, the one with the longer log goes first: it never gives way to the
+        // other. With equal logs the higher id goes first. A third node prefers the candidate that
+        // asks now, which may reach nodes that the earlier one does not.
         self.take(candidate, |turn| {
-            turn.candidate != self.me || candidate > self.me
+            turn.candidate != self.me || has_longer_log || candidate > self.me
         })
+    }
+
+    /// Learns that a voter has a longer log. If this node has campaigned in vain for a while, it
+    /// pauses. The voter may be a candidate that never asks this node, because its log removes it.
+    /// The other voters would then write down votes for both in turn, and always answer too late.
+    pub(crate) fn met_longer_log(&self, voter: NodeId) {
+        let now = TypeConfig::now();
+        let a_while = self.silence * 2;
+        let mut turn = self.turn.lock();
+        if turn.is_some_and(|turn| turn.candidate == self.me && now >= turn.since + a_while) {
+            *turn = Some(Turn {
+                candidate: voter,
+                since: now,
+                last_heard: now + a_while,
+            });
+        }
     }
 
     fn take(&self, candidate: NodeId, gives_way: impl Fn(&Turn) -> bool) -> bool {
@@ -137,9 +153,9 @@ mod tests {
         world::run(0, |_| async {
             let timing = Timing::default();
             let turns = Turns::new(2, &timing);
-            assert!(turns.is_of(1) && !turns.is_mine());
+            assert!(turns.is_of(1, false) && !turns.is_mine());
             after(700).await;
-            assert!(turns.is_of(1));
+            assert!(turns.is_of(1, false));
             after(700).await;
             assert!(!turns.is_mine(), "it asked 700 ms ago");
             after(100).await;
@@ -147,11 +163,19 @@ mod tests {
 
             let turns = Turns::new(2, &timing);
             for _ in 0..12 {
-                assert!(turns.is_of(1) && !turns.is_mine());
+                assert!(turns.is_of(1, false) && !turns.is_mine());
                 after(470).await;
             }
             after(100).await;
             assert!(turns.is_mine(), "it had its time");
+        });
+    }
+
+    #[test]
+    fn a_candidate_with_a_longer_log_goes_before_a_higher_id() {
+        world::run(0, |_| async {
+            let high = Turns::new(2, &Timing::default());
+            assert!(high.is_mine() && high.is_of(1, true) && !high.is_mine());
         });
     }
 
@@ -163,11 +187,11 @@ mod tests {
                 Turns::new(2, &Timing::default()),
             );
             assert!(low.is_mine() && high.is_mine());
-            assert!(!high.is_of(1) && low.is_of(2));
+            assert!(!high.is_of(1, false) && low.is_of(2, false));
             assert!(high.is_mine() && !low.is_mine());
             // A third node takes whoever asked last.
             let third = Turns::new(3, &Timing::default());
-            assert!(third.is_of(2) && third.is_of(1) && !third.is_mine());
+            assert!(third.is_of(2, false) && third.is_of(1, false) && !third.is_mine());
         });
     }
 }

@@ -462,7 +462,10 @@ impl Cluster {
         if !answer.vote_granted || mutated!(VotesLate) {
             return Ok(answer);
         }
-        let is_ready = campaign.turns.is_of(vote.leader_id.voted_for)
+        let has_longer_log = rpc.last_log_id > answer.last_log_id;
+        let is_ready = campaign
+            .turns
+            .is_of(vote.leader_id.voted_for, has_longer_log)
             && campaign.log.prepare_vote(&vote).await.unwrap_or(false);
         if !is_ready {
             answer.vote_granted = false;

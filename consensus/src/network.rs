@@ -124,7 +124,7 @@ impl Peer {
             let why = "another candidate goes first";
             return Err(RPCError::Network(NetworkError::from_string(why)));
         }
-        let vote = rpc.vote;
+        let (vote, own_log) = (rpc.vote, rpc.last_log_id);
         let asking = self.call(Rpc::PreVote(rpc), self.network.vote_patience);
         let preparing = async {
             match mutated!(VotesLate) {
@@ -135,7 +135,12 @@ impl Peer {
         let (answer, is_prepared) = tokio::join!(asking, preparing);
         is_prepared.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         match answer? {
-            Answer::Vote(answer) => Ok(answer),
+            Answer::Vote(answer) => {
+                if answer.last_log_id > own_log {
+                    campaign.turns.met_longer_log(self.to);
+                }
+                Ok(answer)
+            }
             _ => Err(mismatch()),
         }
     }
