@@ -227,6 +227,19 @@ async fn durability(args: &DurabilityArgs) -> anyhow::Result<i32> {
             eprintln!("{warning}");
         }
     }
+    if args.value != "async"
+        && let Ok(status) = status::ask(&client).await
+        && status
+            .nodes
+            .iter()
+            .filter(|row| row.votes && !row.is_witness)
+            .count()
+            == 2
+    {
+        eprintln!(
+            "warning: two nodes hold the data, so commits that wait fail while either is down"
+        );
+    }
     if !answer.unheld.is_empty() {
         print!("{}", status::unheld(&answer.unheld));
     }

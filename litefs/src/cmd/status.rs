@@ -8,6 +8,9 @@ use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Stat
 use anyhow::{Context as _, bail};
 use std::time::Duration;
 
+const WAITING_WITNESS: &str = "the witness has no vote yet: if that lasts, check that it has the \
+    same lease.ttl as the other nodes, and see the log of the primary";
+
 /// The node gives the others a second to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -114,6 +117,16 @@ fn show(status: &Status) -> String {
         status.durability.as_deref().unwrap_or("async"),
     );
     out.push_str(&show_nodes(status));
+    // Not in `litefs cluster list`, whose lines with "voter" scripts count.
+    if status.nodes.iter().filter(|row| row.votes).count() == 2 {
+        let is_waiting = status.nodes.iter().any(|row| row.is_witness && !row.votes);
+        let warning = if is_waiting {
+            WAITING_WITNESS
+        } else {
+            TWO_VOTERS
+        };
+        out.push_str(&format!("warning: {warning}\n"));
+    }
     if !status.databases.is_empty() {
         out.push('\n');
         out.push_str(&show_databases(status));
@@ -162,9 +175,6 @@ pub(super) fn show_nodes(status: &Status) -> String {
     });
     let header = ["NODE", "ROLE", "URL", "REGION", "PRIORITY", "VERSION", "ID"];
     let mut out = table(header, &rows.collect::<Vec<_>>());
-    if status.nodes.iter().filter(|row| row.votes).count() == 2 {
-        out.push_str(&format!("warning: {TWO_VOTERS}\n"));
-    }
     if status.is_changing {
         out.push_str("voters are being changed: until that is done, a majority of the old ones is needed too\n");
     }
