@@ -549,3 +549,19 @@ fn a_handoff_fails_no_forwarded_transaction() {
     assert_eq!(count(&db), written);
     cluster.assert_same("a.db");
 }
+
+#[test]
+fn a_forwarded_transaction_may_last_longer_than_a_loan() {
+    testkit::require_mount!();
+    let Nodes { _dir, nodes } = Nodes::with("static", "wal", "write-forwarding: sqlite\n");
+    let db = nodes[1].open("a.db");
+    let before = count(&db);
+    db.execute_batch("BEGIN IMMEDIATE").unwrap();
+    insert(&db, "slow").unwrap();
+    // The length of the transaction is what is tested.
+    std::thread::sleep(LOAN_TTL + LOAN_TTL / 2);
+    db.execute_batch("COMMIT").unwrap();
+    let on_primary = nodes[0].open("a.db");
+    insert(&on_primary, "next").unwrap();
+    assert_eq!(count(&on_primary), before + 2);
+}

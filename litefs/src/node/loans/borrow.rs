@@ -328,6 +328,7 @@ impl Borrower {
         let mut changes = self.roles.ports.node.hub.subscribe();
         self.runtime.spawn(async move {
             let mut renew_at = tokio::time::Instant::now() + loans::TTL / 3;
+            let mut is_closing = false;
             loop {
                 let mut until = *borrowed.until.lock();
                 if !borrowed.is_kept.load(Ordering::Acquire) {
@@ -347,17 +348,24 @@ impl Borrower {
                 let until = *borrowed.until.lock();
                 let is_over = loans::is_over(until, borrowed.epoch, seen, Instant::now());
                 if is_over || borrowed.is_over.load(Ordering::Acquire) {
-                    let ended = tokio::task::spawn_blocking(move || this.end(&borrowed));
-                    let _ = ended.await;
+                    match is_closing {
+                        true => borrowed.end(),
+                        false => drop(tokio::task::spawn_blocking(move || this.end(&borrowed))),
+                    }
                     return;
                 }
-                if borrowed.is_spare() {
-                    let closed = tokio::task::spawn_blocking(move || this.close(&borrowed));
-                    let _ = closed.await;
-                    return;
+                if !is_closing && borrowed.is_spare() {
+                    // This waits for a transaction that is open, so the loan is renewed meanwhile.
+                    is_closing = true;
+                    let (this, borrowed) = (this.clone(), borrowed.clone());
+                    tokio::task::spawn_blocking(move || this.close(&borrowed));
                 }
-                // Who sends something has it locked.
-                let sent = borrowed.sent.try_lock().map(|sent| *sent);
+                // A thread that sends holds this lock. `close` sends the rest itself.
+                let sent = borrowed
+                    .sent
+                    .try_lock()
+                    .filter(|_| !is_closing)
+                    .map(|sent| *sent);
                 if sent.is_some_and(|sent| sent != borrowed.db.log().end_pos()) {
                     // Of programs whose writes the kernel serves.
                     let (this, of) = (this.clone(), borrowed.clone());

@@ -263,7 +263,7 @@ impl LoansApi for Lender {
 
     fn renew(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
-        let _changing = self.roles.changing.lock();
+        // Not under `roles.changing`: loans of other databases hold that while they sync.
         let epoch = self.epoch()?;
         let mut all = self.lent.lock();
         let now = Instant::now();
