@@ -243,6 +243,7 @@ impl Db {
     /// Disk or log; the removal must then be refused (INV-DB-2).
     pub fn capture_last_of_wal(&self) -> Result<(), DbError> {
         let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
+        self.mark_if_in_doubt()?;
         self.end_round();
         self.sync_log()?;
         if !is_in_file {

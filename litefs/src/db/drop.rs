@@ -39,7 +39,10 @@ impl Db {
         Self::forget_wal(&mut inner);
         (inner.cursor, inner.stamp) = (None, None);
         // Whether its last commit took place or not, this came after it.
-        (inner.unseen, inner.in_doubt) = (None, None);
+        inner.unseen = None;
+        if inner.in_doubt.take().is_some() {
+            self.remove_healing_mark()?;
+        }
         Ok(())
     }
 

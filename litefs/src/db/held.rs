@@ -12,6 +12,7 @@
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
 //! [`fence`](Db::fence) makes it an unconfirmed commit (`hidden`), and the cluster decides about it.
+//! A node that ends before that keeps the commit at its next start.
 //!
 //! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
 //! can fail on a full disk. Its program can also end before the wal-index shows the commit. The
@@ -391,6 +392,13 @@ impl Db {
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
         self.lock().in_doubt.is_some()
+    }
+
+    /// Tells the next start that the log is right, if a commit is in doubt. Without the WAL, that
+    /// start could take the files for newer, and undo a commit that other nodes show (INV-HELD-1).
+    pub(super) fn mark_if_in_doubt(&self) -> Result<(), DbError> {
+        let inner = self.lock();
+        inner.in_doubt.map_or(Ok(()), |_| self.begin_healing())
     }
 
     pub(super) fn check_not_in_doubt(&self, inner: &Inner) -> Result<(), DbError> {

@@ -1,9 +1,12 @@
 //! A commit is held once, and refused only if it does not take place, whatever the WAL had before.
 //! What is captured never goes back.
 
+use std::fs;
+
 use proptest::prelude::*;
 
 use super::wal_writer::{Kind, PAGE_COUNT, Writer, page};
+use super::{Db, Trust};
 use crate::sqlite::wal::{ByteOrder, WalChecksum};
 
 /// What a program does in a transaction before it ends.
@@ -171,4 +174,55 @@ fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is()
     assert_eq!(sum(0), sum(1));
     let steps = (0..8).flat_map(|i| [Step::Commit(Vec::new(), vec![(2, i % 2)]), CHECKPOINT]);
     run(PLAIN, &steps.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_restart_does_not_undo_a_commit_in_doubt() {
+    for (trust, removes_wal) in [
+        (Trust::CleanEnd, false),
+        (Trust::CleanEnd, true),
+        (Trust::PageCache, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), PLAIN);
+        writer
+            .frames(&mut writer.begin(), &made(&[(2, 2)]), true)
+            .unwrap();
+        writer.checkpoint(false).unwrap();
+        let (before, paths) = (writer.db.pos(), writer.db.paths().clone());
+        let companions = [&paths.wal, &paths.shm].map(|path| (path, fs::read(path).unwrap()));
+        writer
+            .frames(&mut writer.begin(), &made(&[(1, 2), (3, 2)]), true)
+            .unwrap();
+        let db = writer.db;
+        // The write was refused, so the files never had it.
+        for (path, bytes) in &companions {
+            fs::write(path, bytes).unwrap();
+        }
+        db.leave_in_doubt(before);
+        if removes_wal {
+            db.capture_last_of_wal().unwrap();
+            companions
+                .iter()
+                .for_each(|(path, _)| fs::remove_file(path).unwrap());
+        }
+        if trust == Trust::CleanEnd {
+            db.persist(true).unwrap();
+        }
+        // A program's last checkpoint may come after the daemon's end.
+        fs::File::open(&paths.main)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+        let (node, name, in_doubt) = (db.node.clone(), db.name().clone(), db.pos());
+        drop(db);
+        let db = Db::open(node, name, paths.meta.clone(), trust).unwrap();
+        assert_eq!(db.pos(), in_doubt, "{trust:?} {removes_wal}");
+        assert!(
+            fs::read(&paths.main)
+                .unwrap()
+                .into_iter()
+                .eq(writer.pages.into_values().flatten())
+        );
+    }
 }

@@ -732,7 +732,9 @@ impl Db {
     }
 
     pub(super) fn persist_locked(&self, inner: &mut Inner, durable: bool) -> Result<(), DbError> {
-        if durable && self.is_primary() {
+        if durable && inner.in_doubt.is_some() {
+            self.begin_healing()?; // INV-HELD-1
+        } else if durable && self.is_primary() {
             self.capture_wal_locked(inner)?;
         }
         if durable {

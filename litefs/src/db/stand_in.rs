@@ -197,6 +197,12 @@ impl Db {
             return Ok(false);
         };
         inner.note_stand_in(what);
+        if self.node.is_primary() && inner.in_doubt.is_none() {
+            // A handoff takes the locks again and again, which keeps the watcher from doing this.
+            let main = &self.paths.main;
+            let file = main.metadata().map_err(DbError::io("look at", main))?;
+            self.meet(&mut inner, what, Stamp::from(&file))?;
+        }
         Ok(true)
     }
 

@@ -311,3 +311,24 @@ fn transactions_that_go_with_a_removed_wal_are_kept() {
     assert_same(&primary, &replica, "a.db");
     assert_eq!(values(&replica, "a.db").unwrap(), ["old"]);
 }
+
+#[test]
+fn a_primary_that_stops_right_after_a_database_was_encrypted_hands_its_role_over() {
+    let dir = testkit::fixture!();
+    let options = Options {
+        lease_keys: ", ttl: 2s".into(),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start(dir.path(), 3, &options);
+    let old = cluster.primary();
+    fs::write(cluster.nodes[old].path("a.db"), made(dir.path(), "old")).unwrap();
+    cluster.assert_same("a.db");
+    let old = &mut cluster.nodes[old];
+    fs::write(old.path("a.db"), [7; 50_000]).unwrap();
+    old.stop();
+    assert!(old.log().contains("handed the primary's role over"));
+    assert_eq!(
+        fs::read(old.data().join("files/a.db")).unwrap(),
+        [7; 50_000]
+    );
+}
