@@ -88,7 +88,12 @@ impl Members {
                          lasts, start it, or remove it there"
                     )
                 };
-                let id = id.as_deref().with_context(waiting)?;
+                let id = id.as_deref().with_context(|| {
+                    format!(
+                        "waiting for {host} at {at} to reach {url}, which is in its lease.peers. \
+                         If that lasts, start that node, or remove it there"
+                    )
+                })?;
                 let is_known = id == me
                     || id == node.node.id
                     || found.contains_key(id)
