@@ -29,7 +29,7 @@ def ask(port: int, path: str) -> str:
         return answer.read().decode()
 
 
-def start(litefs: str, top: str) -> tuple[list[subprocess.Popen[bytes]], str, int]:
+def start(litefs: str, top: str, keys: str = "") -> tuple[list[subprocess.Popen[bytes]], str, int]:
     """Starts the nodes. Returns their processes and the primary's mount and port, once all vote."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(NODES)]
     ports = [s.getsockname()[1] for s in sockets]
@@ -41,6 +41,7 @@ def start(litefs: str, top: str) -> tuple[list[subprocess.Popen[bytes]], str, in
         home = os.path.join(top, f"node{i}")
         os.makedirs(os.path.join(home, "mnt"))
         with open(os.path.join(home, "litefs.yml"), "w") as config:
+            config.write(keys)
             config.write(
                 f'data: {{dir: "{home}/data"}}\nfuse: {{dir: "{home}/mnt"}}\nhttp: {{addr: "127.0.0.1:{port}"}}\ndurability: quorum\n'
                 f"lease: {{type: raft, hostname: node{i}, advertise-url: {urls[i]}, peers: [{', '.join(urls)}]}}\n"

@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     pub(crate) fake_clocks: bool,
     /// Syncs can be slow.
     pub(crate) has_slow_disks: bool,
+    /// Nodes use TLS.
+    pub(crate) has_secret: bool,
     pub(crate) options: Options,
     pub(crate) debug: bool,
     /// A rule that daemons do not keep, if they are built so.
@@ -179,6 +181,10 @@ impl Node {
         String::from_utf8_lossy(&text).into_owned()
     }
 
+    pub(crate) fn secret_file(&self) -> PathBuf {
+        self.dir.join("secret")
+    }
+
     fn clock_file(&self) -> PathBuf {
         self.dir.join("clock")
     }
@@ -231,8 +237,15 @@ impl Node {
             ),
             false => String::new(),
         };
+        let security = match settings.has_secret {
+            true => format!(
+                "security: {{secret-file: {}}}\n",
+                self.secret_file().display()
+            ),
+            false => String::new(),
+        };
         format!(
-            "{proxy}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
+            "{security}{proxy}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
              durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]}}\n",
             data = self.data().display(),
             mount = self.mount().display(),
@@ -477,6 +490,7 @@ impl Cluster {
                 runs_other: false,
             };
             node.set_clock("+0")?;
+            fs::write(node.secret_file(), crate::nemesis::secrets::FIRST)?;
             nodes.push(node);
         }
         let mut cluster = Cluster {

@@ -25,7 +25,7 @@ const OTHERS: [&str; 6] = [
 ];
 
 /// Faults that are combined.
-const COMBINED: [&str; 18] = [
+const COMBINED: [&str; 21] = [
     "kill-primary+partition-one",
     "pause-primary+kill-one",
     "pause-primary+handoff",
@@ -44,6 +44,9 @@ const COMBINED: [&str; 18] = [
     "slow-disks+suspend-primary",
     "suspend-primary+kill-one",
     "replaced+kill-primary",
+    "secrets+kill-primary",
+    "secrets+partition-one",
+    "secrets+handoff",
 ];
 
 /// Those that matter where commits return at once.

@@ -10,9 +10,11 @@
 //! Only the directory with images and logs stays when the suite is killed.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, RawFd};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -213,15 +215,31 @@ pub(crate) fn ask(
     path: &str,
     patience: Duration,
 ) -> Result<(u16, String)> {
+    // A node that has a secret takes commands on its Unix socket.
+    let name = std::os::unix::net::SocketAddr::from_abstract_name(format!("litefs/:{port}"))?;
+    if method != "GET"
+        && let Ok(unix) = UnixStream::connect_addr(&name)
+    {
+        unix.set_read_timeout(Some(patience))?;
+        return exchange(unix, method, path);
+    }
     let address = SocketAddr::from(([127, 0, 0, 1], port));
-    let mut tcp = TcpStream::connect_timeout(&address, patience)?;
+    let tcp = TcpStream::connect_timeout(&address, patience)?;
     tcp.set_read_timeout(Some(patience))?;
+    exchange(tcp, method, path)
+}
+
+fn exchange(
+    mut node: impl io::Read + io::Write,
+    method: &str,
+    path: &str,
+) -> Result<(u16, String)> {
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: node\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
-    tcp.write_all(request.as_bytes())?;
+    node.write_all(request.as_bytes())?;
     let mut answer = String::new();
-    tcp.read_to_string(&mut answer)?;
+    node.read_to_string(&mut answer)?;
     let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
     let status = head.split_whitespace().nth(1).context("no status")?;
     Ok((status.parse()?, body.to_owned()))

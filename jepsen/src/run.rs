@@ -151,6 +151,7 @@ impl Plan {
                 || faults.iter().any(|f| f.name.contains("slow-link")),
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
+            has_secret: faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
             debug: self.debug,
             mutant: self.mutant.clone(),
@@ -317,7 +318,7 @@ impl Plan {
             copies,
             idle: idle(&cluster.effects),
             durability: self.durability,
-            is_healthy: faults.iter().all(|f| f.name == "none"),
+            is_healthy: faults.iter().all(|f| ["none", "secrets"].contains(&f.name)),
             is_gentle: faults.iter().all(|f| f.is_gentle),
             restarts: cluster
                 .nodes

@@ -6,6 +6,7 @@
 pub(crate) mod copies;
 mod disks;
 mod replaced;
+pub(crate) mod secrets;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -223,6 +224,12 @@ pub(crate) const FAULTS: &[Fault] = &[
     fault(
         "replaced",
         "a database file is replaced: by cp, late, in pieces, by rename, by a file that is no database",
+    )
+    .moment()
+    .gentle(),
+    fault(
+        "secrets",
+        "nodes use TLS; their certificates are renewed and their authority is replaced",
     )
     .moment()
     .gentle(),
@@ -561,6 +568,7 @@ fn inject(cluster: &mut Cluster, fault: Fault, dice: &mut Dice) -> Result<(Strin
             said = format!("{turns} times");
         }
         "replaced" => (said, has_effect) = replaced::replace(cluster, dice)?,
+        "secrets" => said = secrets::change(cluster, dice)?,
         "copies" => (said, has_effect) = copies::copy(cluster, dice)?,
         other => bail!("{other} is not made yet"),
     }
