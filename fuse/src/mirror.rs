@@ -290,6 +290,21 @@ impl<V: Volume> Shared<V> {
         }
     }
 
+    /// Refuses a file of the type in `mode` at a path where the volume needs a regular one.
+    fn refuse_special(&self, path: &Path, mode: u32) -> Res<()> {
+        let is_plain = matches!(mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFDIR);
+        match !is_plain && self.volume.needs_regular_file(path) {
+            true => Err(Errno::EPERM),
+            false => Ok(()),
+        }
+    }
+
+    /// The same for the file at `from`, if there is one.
+    fn refuse_special_from(&self, from: &Path, to: &Path) -> Res<()> {
+        self.stat_path(from)
+            .map_or(Ok(()), |st| self.refuse_special(to, st.st_mode))
+    }
+
     /// Gives a new file or directory to whoever asked for it, as a file system would.
     fn give(&self, path: &Path, mode: u32, caller: Caller, is_link: bool) -> Res<()> {
         let c = cstr(path)?;

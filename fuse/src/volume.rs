@@ -219,6 +219,12 @@ pub trait Volume: Send + Sync + 'static {
     /// Returns whether the path is kept for a virtual file, whether or not it is there now.
     fn is_virtual_name(&self, path: &Path) -> bool;
 
+    /// Returns whether the volume opens this path itself, so that no link, pipe or device may be
+    /// there.
+    fn needs_regular_file(&self, _path: &Path) -> bool {
+        false
+    }
+
     /// Returns whether a name that stands for nothing may become that of a virtual file.
     fn may_appear(&self, _path: &Path) -> bool {
         false

@@ -376,7 +376,37 @@ fn every_make_target_and_script_in_the_manual_exists() {
 }
 
 /// What `docs/limits.md` says, and where the code says it.
-const LIMITS: [(&str, &str, &str); 18] = [
+const LIMITS: &[(&str, &str, &str)] = &[
+    (
+        "200 connections a second",
+        "net/rate.rs",
+        "FAILURES_PER_SECOND: u32 = 200;",
+    ),
+    (
+        "128 KiB of headers",
+        "http/connection.rs",
+        "MAX_HEAD_LEN: usize = 128 << 10;",
+    ),
+    (
+        "32 KiB from all but nodes",
+        "http/connection.rs",
+        "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
+    ),
+    (
+        "pauses for 60 s",
+        "http/limits.rs",
+        "STALL: Duration = Duration::from_secs(60);",
+    ),
+    (
+        "1000 bytes a second",
+        "http/limits/body.rs",
+        "TIME_PER_BYTE: Duration = Duration::from_millis(1);",
+    ),
+    (
+        "256 MiB for all bodies",
+        "http/limits.rs",
+        "MAX_BUFFERED_LEN: usize = 256 << 20;",
+    ),
     (
         "3072 of the port",
         "http/server.rs",

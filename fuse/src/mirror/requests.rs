@@ -160,6 +160,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let made = s.node(parent).and_then(|p| {
             let path = p.child(name);
             s.refuse_virtual(&path)?;
+            s.refuse_special(&path, mode)?;
             let make = || {
                 let c = cstr(&path)?;
                 // SAFETY: `c` is NUL-terminated and lives through the call.
@@ -237,6 +238,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let made = s.node(parent).and_then(|p| {
             let path = p.child(link_name);
             s.refuse_virtual(&path)?;
+            s.refuse_special(&path, libc::S_IFLNK)?;
             let (t, c) = (cstr(target)?, cstr(&path)?);
             // SAFETY: both strings are NUL-terminated and live through the call.
             check(unsafe { libc::symlinkat(t.as_ptr(), s.root.as_raw_fd(), c.as_ptr()) })?;
@@ -258,8 +260,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let s = &self.shared;
         let result = s.node(parent).and_then(|a| {
-            let b = s.node(newparent)?;
-            s.rename(&a.child(name), &b.child(newname), flags.bits(), caller(req))
+            let (from, to) = (a.child(name), s.node(newparent)?.child(newname));
+            s.refuse_special_from(&from, &to)?;
+            if flags.bits() & libc::RENAME_EXCHANGE != 0 {
+                s.refuse_special_from(&to, &from)?;
+            }
+            s.rename(&from, &to, flags.bits(), caller(req))
         });
         done(reply, result);
     }
@@ -279,6 +285,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                 return Err(Errno::EPERM);
             }
             s.refuse_virtual(&to)?;
+            s.refuse_special_from(&from, &to)?;
             s.with_before(
                 &Op::Link {
                     from: &from,

@@ -490,6 +490,9 @@ impl Db {
         if pages.page_count() > 0 && inner.replica_wal.is_some() {
             return self.install_in_wal(inner, pages);
         }
+        if inner.page_count == 0 {
+            self.refuse_special_files()?;
+        }
         let written = if pages.page_count() == 0 {
             self.remove_files(inner)
         } else {
@@ -559,6 +562,7 @@ impl Db {
 
     /// Renames a finished file to the database's name; whatever was there is forgotten or kept aside.
     pub(super) fn put_in_place(&self, tmp: &std::path::Path) -> Result<(), DbError> {
+        self.refuse_special_files()?;
         let main = &self.paths.main;
         if let Some(dir) = main.parent() {
             self.make_dirs(dir)?;

@@ -18,7 +18,20 @@ fn is_made(dir: &Path) -> bool {
     rustix::fs::lgetxattr(dir, MADE, &mut [0u8; 1]).is_ok()
 }
 
+/// Fails if the name of a database leads to a link, a pipe or a device.
+pub(super) fn refuse_special_files(files: &Path, relative: &Path) -> Result<(), DbError> {
+    match super::paths::special_file_on(files, relative) {
+        Some(path) => Err(DbError::SpecialFile { path }),
+        None => Ok(()),
+    }
+}
+
 impl Db {
+    /// The same for this database. Programs can take its names while it is removed.
+    pub(super) fn refuse_special_files(&self) -> Result<(), DbError> {
+        refuse_special_files(&self.node.files, &self.paths.relative)
+    }
+
     /// Makes directories, and tells the kernel of each new one.
     pub(super) fn make_dirs(&self, dir: &Path) -> Result<(), DbError> {
         if dir.is_dir() {

@@ -55,6 +55,12 @@ pub enum DbError {
         /// In which file.
         path: PathBuf,
     },
+    /// The name of a database leads to a link, a pipe or a device.
+    #[error("{} is a link or not a regular file, and a database needs its name: move it away", path.display())]
+    SpecialFile {
+        /// What is in the way.
+        path: PathBuf,
+    },
     /// A borrower cannot send a transaction to the primary.
     #[error(
         "{}: a transaction that {why} cannot be sent to the primary: run it there",

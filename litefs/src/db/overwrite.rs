@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::capture_wal::read_full;
@@ -39,6 +40,7 @@ impl Db {
     fn open_main(&self) -> Result<File, DbError> {
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(false);
+        how.custom_flags(libc::O_NOFOLLOW);
         how.open(&self.paths.main)
             .map_err(DbError::io("write", &self.paths.main))
     }

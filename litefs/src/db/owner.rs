@@ -2,9 +2,9 @@
 //!
 //! Programs that are not root must be able to write these files once their node is the primary.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 /// Creates the directory that the mount shows. With `is_shared` every user may write there, as in
@@ -18,7 +18,19 @@ pub(crate) fn create_root(files: &Path, is_shared: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a companion of a database, open in the mount, the database's owner and mode, as SQLite does.
+/// Creates a directory that only the node's user may enter. One that exists keeps its mode.
+pub(crate) fn create_private(dir: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(dir.parent().unwrap_or(dir))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Says whether every user can reach and write the directory that the mount shows.
+pub(crate) fn can_bypass_mount(files: &Path) -> bool {
+    let allows = |dir: &Path, right| dir.metadata().is_ok_and(|dir| dir.mode() & right != 0);
+    allows(files, libc::S_IWOTH) && files.ancestors().all(|dir| allows(dir, libc::S_IXOTH))
+}
+
+/// Gives a database's companion, open in the mount, the database's owner and mode, as SQLite does.
 pub(super) fn as_database(companion: &File, main: &Path) -> io::Result<()> {
     let main = main.metadata()?;
     give(companion, &main, main.mode() & 0o777)

@@ -45,3 +45,22 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     s.push(suffix);
     s.into()
 }
+
+/// Returns a link, pipe or device among a database's files or the directories above them.
+///
+/// Names come from other nodes and from clients. A link would lead the node's writes out of the
+/// data directory, and opening a pipe would wait for its other end.
+#[must_use]
+pub fn special_file_on(files: &Path, relative: &Path) -> Option<PathBuf> {
+    // From the top down, so that no link is followed.
+    let way = relative.iter().scan(files.to_owned(), |path, part| {
+        path.push(part);
+        Some(path.clone())
+    });
+    let companions =
+        ["-wal", "-shm", "-journal"].map(|end| with_suffix(&files.join(relative), end));
+    way.chain(companions).find(|path| {
+        path.symlink_metadata()
+            .is_ok_and(|m| !m.is_file() && !m.is_dir())
+    })
+}

@@ -11,7 +11,7 @@ use crate::security::{Role, Token};
 
 /// What a route asks of its caller. Nodes of the cluster may use every route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
+pub(super) enum Need {
     /// Any token, or any process of this machine. The route shows no content of a database.
     Observer,
     /// The same, or a removed node: it learns of its removal here.
@@ -25,7 +25,7 @@ enum Need {
     NodeOrRemoved,
 }
 
-const ROUTES: &[(&str, &str, Need)] = &[
+pub(super) const ROUTES: &[(&str, &str, Need)] = &[
     ("GET", "/info", Need::Observer),
     ("GET", "/events", Need::Observer),
     ("GET", "/metrics", Need::Observer),

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{DefaultBodyLimit, Query, Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
@@ -39,8 +39,6 @@ use super::error::NodeError;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
 use crate::net::Dialer;
 
-/// Most bytes of one message of Raft's: it carries membership and settings, no data.
-const MAX_RAFT_LEN: usize = 8 << 20;
 /// How long the primary has for a request that is passed on to it: a handoff may be part of it.
 const RELAY: Duration = Duration::from_secs(30);
 
@@ -272,7 +270,6 @@ pub fn router(node: Node, dialer: Dialer) -> Router {
         .route("/v1/cluster/accepted", post(accepted))
         .route("/promote", post(promote))
         .merge(for_primary)
-        .layer(DefaultBodyLimit::max(MAX_RAFT_LEN))
         .with_state(node)
 }
 

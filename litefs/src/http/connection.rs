@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
+use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use hyper::Request;
@@ -15,17 +16,21 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tower_service::Service as _;
 
+use super::limits::Limits;
 use super::{Forwarded, NodeError, access};
-use crate::net::{Admitted, Lobby, Origin, Seat, Slot, admit};
+use crate::net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
 use crate::security::Security;
 
 /// A proxy takes 200 headers from a client, and adds some.
 const MAX_HEADERS: usize = 256;
+/// Bounds the head of a request. A proxy takes 64 KiB from a client, and adds some.
+const MAX_HEAD_LEN: usize = 128 << 10;
+/// The same for a connection that is known not to be a node's.
+const MAX_CLIENT_HEAD_LEN: usize = 32 << 10;
 /// A client has so long for its handshake, and again for the line and headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests at a time on one connection of HTTP/2.
@@ -41,25 +46,58 @@ pub(super) struct Connections {
     pub(super) forwarding: Arc<Semaphore>,
     pub(super) security: Option<Arc<Security>>,
     pub(super) lobby: Lobby,
+    pub(super) guards: Guards,
     pub(super) closing: CancellationToken,
 }
 
-/// The other end of one connection.
+/// What keeps one client from crowding out the others.
+#[derive(Default)]
+pub(super) struct Guards {
+    strangers: Strangers,
+    of_clients: Limits,
+    of_nodes: Limits,
+}
+
+/// What one connection holds.
 struct Client {
-    origin: Origin,
     slot: Mutex<Slot>,
     /// Its place in the lobby, until a request of it is allowed.
     seat: Mutex<Option<Seat>>,
+    /// Ends the connection at once.
+    cut_off: CancellationToken,
+}
+
+impl Client {
+    fn new(slot: Slot, lobby: Option<&Lobby>) -> Arc<Client> {
+        let cut_off = CancellationToken::new();
+        Arc::new(Client {
+            slot: Mutex::new(slot),
+            seat: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
+            cut_off,
+        })
+    }
 }
 
 impl Connections {
     /// Serves a client of the port.
     pub(super) async fn serve_tcp(self: Arc<Self>, slot: Slot, tcp: TcpStream, from: SocketAddr) {
-        let evicted = CancellationToken::new();
-        let seat = self.is_guarded().then(|| self.lobby.enter(evicted.clone()));
-        evicted
-            .run_until_cancelled(self.admit_and_serve(slot, seat, tcp, from))
-            .await;
+        let strangers = &self.guards.strangers;
+        if strangers.is_barred(from.ip(), Instant::now()) {
+            return;
+        }
+        let client = Client::new(slot, self.is_guarded().then_some(&self.lobby));
+        let serving = self.admit_and_serve(&client, tcp, from);
+        client.cut_off.run_until_cancelled(serving).await;
+        if client.seat.lock().is_some() {
+            strangers.note_failure(from.ip(), Instant::now());
+        }
+    }
+
+    /// Serves a client of the Unix socket.
+    pub(super) async fn serve_local(self: Arc<Self>, slot: Slot, unix: UnixStream) {
+        let client = Client::new(slot, None);
+        let serving = self.serve(client.clone(), admit_local(unix));
+        client.cut_off.run_until_cancelled(serving).await;
     }
 
     fn is_guarded(&self) -> bool {
@@ -69,9 +107,8 @@ impl Connections {
     }
 
     async fn admit_and_serve(
-        self: Arc<Self>,
-        slot: Slot,
-        seat: Option<Seat>,
+        self: &Arc<Self>,
+        client: &Arc<Client>,
         tcp: TcpStream,
         from: SocketAddr,
     ) {
@@ -82,23 +119,27 @@ impl Connections {
             () = self.closing.cancelled() => return,
         };
         match admitted {
-            Ok(admitted) => self.serve(slot, seat, admitted).await,
+            Ok(admitted) => {
+                if admitted.origin.is_node() {
+                    self.guards.strangers.note_node(from.ip());
+                }
+                self.serve(client.clone(), admitted).await;
+            }
             // The other end reports the reason. Strangers must not fill this node's log.
             Err(error) => tracing::debug!(%from, %error, "handshake failed"),
         }
     }
 
     /// Answers requests until the connection ends.
-    pub(super) async fn serve(self: Arc<Self>, slot: Slot, seat: Option<Seat>, admitted: Admitted) {
-        let client = Arc::new(Client {
-            origin: admitted.origin,
-            slot: Mutex::new(slot),
-            seat: Mutex::new(seat),
-        });
-        let this = self.clone();
+    async fn serve(self: &Arc<Self>, client: Arc<Client>, admitted: Admitted) {
+        let (this, origin) = (self.clone(), admitted.origin);
+        let max_head_len = match self.is_guarded() && !origin.is_node() {
+            true => MAX_CLIENT_HEAD_LEN,
+            false => MAX_HEAD_LEN,
+        };
         let service = service_fn(move |request| {
-            let (this, client) = (this.clone(), client.clone());
-            async move { Ok::<_, Infallible>(this.answer(&client, request).await) }
+            let (this, client, origin) = (this.clone(), client.clone(), origin.clone());
+            async move { Ok::<_, Infallible>(this.answer(&client, &origin, request).await) }
         });
         let io = TokioIo::new(admitted.stream);
         if admitted.is_http2 {
@@ -113,6 +154,7 @@ impl Connections {
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_TIMEOUT)
                 .max_headers(MAX_HEADERS)
+                .max_buf_size(max_head_len)
                 .serve_connection(io, service)
                 .with_upgrades();
             self.run(http, |http| http.graceful_shutdown()).await;
@@ -133,8 +175,17 @@ impl Connections {
         }
     }
 
-    async fn answer(&self, client: &Client, mut request: Request<Incoming>) -> Response {
-        let Client { origin, slot, seat } = client;
+    async fn answer(
+        &self,
+        client: &Client,
+        origin: &Origin,
+        mut request: Request<Incoming>,
+    ) -> Response {
+        let Client {
+            slot,
+            seat,
+            cut_off,
+        } = client;
         if self.is_guarded()
             && let Err(refusal) = access::check(origin, &mut request)
         {
@@ -145,7 +196,16 @@ impl Connections {
         let response = match forwarded.filter(|forwarded| forwarded.takes(request.headers())) {
             Some(_) if !move_to(&self.forwarding, slot) => no_room(),
             Some(forwarded) => forwarded.handle(request).await,
-            None => self.router.clone().call(request).await.into_response(),
+            None => {
+                let limits = match origin.is_node() {
+                    true => &self.guards.of_nodes,
+                    false => &self.guards.of_clients,
+                };
+                let serving = limits.serve(self.router.clone(), request.map(Body::new), cut_off);
+                serving
+                    .await
+                    .unwrap_or_else(|refusal| as_last(refusal.into_response()))
+            }
         };
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         match origin {

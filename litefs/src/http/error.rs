@@ -60,6 +60,18 @@ pub enum NodeError {
         /// What to do.
         remedy: String,
     },
+    /// The node has as many requests of this kind as it takes.
+    #[error("the node takes at most {0}; nothing of this request was done")]
+    TooMany(String),
+    /// The body is too long.
+    #[error("the body of a request to this route has at most {max_len} bytes")]
+    TooLarge {
+        /// The limit.
+        max_len: usize,
+    },
+    /// The body does not arrive.
+    #[error("the body of the request came too slowly")]
+    TooSlow,
     /// No such endpoint.
     #[error("no such endpoint: {0}")]
     NoEndpoint(String),
@@ -154,6 +166,9 @@ impl NodeError {
             }
             NodeError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
             NodeError::Forbidden { .. } => StatusCode::FORBIDDEN,
+            NodeError::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
+            NodeError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            NodeError::TooSlow => StatusCode::REQUEST_TIMEOUT,
             NodeError::InUse(_) => StatusCode::LOCKED,
             NodeError::UpgradeRequired => StatusCode::UPGRADE_REQUIRED,
             NodeError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
@@ -210,7 +225,10 @@ impl NodeError {
             NodeError::UpgradeRequired => {
                 "it is for litefs nodes; a proxy in between must pass upgrades on".to_owned()
             }
-            NodeError::InUse(_) | NodeError::NotReady(_) => "try again in a moment".to_owned(),
+            NodeError::TooLarge { .. } | NodeError::TooSlow => "see docs/limits.md".to_owned(),
+            NodeError::InUse(_) | NodeError::NotReady(_) | NodeError::TooMany(_) => {
+                "try again in a moment".to_owned()
+            }
             NodeError::Io { .. } => {
                 "see this node's log and the free space of its data directory".to_owned()
             }
@@ -236,6 +254,9 @@ impl IntoResponse for NodeError {
             response
                 .headers_mut()
                 .insert(header::WWW_AUTHENTICATE, scheme);
+        }
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
         }
         if status == StatusCode::UPGRADE_REQUIRED {
             let protocol = HeaderValue::from_static(PROTOCOL);

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::extract::{Query, State};
 use axum::routing::post;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
@@ -21,9 +21,6 @@ use serde::{Deserialize, Serialize};
 use super::error::NodeError;
 use super::server::blocking;
 use crate::replication::DbName;
-
-/// More than a transaction that may wait for other nodes, with what LTX adds.
-const MAX_TX_LEN: usize = 80 << 20;
 
 /// Answer of `POST /halt`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +79,6 @@ pub fn router(node: Node) -> Router {
     Router::new()
         .route("/halt", post(lend).delete(take_back))
         .route("/tx", post(commit))
-        .layer(DefaultBodyLimit::max(MAX_TX_LEN))
         .with_state(node)
 }
 

@@ -8,6 +8,7 @@ mod credentials;
 pub mod error;
 pub mod events;
 pub mod info;
+mod limits;
 pub mod loans;
 pub mod lost;
 pub mod metrics;

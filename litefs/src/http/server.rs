@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, BodyDataStream, Bytes};
-use axum::extract::{Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -35,13 +35,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::RELAYED;
 use super::cluster::relay_with;
-use super::connection::Connections;
+use super::connection::{Connections, Guards};
 use super::error::NodeError;
 use super::events::{self, Event};
 use super::metrics::{MetricKind, MetricsText};
 use super::stream::{TAKEOVER, accept};
 use crate::ltx::Pos;
-use crate::net::{Clients, Dialer, Lobby, LocalClients, admit_local};
+use crate::net::{Clients, Dialer, Lobby, LocalClients};
 use crate::replication::DbName;
 use crate::replication::send::Sender;
 
@@ -209,7 +209,9 @@ impl Server {
         let mut clients = Clients::new(listener, slots);
         let shared = Arc::new(Connections {
             lobby: Lobby::new(MAX_UNPROVED),
-            router,
+            guards: Guards::default(),
+            // `limits` has bounded the bodies.
+            router: router.layer(DefaultBodyLimit::disable()),
             forwarded: self.forwarded.clone(),
             forwarding: Arc::new(Semaphore::new(MAX_FORWARDING)),
             security: self.dialer.security().cloned(),
@@ -224,7 +226,7 @@ impl Server {
                     connections.spawn(shared.clone().serve_tcp(slot, tcp, from));
                 }
                 Some((slot, unix)) = local => {
-                    connections.spawn(shared.clone().serve(slot, None, admit_local(unix)));
+                    connections.spawn(shared.clone().serve_local(slot, unix));
                 }
             }
             while connections.try_join_next().is_some() {}
@@ -359,7 +361,7 @@ async fn import_here(
     let mut body = body.into_data_stream();
     let imported = import_from(server, query, &mut body).await;
     if imported.is_err() && !headers.contains_key(header::EXPECT) {
-        // Who is still sending sees a closed connection instead of the reason.
+        // A client that is still sending would see a closed connection instead of the reason.
         let rest = async {
             let mut left = MAX_DRAINED_LEN;
             while let (Some(Ok(chunk)), true) = (body.next().await, left > 0) {
@@ -400,6 +402,7 @@ async fn import_from(
         if is_wanted.await.is_err() {
             return;
         }
+        let mut body = pin!(body.take_until(chunks_in.closed()));
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map(Some).map_err(io::Error::other);
             if chunks_in.send(chunk).await.is_err() {

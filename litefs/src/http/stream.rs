@@ -44,6 +44,7 @@ pub(super) fn accept(
     }
     let sender = Arc::clone(sender);
     tokio::spawn(async move {
+        let _place = request.extensions().get::<super::limits::Place>().cloned();
         let upgraded = match hyper::upgrade::on(request).await {
             Ok(upgraded) => upgraded,
             Err(error) => {

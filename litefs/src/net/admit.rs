@@ -29,6 +29,14 @@ pub enum Origin {
     Tls(Arc<Session>),
 }
 
+impl Origin {
+    /// Says whether the other end has the certificate of a node that was not removed.
+    #[must_use]
+    pub fn is_node(&self) -> bool {
+        matches!(self, Origin::Tls(session) if session.is_node() && !session.is_removed())
+    }
+}
+
 /// A connection that is ready for HTTP.
 pub struct Admitted {
     /// The connection.

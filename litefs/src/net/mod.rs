@@ -11,6 +11,7 @@ mod listen;
 mod lobby;
 mod local;
 mod pool;
+mod rate;
 mod stream;
 
 pub use admit::{Admitted, Origin, admit, admit_local, begins_with_http2};
@@ -19,4 +20,5 @@ pub use listen::{Clients, Slot, listen};
 pub use lobby::{Lobby, Seat};
 pub use local::LocalClients;
 pub use pool::{NODE_IDLE, Pool};
+pub use rate::{Rate, Strangers};
 pub use stream::{Stream, tune};

@@ -22,7 +22,6 @@ use crate::http::{
 use crate::ltx::Pos;
 use crate::replication::replicas::Replicas;
 use crate::replication::{DbName, Sink};
-use crate::sqlite::header::{DB_HEADER_LEN, DbHeader};
 use crate::store::chain;
 
 /// How long an import or export waits for a lock of SQLite's.
@@ -90,7 +89,7 @@ fn wait_for_writer(looks: i32) -> bool {
 const MAX_PART_LEN: usize = 255 - "-journal".len();
 
 /// Refuses names under which no database would be found.
-fn check_name(name: &DbName, target: &std::path::Path) -> Result<(), NodeError> {
+fn check_name(name: &DbName, files: &std::path::Path) -> Result<(), NodeError> {
     let is_of = |suffix| name.as_str().ends_with(suffix);
     let why = if ["-wal", "-shm", "-journal"].into_iter().any(is_of) {
         "files with this suffix belong to another database"
@@ -102,7 +101,9 @@ fn check_name(name: &DbName, target: &std::path::Path) -> Result<(), NodeError> 
         .any(|part| part.len() > MAX_PART_LEN)
     {
         "a part of it is longer than 247 bytes, and SQLite adds 8 for its journal"
-    } else if target.is_dir() {
+    } else if crate::db::paths::special_file_on(files, name.as_str().as_ref()).is_some() {
+        "a link, a pipe or a device has this name, or a part of it"
+    } else if files.join(name.as_str()).is_dir() {
         "it is a directory"
     } else {
         return Ok(());
@@ -267,15 +268,10 @@ impl NodeApi for Api {
             why,
         };
         let target = self.mount.join(name.as_str());
-        check_name(name, &target)?;
+        check_name(name, &self.ports.node.files)?;
         let (path, mut file) = self.tmp()?;
         let _remove = Remove(path.clone());
-        std::io::copy(bytes, &mut file).map_err(io)?;
-        let mut head = [0; DB_HEADER_LEN];
-        file.read_exact_at(&mut head, 0)
-            .map_err(|_| bad("it is shorter than a header".into()))?;
-        let header =
-            DbHeader::parse(&head).ok_or_else(|| bad("it is not a SQLite database".into()))?;
+        let header = super::upload::receive(name, bytes, &mut file)?;
         if header.is_wal() {
             // It comes without its WAL; read as it is. The copy takes the journal mode of its destination.
             file.seek(SeekFrom::Start(18))

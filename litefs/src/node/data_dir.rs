@@ -64,7 +64,7 @@ impl DataDir {
             root: root.to_owned(),
         };
         for path in [dir.files(), dir.metas(), dir.tmp()] {
-            fs::create_dir_all(&path)
+            crate::db::owner::create_private(&path)
                 .with_context(|| format!("create directory {} (in data.dir)", path.display()))?;
         }
         for entry in fs::read_dir(dir.tmp())?.filter_map(Result::ok) {

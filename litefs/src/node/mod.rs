@@ -19,6 +19,7 @@ mod members;
 mod metrics;
 mod peers;
 mod ports;
+mod privileges;
 mod promotion;
 mod proxied;
 mod quorum;
@@ -29,6 +30,7 @@ mod security;
 mod sim;
 mod status;
 mod upkeep;
+mod upload;
 mod waits;
 mod witness;
 
@@ -80,6 +82,9 @@ const STATIC_EPOCH: u64 = 1;
 pub fn run(config: Resolved) -> anyhow::Result<i32> {
     // SAFETY: the process has one thread until the runtime is built.
     let secrets = unsafe { security::read(&config) }?;
+    if let Err(error) = privileges::drop_unneeded(!config.exec.is_empty()) {
+        tracing::warn!(%error, "cannot drop the capabilities that the node does not need");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(2)
@@ -477,9 +482,19 @@ fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
         original::adopt(dir, is_shared)?;
     }
     let root = original::data_root(dir)?;
+    if !config.fuse.dir.starts_with(&root) {
+        crate::db::owner::create_private(&root)
+            .with_context(|| format!("create directory {} (data.dir)", root.display()))?;
+    }
     let files = root.join("files");
     crate::db::owner::create_root(&files, is_shared)
         .with_context(|| format!("create directory {} (in data.dir)", files.display()))?;
+    if crate::db::owner::can_bypass_mount(&files) {
+        tracing::warn!(
+            "every user can change the databases' files past the mount: run `chmod 700 {}`",
+            root.display()
+        );
+    }
     DataDir::open(&root)
 }
 

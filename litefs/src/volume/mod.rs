@@ -391,6 +391,13 @@ impl fuse::Volume for LiteVolume {
         }
     }
 
+    fn needs_regular_file(&self, path: &Path) -> bool {
+        match Role::of(path) {
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => self.owner(&main).is_some(),
+            Role::Main => false,
+        }
+    }
+
     fn is_virtual_name(&self, path: &Path) -> bool {
         path == Path::new(".primary")
             || path == Path::new(".lag")

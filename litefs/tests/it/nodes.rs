@@ -287,7 +287,7 @@ fn a_replica_that_cannot_take_a_database_asks_ever_less_often() {
         replica.log().contains("db=x.db failures=5")
     });
     let log = replica.log();
-    assert!(log.contains("other than a regular file"), "{log}");
+    assert!(log.contains("not a regular file"), "{log}");
     fs::remove_file(replica.data().join("files/x.db")).unwrap();
     assert_same(&primary, &replica, "x.db");
 }

@@ -18,8 +18,8 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::clock::wall_ms;
 use crate::http::Forwarded;
-use crate::http::connection::Connections;
-use crate::net::{Clients, Dialer, Lobby, LocalClients, admit_local};
+use crate::http::connection::{Connections, Guards};
+use crate::net::{Clients, Dialer, Lobby, LocalClients};
 use crate::security::{Identity, Keys, Secrets, Security, Tokens, trusting};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -88,6 +88,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
     let local = LocalClients::beside(&listener, &Dialer::of_node(security.clone())).unwrap();
     let shared = Arc::new(Connections {
         lobby: Lobby::new(LOBBY),
+        guards: Guards::default(),
         router: axum::Router::new().fallback(async || ()),
         forwarded: Some(Arc::new(Program)),
         forwarding: Arc::new(Semaphore::new(100)),
@@ -98,7 +99,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
     tokio::spawn(async move {
         while let Some(local) = &local {
             let (slot, unix) = local.next().await;
-            tokio::spawn(of_socket.clone().serve(slot, None, admit_local(unix)));
+            tokio::spawn(of_socket.clone().serve_local(slot, unix));
         }
     });
     let mut clients = Clients::new(listener, Arc::new(Semaphore::new(1000)));

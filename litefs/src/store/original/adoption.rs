@@ -86,6 +86,7 @@ pub(crate) fn adopt(root: &Path, is_shared: bool) -> Result<(), Error> {
 }
 
 fn build(root: &Path, new: &Path, is_shared: bool) -> Result<(), Error> {
+    owner::create_private(new).map_err(Error::io("create", new))?;
     let files = new.join("files");
     owner::create_root(&files, is_shared).map_err(Error::io("create", &files))?;
     // Read first, so that `data_root` notices a LiteFS that writes during the copy.
