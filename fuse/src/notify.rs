@@ -73,6 +73,9 @@ impl Invalidator {
             return;
         };
         self.send(|n| n.inval_entry(INodeNo(parent), name));
+        // That keeps the directory's cached listing if the name was never looked up
+        // (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
+        self.send(|n| n.inval_inode(INodeNo(parent), 0, 0));
     }
 
     /// Forgets the attributes of a file.

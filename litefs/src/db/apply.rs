@@ -666,6 +666,23 @@ impl Db {
         gate.handle_count = gate.handle_count.saturating_sub(1);
     }
 
+    /// Copies a replica's commits into its database file, as far as readers allow. Tools that copy
+    /// that file alone then get them too.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn checkpoint_idle(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.inner.try_lock() else {
+            return Ok(());
+        };
+        let Some(wal) = inner.replica_wal.as_mut().filter(|wal| !wal.is_in_file()) else {
+            return Ok(());
+        };
+        let copied = wal.checkpoint(&self.paths);
+        inner.synced = None;
+        copied.map(drop)
+    }
+
     /// Ends the serving through a WAL when nobody has the database open. Returns whether it is ended.
     ///
     /// # Errors

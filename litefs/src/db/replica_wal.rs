@@ -435,7 +435,8 @@ impl ReplicaWal {
     ) -> Result<WalIndexHeader, DbError> {
         let page_count = pages.page_count();
         let io = || DbError::io("write", &paths.wal);
-        if self.header.mx_frame > 0 && self.index.backfill() == self.header.mx_frame {
+        // A reset takes two syncs, so a short WAL goes on after a checkpoint.
+        if self.header.mx_frame >= CHECKPOINT_FRAMES && self.is_in_file() {
             self.restart_if_unread().map_err(io())?;
         }
         let page_size = self.wal_header.page_size;
@@ -505,7 +506,27 @@ impl ReplicaWal {
         Ok(())
     }
 
+    /// Returns whether the database file has all frames.
+    pub(super) fn is_in_file(&self) -> bool {
+        self.index.backfill() == self.header.mx_frame
+    }
+
+    /// A reader that may not write the wal-index needs a read mark that is set. Any mark up to the
+    /// last frame will do (`walTryBeginRead` in wal.c).
+    fn offer_read_mark(&mut self) -> io::Result<()> {
+        let range = shm_lock::READ[1];
+        if self.index.read_mark(1) == READ_MARK_UNUSED
+            && self.held_off.is_none()
+            && self.locks().try_write(range)?
+        {
+            self.index.set_read_mark(1, self.header.mx_frame);
+            self.locks().unlock(range)?;
+        }
+        Ok(())
+    }
+
     fn publish(&mut self, header: WalIndexHeader) -> io::Result<()> {
+        self.offer_read_mark()?;
         self.index.publish(&header).map_err(io::Error::other)?;
         self.header = header;
         Ok(())

@@ -98,7 +98,7 @@ pub(super) fn run(
             if last_seen.get(db.name()) == Some(&pos) {
                 db.release_buffers();
                 db.log().close_files();
-                if let Err(error) = db.sync_idle() {
+                if let Err(error) = db.checkpoint_idle().and(db.sync_idle()) {
                     tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync an idle database");
                 }
             } else {

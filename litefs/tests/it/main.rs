@@ -38,6 +38,7 @@ mod programs;
 mod proxy;
 mod recovery;
 mod removed;
+mod replica_files;
 mod roles;
 mod scale;
 mod security;
