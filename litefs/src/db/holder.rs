@@ -276,8 +276,17 @@ impl Db {
         for name in &names {
             self.node.invalidate_name(name);
         }
+        *self.cut_off_at.lock() = replaced.is_ok().then(Instant::now);
         self.is_cutting_off.store(false, Ordering::Release);
         replaced
+    }
+
+    /// Returns whether programs were just cut off, and writes are not revoked yet. A program that
+    /// opened the database now would take its lock again (INV-FENCE-1).
+    #[must_use]
+    pub fn is_closed_to_programs(&self) -> bool {
+        self.is_cutting_off.load(Ordering::Acquire)
+            || (self.cut_off_at.lock()).is_some_and(|at| at.elapsed() < REVOCATION)
     }
 
     fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
@@ -292,6 +301,8 @@ impl Db {
     }
 }
 
+/// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
+const REVOCATION: Duration = Duration::from_secs(2);
 /// How long the last close of a file may take to be told of after the file was removed.
 const CLOSES: Duration = Duration::from_millis(500);
 

@@ -384,6 +384,8 @@ pub struct Db {
     is_lent: AtomicBool,
     /// Copies are taking the places of its files (`holder`).
     is_cutting_off: AtomicBool,
+    /// When that ended, until writes are revoked.
+    cut_off_at: Mutex<Option<std::time::Instant>>,
     /// The WAL whose name was removed last.
     removed: Mutex<Option<holder::Removed>>,
     /// When this was opened, in milliseconds since 1970.

@@ -427,6 +427,7 @@ impl Db {
         inner.in_doubt = None;
         inner.synced = None;
         inner.replica_wal = Some(wal);
+        *self.cut_off_at.lock() = None;
         let mut gate = self.gate.lock();
         self.is_primary.store(false, Ordering::Release);
         gate.is_prepared = true;

@@ -735,6 +735,7 @@ impl Election {
     pub(super) fn guard(&self, stop: &std::sync::mpsc::Receiver<()>) {
         use std::sync::mpsc::RecvTimeoutError;
         let node = &self.ports.node;
+        let mut reported_turn = None;
         loop {
             let turn = self.roles.turn();
             let epoch = node.epoch.load(Ordering::Acquire);
@@ -745,7 +746,8 @@ impl Election {
             if is_over() || self.unfenced.load(Ordering::Acquire) && !node.is_primary() {
                 let left = self.roles.demote(turn, Duration::from_millis(100));
                 self.roles.holders.look(&left, &self.roles.data_dir);
-                if !left.is_empty() {
+                let had_left = self.unfenced.swap(!left.is_empty(), Ordering::AcqRel);
+                if !left.is_empty() && reported_turn.replace(turn) != Some(turn) {
                     let names: Vec<&str> = left.iter().map(|db| db.name().as_str()).collect();
                     tracing::error!(
                         databases = names.join(", "),
@@ -753,7 +755,6 @@ impl Election {
                          commits will be kept as diverged transactions"
                     );
                 }
-                let had_left = self.unfenced.swap(!left.is_empty(), Ordering::AcqRel);
                 if had_left && left.is_empty() {
                     // They may have committed since the primary heard where this node is: a new stream begins with that.
                     self.target.send_modify(|_| {});

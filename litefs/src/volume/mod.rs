@@ -542,6 +542,13 @@ impl fuse::Volume for LiteVolume {
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {
                 _ if own => MARK_OWN,
+                Role::Main
+                    if self
+                        .owner(request.path)
+                        .is_some_and(|db| db.is_closed_to_programs()) =>
+                {
+                    return Err(Errno::EIO);
+                }
                 Role::Journal(main) if request.writable => match self.owner(&main) {
                     Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
                     Some(_) => return Err(Errno::EACCES),

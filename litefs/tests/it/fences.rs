@@ -87,6 +87,12 @@ fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
         insert(&other, "after").unwrap();
         // The program still has the old files open.
         wait_for("the node to follow", || {
+            let again = Connection::open(cluster.nodes[old].path(name)).and_then(|db| {
+                db.busy_timeout(std::time::Duration::ZERO)?;
+                db.execute_batch("PRAGMA locking_mode=exclusive")?;
+                insert(&db, "reopened")
+            });
+            again.expect_err("a program that reopens at once gets no lock");
             cluster.nodes[old].pos(name) == cluster.nodes[next].pos(name)
         });
         let reopened = cluster.nodes[old].open(name);
