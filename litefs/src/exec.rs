@@ -14,6 +14,7 @@
 pub mod keeper;
 mod kept;
 mod limits;
+mod primary;
 mod reap;
 mod signals;
 
@@ -120,6 +121,16 @@ struct Current {
     stopping: bool,
     /// The next pause is over at once.
     hurry: bool,
+    /// The entries with `if-primary` may run.
+    has_role: bool,
+    turn: primary::Turn,
+}
+
+impl Current {
+    /// Returns whether no further program may start.
+    fn is_ending(&self) -> bool {
+        self.stopping || self.turn == primary::Turn::Ending
+    }
 }
 
 impl Supervisor {
@@ -196,14 +207,7 @@ impl Supervisor {
     /// Ends whatever the programs have left behind. Blocks for some seconds at most.
     pub fn end_leftovers(&self) {
         let all = std::mem::take(&mut self.shared.current.lock().all);
-        let deadline = Instant::now() + LEFTOVERS;
-        // All at the same time.
-        all.iter().for_each(|program| program.ask_to_end());
-        for program in all {
-            if !program.wait_gone(deadline.saturating_duration_since(Instant::now())) {
-                tracing::warn!("a child process of a program was killed and has not ended");
-            }
-        }
+        end_all(&all);
     }
 
     /// Passes our signals on until the programs end; returns the exit code.
@@ -253,6 +257,18 @@ impl Supervisor {
     }
 }
 
+/// Ends programs and all that they have started. Blocks for some seconds at most.
+fn end_all(all: &[Arc<Kept>]) {
+    let deadline = Instant::now() + LEFTOVERS;
+    // All at the same time.
+    all.iter().for_each(|program| program.ask_to_end());
+    for program in all {
+        if !program.wait_gone(deadline.saturating_duration_since(Instant::now())) {
+            tracing::warn!("a child process of a program was killed and has not ended");
+        }
+    }
+}
+
 /// Whether a signal asks the whole program to end.
 #[must_use]
 pub fn asks_to_stop(signal: Signal) -> bool {
@@ -268,8 +284,18 @@ struct Runner {
 impl Runner {
     fn run_all(&self) -> Progress {
         let commands = &self.programs.commands;
+        let (everywhere, on_primary) =
+            commands.split_at(commands.partition_point(|c| !c.if_primary));
+        match self.run_each(everywhere, on_primary.is_empty()) {
+            Progress::Idle if !on_primary.is_empty() => self.run_in_turns(on_primary),
+            end => end,
+        }
+    }
+
+    /// Runs commands in their order. `has_last` says that they end with the last entry of `exec`.
+    fn run_each(&self, commands: &[ExecCommand], has_last: bool) -> Progress {
         for (index, command) in commands.iter().enumerate() {
-            let is_last = index + 1 == commands.len();
+            let is_last = has_last && index + 1 == commands.len();
             if is_last {
                 (self.programs.after_setup)();
             }
@@ -305,7 +331,7 @@ impl Runner {
                 Err(error) => crate::store::chain(error),
             };
             (self.programs.after_setup)();
-            if self.shared.current.lock().stopping || !(self.programs.outlives)() {
+            if self.shared.current.lock().is_ending() || !(self.programs.outlives)() {
                 return end;
             }
             if began.elapsed() >= STEADY {
@@ -325,10 +351,10 @@ impl Runner {
     /// Waits before a program is started again; returns whether it is to be.
     fn pause(&self, pause: Duration) -> bool {
         let mut current = self.shared.current.lock();
-        let waits = |current: &mut Current| !current.stopping && !current.hurry;
+        let waits = |current: &mut Current| !current.is_ending() && !current.hurry;
         self.shared.news.wait_while_for(&mut current, waits, pause);
         current.hurry = false;
-        !current.stopping
+        !current.is_ending()
     }
 
     /// Runs a program to its end; nothing if we were told to stop before it started.
@@ -339,7 +365,7 @@ impl Runner {
             source: Arc::new(source),
         };
         let mut current = self.shared.current.lock();
-        if current.stopping {
+        if current.is_ending() {
             return Ok(None);
         }
         let kept = Kept::start(command, self.programs.lock.as_ref()).map_err(failed)?;

@@ -116,6 +116,8 @@ pub(crate) struct Proxy {
     pub(crate) debug: Option<Flag>,
     pub(crate) passthrough: Option<Vec<String>>,
     pub(crate) always_forward: Option<Vec<String>>,
+    pub(crate) session_cookies: Option<Vec<String>>,
+    pub(crate) retry_on_primary: Option<Vec<u16>>,
     pub(crate) primary_redirect_timeout: Option<GoDuration>,
     pub(crate) read_timeout: Option<GoDuration>,
     pub(crate) write_timeout: Option<GoDuration>,
@@ -164,6 +166,8 @@ pub(crate) struct ExecLine {
     pub(crate) cmd: String,
     #[serde(deserialize_with = "flag")]
     pub(crate) if_candidate: bool,
+    #[serde(deserialize_with = "flag")]
+    pub(crate) if_primary: bool,
 }
 
 impl File {
@@ -280,6 +284,7 @@ impl<'de> Visitor<'de> for ExecVisitor {
         Ok(Exec(vec![ExecLine {
             cmd: cmd.to_owned(),
             if_candidate: false,
+            if_primary: false,
         }]))
     }
 

@@ -12,7 +12,19 @@ const DEFAULT_MAX_LAG: Duration = Duration::from_secs(10);
 const DEFAULT_REDIRECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_READ_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A balancer has to close an idle connection first. nginx and AWS's ALB keep one for 60 seconds.
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// With `exec.if-primary`, a handoff includes the time that the program takes to end.
+const PRIMARY_ONLY_REDIRECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// PHP, Java servlets, express-session and ASP.NET Core keep sessions on one machine by default.
+const DEFAULT_SESSION_COOKIES: [&str; 4] = [
+    "PHPSESSID",
+    "JSESSIONID",
+    "connect.sid",
+    ".AspNetCore.Session",
+];
+/// Programs answer so to an unknown session, a missing upload, or a write that failed.
+const DEFAULT_RETRY_ON_PRIMARY: [u16; 5] = [400, 401, 403, 404, 500];
 
 /// Section `proxy`, where `proxy.target` is set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +46,12 @@ pub struct Proxy {
     pub passthrough: Vec<PathPattern>,
     /// Paths whose reads go to the primary, too.
     pub always_forward: Vec<PathPattern>,
+    /// Cookies whose sessions live in the primary's program.
+    pub session_cookies: Vec<PathPattern>,
+    /// Statuses of a replica's program after which the primary gets the read.
+    pub retry_on_primary: Vec<u16>,
+    /// Whether the program runs on the primary only (`exec.if-primary`).
+    pub is_primary_only: bool,
     /// How long a request waits for a primary.
     pub primary_redirect_timeout: Duration,
     /// How long a request may take to arrive; `None` for any time.
@@ -100,11 +118,16 @@ impl FromStr for ProxyTarget {
 
 impl Proxy {
     /// Checks the section; nothing without `proxy.target`, as in LiteFS.
-    pub(super) fn from_file(file: file::Proxy) -> Result<Option<Self>, ConfigError> {
+    pub(super) fn from_file(
+        file: file::Proxy,
+        is_primary_only: bool,
+    ) -> Result<Option<Self>, ConfigError> {
         let consistency = consistency(file.consistency.as_deref())?;
         let redirect = redirect(file.redirect.as_deref())?;
         let passthrough = patterns("proxy.passthrough", file.passthrough)?;
         let always_forward = patterns("proxy.always-forward", file.always_forward)?;
+        let session_cookies = session_cookies(file.session_cookies)?;
+        let retry_on_primary = statuses(file.retry_on_primary)?;
         let Some(target) = file.target.filter(|text| !text.is_empty()) else {
             return Ok(None);
         };
@@ -133,6 +156,10 @@ impl Proxy {
         let or = |value: Option<super::duration::GoDuration>, default| {
             value.map_or(Some(default), |value| value.positive())
         };
+        let redirect_timeout = match is_primary_only {
+            true => PRIMARY_ONLY_REDIRECT_TIMEOUT,
+            false => DEFAULT_REDIRECT_TIMEOUT,
+        };
         Ok(Some(Self {
             addr,
             target,
@@ -142,7 +169,10 @@ impl Proxy {
             debug: file.debug.is_some_and(|flag| flag.0),
             passthrough,
             always_forward,
-            primary_redirect_timeout: or(file.primary_redirect_timeout, DEFAULT_REDIRECT_TIMEOUT)
+            session_cookies,
+            retry_on_primary,
+            is_primary_only,
+            primary_redirect_timeout: or(file.primary_redirect_timeout, redirect_timeout)
                 .unwrap_or_default(),
             read_timeout: file.read_timeout.and_then(|value| value.positive()),
             write_timeout: file.write_timeout.and_then(|value| value.positive()),
@@ -196,6 +226,33 @@ fn patterns(
     texts.map(parse).collect()
 }
 
+fn session_cookies(names: Option<Vec<String>>) -> Result<Vec<PathPattern>, ConfigError> {
+    let names = names.unwrap_or_else(|| DEFAULT_SESSION_COOKIES.map(str::to_owned).to_vec());
+    match names
+        .iter()
+        .find(|name| name.is_empty() || name.contains(['=', ';', ',', ' ']))
+    {
+        None => Ok(names.into_iter().map(PathPattern::new).collect()),
+        Some(name) => Err(ConfigError::setting(
+            "proxy.session-cookies",
+            format!("{name:?} is not the name of a cookie"),
+            "write names such as [PHPSESSID, \"shop_*\"], or [] for none",
+        )),
+    }
+}
+
+fn statuses(statuses: Option<Vec<u16>>) -> Result<Vec<u16>, ConfigError> {
+    let statuses = statuses.unwrap_or_else(|| DEFAULT_RETRY_ON_PRIMARY.to_vec());
+    match statuses.iter().find(|status| !(300..600).contains(*status)) {
+        None => Ok(statuses),
+        Some(status) => Err(ConfigError::setting(
+            "proxy.retry-on-primary",
+            format!("{status} is not the status of an error or a redirect"),
+            "write numbers from 300 to 599, or [] for none",
+        )),
+    }
+}
+
 fn databases(names: Option<file::Names>) -> Result<(DatabaseFilter, Option<DbName>), ConfigError> {
     let names = match names {
         None => Vec::new(),
@@ -231,7 +288,7 @@ mod tests {
 
     fn section(text: &str) -> Result<Option<Proxy>, String> {
         let file = file::File::parse(&format!("proxy: {{{text}}}")).map_err(|e| e.to_string())?;
-        Proxy::from_file(file.proxy.unwrap_or_default()).map_err(|e| e.to_string())
+        Proxy::from_file(file.proxy.unwrap_or_default(), false).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -241,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_litefs() {
+    fn defaults_are_those_of_the_manual() {
         let proxy = section("addr: ':8080', target: 'localhost:3000', db: app.db");
         let proxy = proxy.unwrap().unwrap();
         assert_eq!(proxy.addr, ListenAddr::any(8080));
@@ -251,7 +308,7 @@ mod tests {
         assert_eq!(proxy.primary_redirect_timeout, Duration::from_secs(5));
         assert_eq!((proxy.read_timeout, proxy.write_timeout), (None, None));
         assert_eq!(proxy.read_header_timeout, Some(Duration::from_secs(10)));
-        assert_eq!(proxy.idle_timeout, Some(Duration::from_secs(30)));
+        assert_eq!(proxy.idle_timeout, Some(Duration::from_secs(75)));
         assert_eq!(proxy.consistency, Consistency::Session);
         assert_eq!(proxy.wait_timeout, Duration::from_secs(5));
         assert_eq!(proxy.redirect, Redirect::Forward);
@@ -306,6 +363,14 @@ mod tests {
                 "proxy.redirect: `back` is not a way to send writes to the primary: write forward or fly-replay",
             ),
             ("passthrough: ['']", "proxy.passthrough: an empty pattern"),
+            (
+                "session-cookies: ['a=b']",
+                "proxy.session-cookies: \"a=b\" is not",
+            ),
+            (
+                "retry-on-primary: [200]",
+                "proxy.retry-on-primary: 200 is not",
+            ),
         ] {
             let error = section(text).unwrap_err();
             assert!(error.starts_with(want), "{text}: {error}");

@@ -64,6 +64,8 @@ pub struct ExecCommand {
     pub argv: Vec<OsString>,
     /// Run only where the node is a candidate.
     pub if_candidate: bool,
+    /// Run only while the node is the primary. All later commands have this too.
+    pub if_primary: bool,
 }
 
 /// Section `data`.
@@ -223,16 +225,18 @@ impl Resolved {
         let data = Data::from_file(file.data.unwrap_or_default())?;
         let http = Http::from_file(file.http.unwrap_or_default())?;
         let durability = durability(file.durability.as_deref(), file.lease.as_ref())?;
+        let exec = exec_commands(file.exec.unwrap_or_default(), overrides)?;
+        let is_primary_only = exec.iter().any(|command| command.if_primary);
         let mut resolved = Self {
             durability,
             forwards_writes: write_forwarding(file.write_forwarding.as_deref())?,
-            exec: exec_commands(file.exec.unwrap_or_default(), overrides)?,
+            exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), overrides)?,
-            proxy: super::Proxy::from_file(file.proxy.unwrap_or_default())?,
+            proxy: super::Proxy::from_file(file.proxy.unwrap_or_default(), is_primary_only)?,
             security: file.security.map(super::Security::from_file).transpose()?,
             data,
             http,
@@ -577,6 +581,7 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
         let line = file::ExecLine {
             cmd: cmd.to_owned(),
             if_candidate: false,
+            if_primary: false,
         };
         return Ok(vec![exec_command(&line)?]);
     }
@@ -584,7 +589,16 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
         return Ok(vec![ExecCommand {
             argv: overrides.command.clone(),
             if_candidate: false,
+            if_primary: false,
         }]);
+    }
+    let mut from_first = exec.0.iter().skip_while(|line| !line.if_primary);
+    if let Some(line) = from_first.find(|line| !line.if_primary) {
+        return Err(ConfigError::setting(
+            "exec.if-primary",
+            format!("`{}` follows an entry that waits for the role", line.cmd),
+            "move it before that entry, or give it `if-primary: true` too",
+        ));
     }
     exec.0.iter().map(exec_command).collect()
 }
@@ -609,6 +623,7 @@ fn exec_command(line: &file::ExecLine) -> Result<ExecCommand, ConfigError> {
     Ok(ExecCommand {
         argv,
         if_candidate: line.if_candidate,
+        if_primary: line.if_primary,
     })
 }
 

@@ -88,7 +88,8 @@ backup: {url: "https://x"}
         config.exec,
         [ExecCommand {
             argv,
-            if_candidate: false
+            if_candidate: false,
+            if_primary: false,
         }]
     );
     assert_eq!((config.exit_on_error, config.skip_sync), (false, true));
@@ -138,7 +139,8 @@ fn flags_override_the_file() {
         config.exec,
         [ExecCommand {
             argv: overrides.command.clone(),
-            if_candidate: false
+            if_candidate: false,
+            if_primary: false,
         }]
     );
     assert!(config.fuse.debug && config.fuse.skip_unmount);
@@ -306,6 +308,12 @@ fn refusals_say_what_where_and_what_to_do() {
         (
             "lease: {type: static}\nexec: [{if-candidate: true}]",
             "exec: `` names no program: write a command line".to_owned(),
+        ),
+        (
+            "lease: {type: static}\nexec: [{cmd: a, if-primary: true}, {cmd: b}]",
+            "exec.if-primary: `b` follows an entry that waits for the role: move it before that \
+             entry, or give it `if-primary: true` too"
+                .to_owned(),
         ),
     ];
     for (text, want) in table {

@@ -13,6 +13,7 @@ fn sh(script: &str) -> ExecCommand {
     ExecCommand {
         argv: ["sh", "-c", script].map(Into::into).to_vec(),
         if_candidate: false,
+        if_primary: false,
     }
 }
 
@@ -53,6 +54,31 @@ async fn read_fifo(path: &Path) -> String {
         .unwrap()
         .trim()
         .to_owned()
+}
+
+#[tokio::test]
+async fn entries_for_the_primary_run_in_each_turn_and_are_killed_if_they_ignore_term() {
+    let dir = tempfile::tempdir().unwrap();
+    let (started, at) = (fifo(dir.path()), dir.path().display());
+    let if_primary = |script: String| ExecCommand {
+        if_primary: true,
+        ..sh(&script)
+    };
+    let commands = [
+        sh(&format!("echo once >>{at}/log")),
+        if_primary(format!("echo turn >>{at}/log")),
+        if_primary(format!("trap '' TERM; echo $$ >{at}/fifo; exec sleep 600")),
+    ];
+    let supervisor = start(&commands, true);
+    for _ in 0..2 {
+        supervisor.grant_role();
+        let pid = read_fifo(&started).await;
+        supervisor.revoke_role(Duration::from_millis(50));
+        assert!(!Path::new("/proc").join(pid).exists());
+    }
+    assert_eq!(supervisor.shutdown(PATIENCE).await.unwrap(), 0);
+    let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+    assert_eq!(log, "once\nturn\nturn\n");
 }
 
 #[tokio::test]
@@ -100,6 +126,7 @@ async fn a_program_that_does_not_exist_is_named() {
     let command = ExecCommand {
         argv: vec!["/no/such/program".into()],
         if_candidate: false,
+        if_primary: false,
     };
     let error = start(&[command], true).wait().await.unwrap_err();
     assert_eq!(error.to_string(), "start program `/no/such/program`");

@@ -155,6 +155,7 @@ impl Connections {
                 .header_read_timeout(HEADER_TIMEOUT)
                 .max_headers(MAX_HEADERS)
                 .max_buf_size(max_head_len)
+                .preserve_header_case(true)
                 .serve_connection(io, service)
                 .with_upgrades();
             self.run(http, |http| http.graceful_shutdown()).await;

@@ -521,9 +521,10 @@ impl ClusterApi for Cluster {
             let Some((_, leader)) = view.leader else {
                 return Err(NodeError::NotReady("no primary is known".to_owned()));
             };
+            let patience = PROMOTE + election.roles.programs.handoff_delay();
             let handed = election
                 .peers
-                .handoff(&leader.url, election.node_id(), PROMOTE)
+                .handoff(&leader.url, election.node_id(), patience)
                 .await;
             handed.map_err(|error| conflict(format!("{error:#}")))?;
             let deadline = tokio::time::Instant::now() + PROMOTE;

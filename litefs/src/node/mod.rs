@@ -19,6 +19,7 @@ mod members;
 mod metrics;
 mod peers;
 mod ports;
+mod primary_programs;
 mod privileges;
 mod promotion;
 mod proxied;
@@ -256,6 +257,7 @@ async fn run_node(
         ports: ports.clone(),
         data_dir: data_dir.clone(),
         watcher: watcher.clone(),
+        programs: primary_programs::PrimaryPrograms::new(&config.exec),
         changing: Mutex::new(()),
         turns: AtomicU64::new(0),
         holders: Arc::default(),
@@ -302,6 +304,7 @@ async fn run_node(
     let fixed_primary = is_primary.then(|| desk.me.clone());
     let front = crate::proxy::Front::new(
         Arc::new(proxied::Proxied {
+            programs: roles.programs.clone(),
             ports: ports.clone(),
             election: elected.as_ref().map(Elected::election),
             target: target.subscribe(),
@@ -389,7 +392,7 @@ async fn run_node(
     let asking = promotion
         .as_ref()
         .map(tokio::task::JoinHandle::abort_handle);
-    let code = supervise(&config, &mut signals, &ports, &front, programs, promotion).await;
+    let code = supervise(&config, &mut signals, &roles, &front, programs, promotion).await;
     if let Some(asking) = asking {
         asking.abort();
     }
@@ -515,11 +518,12 @@ fn tenure_of(node: &Arc<NodeContext>, elected: Option<&Elected>) -> Tenure {
 async fn supervise(
     config: &Resolved,
     signals: &mut Signals,
-    ports: &Ports,
+    roles: &Roles,
     front: &crate::proxy::Front,
     programs: Programs,
     promotion: Option<tokio::task::JoinHandle<()>>,
 ) -> anyhow::Result<i32> {
+    let ports = &roles.ports;
     let mut ready = ports.ready.subscribe();
     if !config.skip_sync {
         loop {
@@ -544,7 +548,10 @@ async fn supervise(
         }
     }
     let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
-    let end = run_programs(&supervisor, signals, ports).await;
+    let end = tokio::select! {
+        end = run_programs(&supervisor, signals, roles) => end,
+        never = roles.programs.follow(&supervisor, ports.role.subscribe()) => match never {},
+    };
     tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;
     end
 }
@@ -553,14 +560,19 @@ async fn supervise(
 async fn run_programs(
     supervisor: &Supervisor,
     signals: &mut Signals,
-    ports: &Ports,
+    roles: &Roles,
 ) -> anyhow::Result<i32> {
-    let mut role = ports.role.subscribe();
+    let mut role = roles.ports.role.subscribe();
     loop {
         tokio::select! {
             code = supervisor.wait() => return Ok(code?),
             signal = signals.recv() => {
-                if !supervisor.signal(signal) && asks_to_stop(signal) {
+                if asks_to_stop(signal) {
+                    roles.programs.finish_requests().await;
+                }
+                // `shutdown` sends TERM. A second one makes many programs quit without saving.
+                let is_term = signal == rustix::process::Signal::TERM;
+                if !is_term && !supervisor.signal(signal) && asks_to_stop(signal) {
                     return Ok(0);
                 }
                 if asks_to_stop(signal) {

@@ -62,7 +62,8 @@ async fn ask(election: &Election) -> anyhow::Result<Answer> {
     if peers.overview(&leader.url).await?.is_in_setup {
         return Ok(Answer::InSetup);
     }
-    let handed = peers.handoff(&leader.url, me, HANDOFF).await;
+    let patience = HANDOFF + election.roles.programs.handoff_delay();
+    let handed = peers.handoff(&leader.url, me, patience).await;
     if handed.is_err() {
         tokio::time::sleep(RETRY).await;
     }

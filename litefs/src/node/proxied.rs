@@ -9,8 +9,9 @@ use tokio::sync::watch;
 
 use super::election::Election;
 use super::ports::Ports;
+use super::primary_programs::PrimaryPrograms;
 use crate::proxy::token::Standing;
-use crate::proxy::{Primary, ProxyNode, Waiting};
+use crate::proxy::{InFlight, Primary, ProxyNode, Waiting};
 use crate::replication::{Changes, DbName, Sink};
 use crate::store::chain;
 
@@ -19,6 +20,7 @@ const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
+    pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) election: Option<Arc<Election>>,
     /// Whom this node follows: its address.
     pub(super) target: watch::Receiver<Option<String>>,
@@ -30,7 +32,7 @@ impl ProxyNode for Proxied {
     }
 
     fn primary(&self) -> Primary {
-        if self.ports.node.takes_writes() {
+        if self.ports.node.takes_writes() && !self.programs.holds_requests() {
             return Primary::Here;
         }
         // Before a node that gives its role away knows who gets it, its own address may be the last one known.
@@ -89,6 +91,10 @@ impl ProxyNode for Proxied {
             }
             false
         })
+    }
+
+    fn begin_request(&self) -> Option<InFlight> {
+        self.programs.begin_request()
     }
 
     fn lag_ms(&self) -> Option<i64> {

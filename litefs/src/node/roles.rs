@@ -18,6 +18,7 @@ use super::decide::epochs;
 use super::holders::Holders;
 use super::loans::{Borrower, Lender};
 use super::ports::Ports;
+use super::primary_programs::PrimaryPrograms;
 use crate::db::{Db, DbError, NodeContext};
 use crate::parallel;
 use crate::store::chain;
@@ -37,6 +38,7 @@ pub(super) struct Roles {
     pub(super) ports: Arc<Ports>,
     pub(super) data_dir: DataDir,
     pub(super) watcher: Arc<Watcher>,
+    pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) changing: Mutex<()>,
     /// How often this node has become the primary.
     pub(super) turns: AtomicU64,

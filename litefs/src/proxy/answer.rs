@@ -80,23 +80,25 @@ pub(super) fn say(status: StatusCode, error: &str, action: &str) -> Answer {
     answer
 }
 
-/// The request was refused as it stands.
+/// Tells the client that the connection ends after this response. hyper drops the header in HTTP/2.
+pub(super) fn as_last(mut answer: Answer) -> Answer {
+    let close = HeaderValue::from_static("close");
+    answer.headers_mut().insert(header::CONNECTION, close);
+    answer
+}
+
+/// The request was refused as it stands. Nobody knows where the next one would begin.
 pub(super) fn bad_request(what: &str) -> Answer {
-    let mut answer = say(
+    as_last(say(
         StatusCode::BAD_REQUEST,
         what,
         "send a request that follows RFC 9110 and 9112",
-    );
-    // Who sent one such may send its next where no request begins.
-    answer
-        .headers_mut()
-        .insert(header::CONNECTION, HeaderValue::from_static("close"));
-    answer
+    ))
 }
 
 /// The body of the request did not come in whole: the program has seen a request that broke off.
 pub(super) fn bad_body(fault: Fault) -> Answer {
-    let mut answer = match fault {
+    as_last(match fault {
         Fault::Broken => {
             bad_request("the request body is incomplete, or its chunked encoding is invalid")
         }
@@ -105,10 +107,7 @@ pub(super) fn bad_body(fault: Fault) -> Answer {
             "the request took longer to arrive than proxy.read-timeout",
             "send it faster, or in parts",
         ),
-    };
-    let close = HeaderValue::from_static("close");
-    answer.headers_mut().insert(header::CONNECTION, close);
-    answer
+    })
 }
 
 /// Nothing of the request was done.

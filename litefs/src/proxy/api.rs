@@ -49,6 +49,9 @@ pub(super) fn router(positions: Arc<Positions>, nodes: Link) -> Router {
 #[derive(Deserialize)]
 struct PositionsQuery {
     db: Option<String>,
+    /// Asks for all databases if `db` names one that does not exist.
+    #[serde(default)]
+    or_all: bool,
 }
 
 async fn positions_route(
@@ -68,15 +71,16 @@ async fn positions_route(
         [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
         _ => None,
     };
-    let own = confirm::own(&desk.positions, &filter, only.as_ref()).await;
-    let (epoch, token) = own.ok_or_else(|| NodeError::NotPrimary {
+    let own = confirm::own(&desk.positions, &filter, only.as_ref(), query.or_all).await;
+    let (moment, token) = own.ok_or_else(|| NodeError::NotPrimary {
         primary: desk.positions.node.primary_hostname(),
     })?;
     let positions = token
         .iter()
         .map(|(db, seen)| Token::of(db.clone(), *seen).to_text());
     Ok(Json(PositionsReply {
-        epoch,
+        epoch: moment.epoch,
+        moment: Some(moment),
         positions: positions.collect(),
     }))
 }
@@ -179,6 +183,7 @@ fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goa
             let token =
                 Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e.to_string()))?;
             match token.get(db) {
+                _ if token.rest.is_some() => Ok(Goal::Level(Consistency::Strong)),
                 Some(seen) => Ok(Goal::Seen(Token::of(db.clone(), *seen))),
                 None => Err(bad("pos", format!("it has no position for {db}"))),
             }

@@ -8,10 +8,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Sleep;
 
+use super::port::InFlight;
 use super::server::Busy;
 
 /// So much of a request can be sent again.
@@ -212,6 +214,8 @@ pub(super) struct AnswerBody {
     deadline: Option<Pin<Box<Sleep>>>,
     /// The connection is in use until this is dropped.
     busy: Option<Busy>,
+    _in_flight: Option<InFlight>,
+    map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
 }
 
 enum Kind {
@@ -221,9 +225,11 @@ enum Kind {
 
 impl AnswerBody {
     /// What another server sends.
-    pub(super) fn theirs(body: Incoming) -> AnswerBody {
+    pub(super) fn theirs(body: Incoming, in_flight: Option<InFlight>) -> AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
+            _in_flight: in_flight,
+            map_trailers: None,
             deadline: None,
             busy: None,
         }
@@ -234,6 +240,8 @@ impl AnswerBody {
         let text = text.into();
         AnswerBody {
             kind: Kind::Ours((!text.is_empty()).then_some(text)),
+            _in_flight: None,
+            map_trailers: None,
             deadline: None,
             busy: None,
         }
@@ -242,6 +250,12 @@ impl AnswerBody {
     /// Must have gone out by then.
     pub(super) fn until(mut self, deadline: Option<tokio::time::Instant>) -> AnswerBody {
         self.deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
+        self
+    }
+
+    /// Has the trailers rewritten when they come.
+    pub(super) fn map_trailers(mut self, map: fn(&HeaderMap) -> HeaderMap) -> AnswerBody {
+        self.map_trailers = Some(map);
         self
     }
 
@@ -274,7 +288,11 @@ impl Body for AnswerBody {
             Kind::Ours(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Kind::Theirs(body) => Pin::new(body)
                 .poll_frame(cx)
-                .map(|frame| frame.map(|frame| frame.map_err(Into::into))),
+                .map_ok(|frame| match this.map_trailers.zip(frame.trailers_ref()) {
+                    Some((map, trailers)) => Frame::trailers(map(trailers)),
+                    None => frame,
+                })
+                .map_err(Into::into),
         }
     }
 
@@ -288,6 +306,8 @@ impl Body for AnswerBody {
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             Kind::Ours(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            // In HTTP/1.1, a body of known length has no trailers.
+            Kind::Theirs(_) if self.map_trailers.is_some() => SizeHint::default(),
             Kind::Theirs(body) => body.size_hint(),
         }
     }

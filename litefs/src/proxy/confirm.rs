@@ -1,4 +1,4 @@
-//! Asks the primary for its positions, for `strong` and `bounded` reads.
+//! Asks the primary for its positions, for `strong` and `bounded` reads and shortened tokens.
 //!
 //! The answer gives the positions at some moment after the request was sent. A node that has
 //! reached them is at least as fresh as the request. So only this node's clock is needed, and a
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::body::Lent;
 use super::links::{self, Link, SendError};
+use super::moment::Moment;
 use super::port::{Primary, ProxyNode};
 use super::positions::Positions;
 use super::token::{self, Token};
@@ -29,6 +30,8 @@ const KEPT: usize = 64;
 /// How often a question is asked again whose connection broke.
 const TRIES: u32 = 3;
 const MAX_ANSWER_LEN: usize = 32 << 20;
+/// The primary's clock may gain one part in so many on this node's.
+const DRIFT: u32 = 100;
 
 /// What `GET /v1/positions` says.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,6 +40,8 @@ pub(super) struct PositionsReply {
     pub(super) epoch: u64,
     /// Where each database is, each as a token.
     pub(super) positions: Vec<String>,
+    /// When they were listed. Earlier releases do not say it.
+    pub(super) moment: Option<Moment>,
 }
 
 /// Where the primary was, after it was asked.
@@ -44,6 +49,7 @@ pub(super) struct PositionsReply {
 pub(super) struct Evidence {
     pub(super) asked_at: Instant,
     pub(super) token: Arc<Token>,
+    moment: Option<Moment>,
 }
 
 /// Asks the primary about some databases; one question at a time, for all who wait.
@@ -54,6 +60,7 @@ pub(super) struct Confirm {
     path: String,
     filter: DatabaseFilter,
     only: Option<DbName>,
+    or_all: bool,
     last: tokio::sync::Mutex<Option<Evidence>>,
     proof: Mutex<Proof>,
 }
@@ -65,10 +72,37 @@ struct Proof {
     level: Option<Instant>,
     /// What it did not have yet when it was looked at, oldest first.
     open: Vec<Evidence>,
+    /// This node has every commit from before this moment.
+    reached: Option<Moment>,
+    last: Heard,
+}
+
+/// The outcome of the last question.
+#[derive(Default)]
+enum Heard {
+    #[default]
+    NotAsked,
+    Silence,
+    Answer {
+        evidence: Evidence,
+        /// The moment of the first answer that had these positions.
+        same_since: Option<Moment>,
+    },
 }
 
 impl Proof {
     fn add(&mut self, evidence: Evidence) {
+        let same_since = match &self.last {
+            Heard::Answer {
+                evidence: last,
+                same_since,
+            } if last.token == evidence.token => same_since.or(evidence.moment),
+            _ => evidence.moment,
+        };
+        self.last = Heard::Answer {
+            evidence: evidence.clone(),
+            same_since,
+        };
         if self.open.len() == KEPT {
             // Every other one: a long bound can do with few, and a short one with the last.
             let mut keep = false;
@@ -84,6 +118,7 @@ impl Proof {
         let reached = self.open.iter().rposition(|e| positions.has(&e.token));
         if let Some(at) = reached {
             self.level = self.level.max(Some(self.open[at].asked_at));
+            self.reached = self.open[at].moment;
             self.open.drain(..=at);
         }
     }
@@ -110,9 +145,17 @@ impl Confirm {
             path: path_with_query(PATH, "db", &list),
             filter,
             only,
+            or_all: false,
             last: tokio::sync::Mutex::default(),
             proof: Mutex::default(),
         }
+    }
+
+    /// Asks about all databases whenever the primary finds the filter misnamed.
+    pub(super) fn or_all(mut self) -> Confirm {
+        self.path.push_str("&or_all=true");
+        self.or_all = true;
+        self
     }
 
     /// Asks, unless an answer is there to a question that was asked since.
@@ -122,18 +165,32 @@ impl Confirm {
             return Some(last.clone());
         }
         let asked_at = Instant::now();
-        let token = match self.node.primary() {
+        let (moment, token) = match self.node.primary() {
             Primary::Here => {
-                own(&self.positions, &self.filter, self.only.as_ref())
-                    .await?
-                    .1
+                let (moment, token) = own(
+                    &self.positions,
+                    &self.filter,
+                    self.only.as_ref(),
+                    self.or_all,
+                )
+                .await?;
+                (Some(moment), token)
             }
-            Primary::At(url) => tokio::time::timeout(PATIENCE, self.fetch(&url))
-                .await
-                .ok()??,
-            Primary::Unknown => return None,
+            Primary::At(url) => {
+                let Ok(Some(listed)) = tokio::time::timeout(PATIENCE, self.fetch(&url)).await
+                else {
+                    self.proof.lock().last = Heard::Silence;
+                    return None;
+                };
+                listed
+            }
+            Primary::Unknown => {
+                self.proof.lock().last = Heard::Silence;
+                return None;
+            }
         };
         let evidence = Evidence {
+            moment,
             asked_at,
             token: Arc::new(token),
         };
@@ -153,7 +210,41 @@ impl Confirm {
             .is_some_and(|at| now.saturating_duration_since(at) <= bound)
     }
 
-    async fn fetch(&self, url: &str) -> Option<Token> {
+    /// Returns whether this node is known to have every commit from before a moment.
+    pub(super) fn covers(&self, moment: Moment) -> bool {
+        let mut proof = self.proof.lock();
+        if proof.reached < Some(moment) {
+            proof.settle(&self.positions);
+        }
+        proof.reached >= Some(moment)
+    }
+
+    /// Returns a moment by which the primary had these positions, unless the primary is silent.
+    pub(super) fn moment_after(&self, token: &Token) -> Option<Moment> {
+        let Heard::Answer {
+            evidence,
+            same_since,
+        } = &self.proof.lock().last
+        else {
+            return None;
+        };
+        let is_listed = token
+            .iter()
+            .all(|(db, seen)| (evidence.token.get(db)).is_some_and(|there| !seen.is_after(there)));
+        if is_listed {
+            return *same_since;
+        }
+        // The primary read its clock after it was asked, so that clock is at most here by now.
+        let age = evidence.asked_at.elapsed();
+        Some(evidence.moment?.plus(age + age / DRIFT))
+    }
+
+    /// Returns whether the last question got no answer.
+    pub(super) fn is_primary_silent(&self) -> bool {
+        matches!(self.proof.lock().last, Heard::Silence)
+    }
+
+    async fn fetch(&self, url: &str) -> Option<(Option<Moment>, Token)> {
         let authority = links::authority_of(url)?;
         let uri = links::uri(&authority, &self.path.parse().ok()?);
         let mut tries = 0;
@@ -179,30 +270,33 @@ impl Confirm {
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
         }
-        Some(token)
+        token.retain(|db, _| self.filter.matches(db) || self.node.may_come(db));
+        Some((reply.moment, token))
     }
 }
 
-/// Where the databases of this node were at some moment after the call, at which it was primary; and in which tenure.
+/// Lists this node's positions at a moment after the call, if it is the primary then.
 pub(super) async fn own(
     positions: &Positions,
     filter: &DatabaseFilter,
     only: Option<&DbName>,
-) -> Option<(u64, Token)> {
+    or_all: bool,
+) -> Option<(Moment, Token)> {
     if !positions.node.confirm_lease().await {
         return None;
     }
     let epoch = positions.node.tenure()?;
-    let names = positions.names(filter, only);
-    positions.capture(&names).await;
-    let mut token = Token::default();
-    for name in names {
-        if let Some(at) = positions.node.standing(&name) {
-            token.set(name, at.into());
+    let names = || {
+        let found = positions.names(filter, only);
+        match or_all {
+            true => positions.all_if_misnamed(filter, &found).unwrap_or(found),
+            false => found,
         }
-    }
+    };
+    positions.capture(&names()).await;
+    let listed = positions.list(epoch, names);
     // Afterwards: it was the only primary at the moment of the looks.
-    (positions.node.tenure()? == epoch).then_some((epoch, token))
+    (positions.node.tenure()? == epoch).then_some(listed)
 }
 
 /// Reads the `db` of a question.
@@ -246,6 +340,7 @@ mod tests {
         let proved = confirm.ask(Instant::now()).await.unwrap().asked_at;
         let ahead = Evidence {
             asked_at: proved + bound,
+            moment: None,
             token: Arc::new(Token::of(
                 "app.db".parse().unwrap(),
                 FakeNode::standing_at(2, 1).into(),

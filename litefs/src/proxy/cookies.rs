@@ -17,35 +17,71 @@ const NAME: &str = "__txid";
 const MAX_NAMES: u32 = 64;
 /// What a browser may have to send if it has a cookie of each name; some servers take no more than 8 KiB.
 const ROOM: u64 = 4 << 10;
+/// Bytes of a response's head for the token, which stands there twice, and for deleted cookies.
+/// Names and attributes take the rest of 1 KiB. nginx refuses a head above `proxy_buffer_size`,
+/// which is 4 KiB by default.
+const HEAD_ROOM: usize = 860;
 
 /// The tokens that came with a request, with the names of their cookies.
 pub(super) fn tokens(request: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     headers::cookies(request).filter(|(name, _)| name.starts_with(NAME))
 }
 
-/// Gives a browser a token for five minutes, in place of those that came with its request.
-pub(super) fn replace(request: &HeaderMap, answer: &mut HeaderMap, token: &Token, text: &str) {
-    let name = name_of(token, text);
-    let mut add = |name: &str, text: &str, seconds: u32| {
-        let cookie = format!("{name}={text}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax");
-        // Made of a request's header and a token, it can be one.
+/// Takes the tokens out of a request for the program.
+pub(super) fn hide_from_program(request: &mut HeaderMap) {
+    if tokens(request).next().is_none() {
+        return;
+    }
+    let theirs = headers::raw_cookies(request).filter(|pair| !pair.starts_with(NAME.as_bytes()));
+    let theirs = theirs.collect::<Vec<_>>().join(&b"; "[..]);
+    match HeaderValue::try_from(theirs) {
+        Ok(value) if !value.is_empty() => request.insert(header::COOKIE, value),
+        _ => request.remove(header::COOKIE),
+    };
+}
+
+/// Gives a browser a token for five minutes, in place of those that came with its request. If
+/// there is no room to delete them all, later responses delete the others.
+pub(super) fn replace(
+    request: &HeaderMap,
+    answer: &mut HeaderMap,
+    token: &Token,
+    text: &str,
+    is_write: bool,
+) {
+    let name = name_of(token, text, is_write);
+    let mut add = |cookie: String| {
+        // It consists of a request's header and a token, so it is a valid value.
         if let Ok(cookie) = HeaderValue::try_from(cookie) {
             answer.append(header::SET_COOKIE, cookie);
         }
     };
     if !text.is_empty() {
-        add(&name, text, 300);
+        add(format!(
+            "{name}={text}; Path=/; Max-Age=300; HttpOnly; SameSite=Lax"
+        ));
     }
-    let others = tokens(request).filter(|(other, _)| *other != name);
-    for (other, _) in others.take(MAX_NAMES as usize) {
-        add(other, "", 0);
+    let mut room = HEAD_ROOM.saturating_sub(2 * text.len());
+    for (other, _) in tokens(request).filter(|(other, _)| *other != name) {
+        let cookie = format!("{other}=; Path=/; Max-Age=0");
+        if let Some(left) = room.checked_sub("set-cookie: \r\n".len() + cookie.len()) {
+            room = left;
+            add(cookie);
+        }
     }
 }
 
-fn name_of(token: &Token, text: &str) -> String {
+fn name_of(token: &Token, text: &str, is_write: bool) -> String {
     let names = (ROOM / (text.len() as u64).max(1)).clamp(2, MAX_NAMES.into());
     let commits = token
         .iter()
         .fold(0_u64, |sum, (_, seen)| sum.wrapping_add(seen.txid.0));
-    format!("{NAME}_{}", commits % names)
+    let number = match token.rest {
+        None => commits % names,
+        // Such tokens share names by chance. A late read must not replace the cookie of a write.
+        Some(rest) => {
+            commits.wrapping_add(rest.nanos / 1000) % (names / 2) * 2 + u64::from(is_write)
+        }
+    };
+    format!("{NAME}_{number}")
 }

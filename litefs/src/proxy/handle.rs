@@ -8,6 +8,8 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
+//! `detour` has the other reasons for which a read goes to the primary. `issue` makes the token.
+//!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
 //!   resends it only if nothing was listening, or if a node marks it as not seen by its program.
@@ -18,28 +20,33 @@
 //! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
 //!   it. This holds for any order of arrival.
 
+mod detour;
+mod issue;
+
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
-use hyper::header::{self, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::http::uri::{Authority, PathAndQuery};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 
-use super::answer::{Answer, Refusal, bad_body, bad_request, no_primary, outcome_unknown, say};
+use super::answer::{
+    Answer, Refusal, as_last, bad_body, bad_request, no_primary, outcome_unknown, say,
+};
 use super::body::{AnswerBody, Lent};
 use super::confirm::Confirm;
-use super::cookies;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
+use super::health::Health;
 use super::inbound::Inbound;
 use super::level::Consistency;
 use super::links::{self, Link, SendError};
 use super::port::{Primary, ProxyNode};
 use super::positions::Positions;
-use super::rules::{self, Class, classify};
+use super::rules::{self, Class, PathPattern};
 use super::token::Token;
-use super::upgrade;
+use super::{cookies, cors, grpc, sessions, upgrade};
 use crate::config;
 use crate::config::Redirect;
 use crate::mutants::{self, Mutant};
@@ -68,15 +75,30 @@ pub(super) struct Proxy {
     confirm: Confirm,
     target: Link,
     nodes: Link,
+    grpc_target: Link,
+    health: Health,
+    writing_paths: detour::WritingPaths,
+    split_session_warning: Once,
+    wrong_name_warning: Once,
 }
 
 /// What became of a request that this node's program should answer.
 enum Local {
     Answered(Response<Incoming>),
-    /// Nobody answers; this is what to say.
+    /// The program does not answer. The client gets an error, or the primary's response.
     Failed(Answer),
     /// This node is not primary any more, and the program has not seen the request.
     NotPrimary,
+}
+
+/// Why a request goes to this node's program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    Passthrough,
+    /// This node is current enough. The primary could answer too.
+    Current,
+    /// This node is the primary, and has to be so when the request is sent.
+    Primary,
 }
 
 /// What is answered.
@@ -107,20 +129,23 @@ impl Proxy {
                 nodes.clone(),
                 config.databases.clone(),
                 config.only.clone(),
-            ),
+            )
+            .or_all(),
             config,
             positions,
             target: Link::to_target(),
             nodes,
+            grpc_target: Link::to_grpc_target(),
+            health: Health::default(),
+            writing_paths: detour::WritingPaths::default(),
+            split_session_warning: Once::new(),
+            wrong_name_warning: Once::new(),
         }
     }
 
-    /// Asks the primary where it is, if it is another node.
-    pub(super) async fn look_at_primary(&self) {
-        if let Primary::At(_) = self.node.primary() {
-            // Who does not answer is found out by who needs it.
-            let _ = self.confirm.ask(Instant::now()).await;
-        }
+    /// Asks the primary where it is, if it is another node. Returns false if none answers.
+    pub(super) async fn look_at_primary(&self) -> bool {
+        self.node.primary() == Primary::Here || self.confirm.ask(Instant::now()).await.is_some()
     }
 
     /// Answers a client.
@@ -132,23 +157,21 @@ impl Proxy {
         let inbound = Inbound::from_client(request, client, self.config.read_timeout);
         let mut inbound = match inbound {
             Ok(inbound) => inbound,
-            Err(answer) => return *answer,
+            Err(answer) => return as_last(*answer),
         };
         let (method, path, started) = (
             inbound.method.clone(),
             inbound.path.clone(),
             inbound.started,
         );
-        let class = classify(
-            &inbound.method,
-            inbound.path.path(),
-            &self.config.passthrough,
-            &self.config.always_forward,
-        );
-        inbound.is_always_forwarded = rules::may_write(&inbound.method, class);
+        let passthrough = match self.config.is_primary_only {
+            true => &[][..],
+            false => &self.config.passthrough,
+        };
+        let class = self.classify(&mut inbound, passthrough);
         let answer = match class {
             Class::Passthrough => self.pass_through(&mut inbound).await,
-            Class::Health => self.health(),
+            Class::Health => self.health.answer(&self.config, &*self.node).await,
             Class::Read | Class::Write => match self.wishes(&inbound) {
                 Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
                 Ok((token, level)) => self.read(&mut inbound, token, level).await,
@@ -161,14 +184,14 @@ impl Proxy {
                 elapsed_us = started.elapsed().as_micros(), "proxied"
             );
         }
-        self.in_time(answer, started)
+        self.deliver(&inbound, answer)
     }
 
     /// Answers a node, if this one is primary; forwards nothing.
     pub(super) async fn serve_for_node(&self, request: Request<Incoming>) -> Answer {
         let (mut inbound, cluster) = match Inbound::from_node(request, self.config.read_timeout) {
             Ok(inbound) => inbound,
-            Err(answer) => return *answer,
+            Err(answer) => return as_last(*answer),
         };
         if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
             return Refusal::OtherCluster.answer();
@@ -177,22 +200,42 @@ impl Proxy {
             Ok(wishes) => wishes,
             Err(answer) => return *answer,
         };
-        let class = classify(
-            &inbound.method,
-            inbound.path.path(),
-            &[],
-            &self.config.always_forward,
-        );
-        inbound.is_always_forwarded = rules::may_write(&inbound.method, class);
-        let (started, deadline) = (inbound.started, Instant::now() + self.config.wait_timeout);
+        let class = self.classify(&mut inbound, &[]);
+        let deadline = Instant::now() + self.config.wait_timeout;
         let answer = self
             .answer_as_primary(&mut inbound, &token, class, level, deadline)
             .await
             .unwrap_or_else(|| Refusal::NotPrimary.answer());
-        self.in_time(answer, started)
+        match inbound.is_grpc {
+            true => self.deliver(&inbound, grpc::pack(answer)),
+            false => self.deliver(&inbound, answer),
+        }
     }
 
-    fn in_time(&self, answer: Answer, started: Instant) -> Answer {
+    fn classify(&self, inbound: &mut Inbound, passthrough: &[PathPattern]) -> Class {
+        let (method, path) = (&inbound.method, &inbound.path);
+        let class = match rules::classify(
+            method,
+            path.path(),
+            passthrough,
+            &self.config.always_forward,
+        ) {
+            Class::Read if sessions::is_paired(path, &inbound.headers) => Class::Write,
+            class => class,
+        };
+        inbound.is_always_forwarded = rules::may_write(method, class);
+        class
+    }
+
+    /// Completes any response, the program's or the proxy's own.
+    fn deliver(&self, inbound: &Inbound, mut answer: Answer) -> Answer {
+        cors::allow(&inbound.headers, answer.headers_mut());
+        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if !inbound.body.is_done() && !inbound.is_http2 && !is_upgrade {
+            // hyper closes a connection with an unread body. A next request on it would be lost.
+            answer = as_last(answer);
+        }
+        let started = inbound.started;
         match self.config.write_timeout {
             None => answer,
             Some(timeout) => answer.map(|body| body.until(Some((started + timeout).into()))),
@@ -231,6 +274,8 @@ impl Proxy {
                     return Err(Box::new(bad_request(&error)));
                 }
             },
+            // Preflights and the checks of balancers must not depend on a primary.
+            None if inbound.method == Method::OPTIONS => Consistency::Eventual,
             None => headers::cookie(&inbound.headers, CONSISTENCY_COOKIE)
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
@@ -238,28 +283,8 @@ impl Proxy {
         Ok((token, level))
     }
 
-    fn health(&self) -> Answer {
-        let lag = self.node.lag_ms();
-        let limit = self.config.max_lag.map(|limit| limit.as_millis());
-        let is_late = limit
-            .zip(lag)
-            .is_some_and(|(limit, lag)| u128::from(lag.unsigned_abs()) > limit);
-        let text = match (is_late, lag) {
-            (true, Some(lag)) => format!("lag is {lag} ms, more than proxy.max-lag\n"),
-            _ => "OK\n".to_owned(),
-        };
-        let mut answer = Response::new(AnswerBody::ours(text));
-        let headers = answer.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if is_late {
-            *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        }
-        answer
-    }
-
     async fn pass_through(&self, inbound: &mut Inbound) -> Answer {
-        match self.to_target(inbound, false).await {
+        match self.to_target(inbound, Reason::Passthrough).await {
             Local::Answered(answer) => upgrade::pass(inbound, answer, None),
             Local::Failed(answer) => answer,
             Local::NotPrimary => no_primary(false),
@@ -268,6 +293,14 @@ impl Proxy {
 
     async fn read(&self, inbound: &mut Inbound, token: Token, level: Consistency) -> Answer {
         let class = Class::Read;
+        if self.config.is_primary_only {
+            return self.forward(inbound, token, class, level).await;
+        }
+        if self.prefers_primary(inbound)
+            && let Some(answer) = self.detour(inbound).await
+        {
+            return answer;
+        }
         loop {
             let tenure = match self.make_current(inbound.started, &token, level).await {
                 Current::Yes => None,
@@ -296,8 +329,11 @@ impl Proxy {
                 Consistency::Eventual => Current::Yes,
                 _ if mutants::is_on(Mutant::PositionIgnored) => Current::Yes,
                 Consistency::Session => {
+                    if !self.reach_rest(started, token).await {
+                        return Current::No;
+                    }
                     let current = self.wait_for(token).await;
-                    self.positions.show(token).await;
+                    self.positions.show(&self.must_show(token, level)).await;
                     current
                 }
                 Consistency::Bounded(_) | Consistency::Strong
@@ -341,10 +377,27 @@ impl Proxy {
             .unwrap_or(Current::No)
     }
 
+    /// Waits for the databases that a token leaves out (INV-PROXY-6). Returns false if no primary
+    /// says where they are.
+    async fn reach_rest(&self, started: Instant, token: &Token) -> bool {
+        let Some(rest) = token.rest else {
+            return true;
+        };
+        if self.node.tenure() >= Some(rest.epoch) || self.confirm.covers(rest) {
+            return true;
+        }
+        let Some(evidence) = self.confirm.ask(started).await else {
+            return false;
+        };
+        self.positions.reach(&evidence.token).await;
+        true
+    }
+
     /// Makes sure that this node may answer a read as the primary: in the tenure that is returned, and no other.
     async fn lead(&self, token: &Token, level: Consistency) -> Option<u64> {
         let tenure = self.node.tenure()?;
-        if token.is_newer_than(tenure) && !self.positions.has(token) {
+        let lacks_rest = token.rest.is_some_and(|rest| rest.epoch > tenure);
+        if lacks_rest || token.is_newer_than(tenure) && !self.positions.has(token) {
             return None;
         }
         self.positions.show(&self.must_show(token, level)).await;
@@ -356,6 +409,7 @@ impl Proxy {
     fn must_show(&self, token: &Token, level: Consistency) -> Token {
         match level {
             Consistency::Strong | Consistency::Bounded(_) => self.here(token),
+            Consistency::Session if token.rest.is_some() => self.here(token),
             Consistency::Session => token.clone(),
             Consistency::Eventual => Token::default(),
         }
@@ -420,7 +474,7 @@ impl Proxy {
         class: Class,
         level: Consistency,
     ) -> Answer {
-        let is_read = class == Class::Read;
+        let is_behind = class == Class::Read && !self.config.is_primary_only;
         let deadline = Instant::now() + self.config.primary_redirect_timeout;
         loop {
             let changed = self.node.primary_changed();
@@ -446,7 +500,7 @@ impl Proxy {
             }
             let now = Instant::now();
             if now >= deadline {
-                return no_primary(is_read);
+                return no_primary(is_behind);
             }
             if !inbound.body.is_whole() {
                 return say(
@@ -502,11 +556,21 @@ impl Proxy {
         tenure: Option<u64>,
     ) -> Option<Answer> {
         let kind = self.kind(class, level, token);
-        let as_primary = class == Class::Write || tenure.is_some();
-        match self.to_target(inbound, as_primary).await {
+        let reason = match class == Class::Write || tenure.is_some() {
+            true => Reason::Primary,
+            false => Reason::Current,
+        };
+        match self.to_target(inbound, reason).await {
             Local::NotPrimary => None,
             Local::Answered(_) if tenure.is_some() && self.node.tenure() != tenure => None,
-            Local::Answered(answer) => Some(self.finish(inbound, answer, token, kind).await),
+            Local::Answered(answer) => {
+                if reason == Reason::Current
+                    && let Some(second) = self.second_answer(inbound, &answer).await
+                {
+                    return Some(second);
+                }
+                Some(self.finish(inbound, answer, token, kind).await)
+            }
             Local::Failed(answer) => Some(answer),
         }
     }
@@ -551,7 +615,10 @@ impl Proxy {
             .primary_hostname()
             .unwrap_or_else(|| url.to_owned());
         match Refusal::of(&answer) {
-            None => Ok(upgrade::pass(inbound, answer, None)),
+            None => {
+                self.warn_of_split_session(inbound, answer.status());
+                Ok(grpc::unpack(upgrade::pass(inbound, answer, None)))
+            }
             Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
             Some(Refusal::NoProxy) => Ok(say(
                 StatusCode::BAD_GATEWAY,
@@ -593,27 +660,40 @@ impl Proxy {
         asked.await.is_ok_and(|answer| answer.is_ok())
     }
 
-    /// Hands a request to this node's program; with `as_primary` only as long as this node is primary.
-    async fn to_target(&self, inbound: &Inbound, as_primary: bool) -> Local {
+    /// Hands a request to this node's program.
+    async fn to_target(&self, inbound: &mut Inbound, reason: Reason) -> Local {
+        let link = match inbound.is_grpc {
+            true => &self.grpc_target,
+            false => &self.target,
+        };
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
         let mut broken = 0;
         loop {
-            if as_primary
+            let in_flight = self.node.begin_request();
+            if reason == Reason::Primary
                 && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
             {
                 return Local::NotPrimary;
             }
-            let error = match self.target.send(inbound.for_target(target)).await {
+            let error = match link.send(inbound.for_target(target)).await {
                 Ok(mut answer) => {
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
+                    if let Some(in_flight) = in_flight {
+                        answer.extensions_mut().insert(in_flight);
+                    }
                     return Local::Answered(answer);
                 }
                 Err(error) => error,
             };
             match &error {
                 SendError::Refused(_) if Instant::now() < deadline => {
+                    if reason == Reason::Current
+                        && let Some(answer) = self.detour(inbound).await
+                    {
+                        return Local::Failed(answer);
+                    }
                     tokio::time::sleep(TARGET_PACE).await;
                 }
                 SendError::Refused(why) | SendError::Connect(why) => {
@@ -661,64 +741,5 @@ impl Proxy {
                 is_followed: level != Consistency::Eventual,
             },
         }
-    }
-
-    /// Gives the client the position with which this node answered (INV-PROXY-2).
-    async fn finish(
-        &self,
-        inbound: &mut Inbound,
-        answer: Response<Incoming>,
-        caller: &Token,
-        kind: Kind,
-    ) -> Answer {
-        let tenure = self.node.tenure();
-        let names = self
-            .positions
-            .names(&self.config.databases, self.config.only.as_ref());
-        if tenure.is_some() {
-            self.positions.capture(&names).await;
-        }
-        let here = self.here(caller);
-        let mut token = caller.clone();
-        for (db, seen) in here.iter() {
-            let is_right = tenure.is_some_and(|t| {
-                caller
-                    .get(db)
-                    .and_then(|c| c.epoch)
-                    .is_none_or(|epoch| epoch <= t)
-            });
-            match is_right {
-                true => token.set(db.clone(), *seen), // INV-PROXY-3
-                false => token.advance(db.clone(), *seen),
-            }
-        }
-        if let Some(tenure) = tenure {
-            // What the primary does not have was of a branch that is gone.
-            token.retain(|db, seen| {
-                self.positions.has_one(db, seen) || seen.epoch.is_some_and(|epoch| epoch > tenure)
-            });
-        }
-        let (is_write, is_followed) = match &kind {
-            Kind::Write => (true, true),
-            Kind::Read {
-                before,
-                is_followed,
-            } => (false, *is_followed || *before != here),
-        };
-        let mut answer = upgrade::pass(inbound, answer, is_write.then(|| self.node.clone()));
-        if !is_write && headers::is_for_shared_caches(answer.headers()) {
-            // Who gets it from there has seen something else since, or nothing.
-            return answer;
-        }
-        let text = self.positions.write(&mut token);
-        if is_write || (is_followed && token != *caller) {
-            cookies::replace(&inbound.headers, answer.headers_mut(), &token, &text);
-        }
-        if !text.is_empty()
-            && let Ok(value) = HeaderValue::try_from(text)
-        {
-            answer.headers_mut().insert(POSITION, value);
-        }
-        answer
     }
 }

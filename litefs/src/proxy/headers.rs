@@ -1,10 +1,10 @@
-//! Handles hop-by-hop headers, the headers that identify the client, and cookies.
-
-use std::net::IpAddr;
+//! Handles hop-by-hop headers, lists in headers, and cookies.
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::Version;
+
+use super::forwarded::{X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO};
 
 /// Marks a request that another node forwards, with the id of its cluster.
 pub(super) const FORWARDED_BY_NODE: HeaderName = HeaderName::from_static("litefs-forward");
@@ -17,9 +17,6 @@ pub(super) const CONSISTENCY_COOKIE: &str = "__litefs_consistency";
 /// Positions, both ways.
 pub(super) const POSITION: HeaderName = HeaderName::from_static(super::token::HEADER);
 
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 /// Belongs to HTTP/2's own way of upgrading.
@@ -125,44 +122,16 @@ pub(super) fn names_in(headers: &HeaderMap, name: &HeaderName, token: &str) -> b
         .any(|word| word.trim().eq_ignore_ascii_case(token))
 }
 
-/// Says whose request it is: adds the client to what proxies before this one said.
-pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
-    let client = client.to_canonical();
-    append(headers, X_FORWARDED_FOR, client.to_string());
-    let host = headers.get(header::HOST).cloned();
-    if let Some(host) = &host {
-        headers
-            .entry(X_FORWARDED_HOST)
-            .or_insert_with(|| host.clone());
-    }
-    let proto = headers
-        .entry(X_FORWARDED_PROTO)
-        .or_insert(HeaderValue::from_static("http"))
-        .clone();
-    // By RFC 7239 what is not a token is quoted; an address of version 6 has brackets too.
-    let mut element = match client {
-        IpAddr::V4(v4) => format!("for={v4}"),
-        IpAddr::V6(v6) => format!("for=\"[{v6}]\""),
-    };
-    if let Some(host) = host.as_ref().and_then(|host| host.to_str().ok()) {
-        element.push_str(&format!(";host={}", quoted(host)));
-    }
-    if let Ok(proto) = proto.to_str() {
-        element.push_str(&format!(";proto={}", quoted(proto)));
-    }
-    append(headers, header::FORWARDED, element);
-}
-
-fn quoted(text: &str) -> String {
-    let is_token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    if !text.is_empty() && text.bytes().all(is_token) {
-        return text.to_owned();
-    }
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+/// Returns the elements of a header that is a list with commas.
+pub(super) fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    (headers.get_all(name).into_iter())
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .filter_map(|element| std::str::from_utf8(element.trim_ascii()).ok())
+        .filter(|element| !element.is_empty())
 }
 
 /// Adds an element to a list, of which there is then one header.
-fn append(headers: &mut HeaderMap, name: HeaderName, element: String) {
+pub(super) fn append(headers: &mut HeaderMap, name: HeaderName, element: &str) {
     let mut text = Vec::new();
     for value in headers.get_all(&name) {
         text.extend_from_slice(value.as_bytes());
@@ -175,15 +144,17 @@ fn append(headers: &mut HeaderMap, name: HeaderName, element: String) {
     }
 }
 
-/// All cookies, as names and values.
+/// Returns each cookie as `NAME=VALUE`. A program's cookies may be in any encoding.
+pub(super) fn raw_cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    (headers.get_all(header::COOKIE).into_iter())
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'))
+        .map(<[u8]>::trim_ascii)
+}
+
+/// Returns the cookies that are text, as names and values.
 pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    headers
-        .get_all(header::COOKIE)
-        .iter()
-        // Other cookies may have bytes beyond ASCII, which `to_str` refuses.
-        .filter_map(|value| std::str::from_utf8(value.as_bytes()).ok())
-        .flat_map(|value| value.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='))
+    raw_cookies(headers)
+        .filter_map(|pair| std::str::from_utf8(pair).ok()?.split_once('='))
         .map(|(name, value)| {
             let quoted = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
             (name, quoted.unwrap_or(value))
@@ -195,16 +166,6 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     cookies(headers)
         .find(|(found, _)| *found == name)
         .map(|(_, value)| value)
-}
-
-/// Whether caches that many clients share may keep an answer: a cookie does not belong there.
-pub(super) fn is_for_shared_caches(headers: &HeaderMap) -> bool {
-    names_in(headers, &header::CACHE_CONTROL, "public")
-        || headers
-            .get_all(header::CACHE_CONTROL)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .any(|value| value.to_ascii_lowercase().contains("s-maxage="))
 }
 
 /// Why a request is refused before anybody looks at what it asks for.
@@ -242,10 +203,10 @@ pub(super) fn fault(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+    pub(in crate::proxy) fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
         let mut map = HeaderMap::new();
         for (name, value) in pairs {
             map.append(
@@ -308,28 +269,6 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_added_to_the_list() {
-        let mut map = headers(&[
-            ("host", "a.example:80"),
-            ("x-forwarded-for", "1.1.1.1"),
-            ("x-forwarded-proto", "https"),
-        ]);
-        add_client(&mut map, "::ffff:10.0.0.1".parse().unwrap());
-        assert_eq!(map["x-forwarded-for"], "1.1.1.1, 10.0.0.1");
-        assert_eq!(map["x-forwarded-host"], "a.example:80");
-        assert_eq!(map["x-forwarded-proto"], "https");
-        assert_eq!(
-            map["forwarded"],
-            "for=10.0.0.1;host=\"a.example:80\";proto=https"
-        );
-        add_client(&mut map, "2001:db8::1".parse().unwrap());
-        assert_eq!(
-            map["forwarded"],
-            "for=10.0.0.1;host=\"a.example:80\";proto=https, for=\"[2001:db8::1]\";host=\"a.example:80\";proto=https"
-        );
-    }
-
-    #[test]
     fn a_cookie_is_found_by_its_name() {
         let map = headers(&[
             ("cookie", "a=1; __txid=x:y/z@1"),
@@ -348,7 +287,7 @@ mod tests {
             header::COOKIE,
             HeaderValue::from_bytes(b"n=\xff; __txid=1").unwrap(),
         );
-        assert_eq!(cookie(&odd, "__txid"), None);
+        assert_eq!(cookie(&odd, "__txid"), Some("1"));
     }
 
     #[test]
@@ -376,22 +315,6 @@ mod tests {
             ],
         ] {
             assert!(fault(v11, &headers(bad), false).is_some(), "{bad:?}");
-        }
-    }
-
-    #[test]
-    fn answers_for_shared_caches() {
-        for (value, want) in [
-            ("public, max-age=60", true),
-            ("S-MaxAge=1", true),
-            ("max-age=60", false),
-            ("private", false),
-        ] {
-            assert_eq!(
-                is_for_shared_caches(&headers(&[("cache-control", value)])),
-                want,
-                "{value}"
-            );
         }
     }
 }

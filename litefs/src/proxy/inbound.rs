@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::http::Extensions;
 use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, StatusCode, Version};
@@ -14,7 +15,7 @@ use tokio::sync::Notify;
 use super::answer::{Answer, bad_request, say};
 use super::body::{Gate, KEPT_LEN, Lent, RequestBody};
 use super::headers::{self, Hop};
-use super::{links, rules};
+use super::{cookies, cors, forwarded, grpc, links, rules};
 
 /// How long a server that is to ask for a body may take to do so (RFC 9110, 10.1.1: nobody waits for ever).
 const ASK_TARGET: Duration = Duration::from_secs(1);
@@ -33,6 +34,11 @@ pub(super) struct Inbound {
     pub(super) is_http2: bool,
     /// Its path is one whose GETs may write (`proxy.always-forward`).
     pub(super) is_always_forwarded: bool,
+    /// The primary has been asked in place of this node's program.
+    pub(super) had_detour: bool,
+    pub(super) is_grpc: bool,
+    /// Holds hyper's record of how the names of the headers were spelt.
+    extensions: Extensions,
     hop: Hop,
     /// The client waits to be asked for the body.
     expects: bool,
@@ -52,7 +58,9 @@ impl Inbound {
         // Between nodes these mean what a client must not say.
         inbound.headers.remove(headers::FORWARDED_BY_NODE);
         inbound.headers.remove(headers::REFUSED);
-        headers::add_client(&mut inbound.headers, client);
+        inbound.headers.remove(grpc::BETWEEN_NODES);
+        inbound.is_grpc = inbound.is_http2 && grpc::is_call(&inbound.headers);
+        forwarded::add_client(&mut inbound.headers, client);
         Ok(inbound)
     }
 
@@ -65,6 +73,7 @@ impl Inbound {
         timeout: Option<Duration>,
     ) -> Result<(Inbound, String), Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
+        inbound.is_grpc = inbound.headers.remove(grpc::BETWEEN_NODES).is_some();
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()
@@ -143,6 +152,9 @@ impl Inbound {
             started: Instant::now(),
             is_http2: version == Version::HTTP_2,
             is_always_forwarded: false,
+            had_detour: false,
+            is_grpc: false,
+            extensions: parts.extensions,
             hop,
             expects,
         })
@@ -155,7 +167,16 @@ impl Inbound {
 
     /// The request for the program.
     pub(super) fn for_target(&self, authority: &Authority) -> Request<Lent> {
-        self.outbound(authority, self.expects.then_some(ASK_TARGET))
+        let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET));
+        cookies::hide_from_program(request.headers_mut());
+        cors::hide_from_program(request.headers_mut());
+        if self.is_grpc {
+            // `Host` must not differ from `:authority` (RFC 9113, 8.3.1). hyper would remove `TE`,
+            // which gRPC needs, if `Connection` named it.
+            request.headers_mut().remove(header::HOST);
+            request.headers_mut().remove(header::CONNECTION);
+        }
+        request
     }
 
     /// The request for the node at an address.
@@ -173,6 +194,11 @@ impl Inbound {
         request
             .headers_mut()
             .insert(headers::FORWARDED_BY_NODE, mark);
+        if self.is_grpc {
+            request
+                .headers_mut()
+                .insert(grpc::BETWEEN_NODES, HeaderValue::from_static("1"));
+        }
         if is_ours {
             request
                 .headers_mut()
@@ -193,6 +219,7 @@ impl Inbound {
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = links::uri(authority, &self.path);
         *request.headers_mut() = self.headers.clone();
+        *request.extensions_mut() = self.extensions.clone();
         self.hop.restore(request.headers_mut());
         if !self.body.is_empty() && self.body.len().is_none() {
             // Of a GET, hyper takes for granted that it has no body.

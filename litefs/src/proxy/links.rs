@@ -17,7 +17,7 @@ use crate::net::{Connector, Dialer, NODE_IDLE};
 /// then whether it was done. One that was used a moment ago is not closed yet.
 const TARGET_IDLE: Duration = Duration::from_secs(1);
 /// How long it may take to connect.
-const CONNECT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT: Duration = Duration::from_secs(2);
 /// Headers of an answer, at most. Nodes add theirs to those of a program.
 const MAX_HEAD_LEN: usize = 256 << 10;
 const MAX_HEADERS: usize = 200;
@@ -56,6 +56,16 @@ impl Link {
         )
     }
 
+    /// To the program, in HTTP/2 with prior knowledge.
+    pub(super) fn to_grpc_target() -> Link {
+        Link(
+            builder()
+                .http2_only(true)
+                .pool_idle_timeout(TARGET_IDLE)
+                .build(Dialer::Plain.within(CONNECT)),
+        )
+    }
+
     /// To other nodes.
     pub(super) fn to_nodes(dialer: &Dialer) -> Link {
         let connector = dialer.within(CONNECT).with_keepalive();
@@ -85,6 +95,8 @@ fn builder() -> legacy::Builder {
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder
         .pool_timer(TokioTimer::new())
+        .http1_preserve_header_case(true)
+        .http1_title_case_headers(true)
         .http1_max_buf_size(MAX_HEAD_LEN)
         .http1_max_headers(MAX_HEADERS);
     builder

@@ -15,19 +15,26 @@
 mod answer;
 mod api;
 mod body;
+mod caching;
 mod confirm;
 mod cookies;
+mod cors;
 #[cfg(test)]
 mod fake;
+mod forwarded;
+mod grpc;
 mod handle;
 mod headers;
+mod health;
 mod inbound;
 mod level;
 mod links;
+mod moment;
 mod port;
 mod positions;
 mod rules;
 mod server;
+mod sessions;
 #[cfg(test)]
 mod tests;
 pub mod token;
@@ -54,11 +61,13 @@ use server::Running;
 
 pub use api::{Waited, check_pos, wait_path};
 pub use level::{Consistency, ConsistencyError};
-pub use port::{Primary, ProxyNode, Waiting};
+pub use port::{InFlight, Primary, ProxyNode, Waiting};
 pub use rules::PathPattern;
 
 /// How often an idle connection to the primary is used, so that it is there when a write comes.
 const WARM: Duration = Duration::from_secs(3);
+/// How often a primary that did not answer is asked again.
+const SILENT: Duration = Duration::from_millis(250);
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
@@ -103,7 +112,10 @@ impl Front {
         };
         let running = server::start(proxy.clone()).await?;
         *self.running.lock() = Some(running);
-        tokio::spawn(keep_warm(Arc::downgrade(proxy)));
+        tokio::spawn(keep_warm(
+            Arc::downgrade(proxy),
+            self.positions.node.clone(),
+        ));
         Ok(())
     }
 
@@ -137,14 +149,13 @@ impl Forwarded for Front {
 }
 
 /// Asks the primary now and then where it is: a connection is there when a write comes, and what `bounded` goes by.
-async fn keep_warm(proxy: Weak<Proxy>) {
+async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
     loop {
-        {
-            let Some(proxy) = proxy.upgrade() else {
-                return;
-            };
-            proxy.look_at_primary().await;
-        }
-        tokio::time::sleep(WARM).await;
+        let changed = node.primary_changed();
+        let is_silent = match proxy.upgrade() {
+            Some(proxy) => !proxy.look_at_primary().await,
+            None => return,
+        };
+        let _ = tokio::time::timeout(if is_silent { SILENT } else { WARM }, changed).await;
     }
 }

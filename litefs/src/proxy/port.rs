@@ -20,6 +20,9 @@ pub enum Primary {
 /// What somebody waits for.
 pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Counts a request as being in the program, until it is dropped.
+pub type InFlight = std::sync::Arc<dyn Send + Sync>;
+
 /// The node. No call blocks unless it says so.
 pub trait ProxyNode: Send + Sync + 'static {
     /// Identity of the cluster, once it is known.
@@ -36,6 +39,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
     fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
         Box::pin(async { true })
+    }
+    /// Announces a request to the program, if the node waits for those before it ends the program.
+    /// Call it before [`primary`](ProxyNode::primary).
+    fn begin_request(&self) -> Option<InFlight> {
+        None
     }
     /// How far this node is behind, in milliseconds; nothing before it was level once.
     fn lag_ms(&self) -> Option<i64>;

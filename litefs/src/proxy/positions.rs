@@ -9,8 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::moment::Moment;
 use super::port::ProxyNode;
-use super::token::{MAX_DATABASES, Seen, Standing, Token};
+use super::token::{Seen, Standing, Token};
 use crate::replication::{DatabaseFilter, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is kept no longer.
@@ -25,6 +26,8 @@ pub(super) struct Positions {
     /// Counts moves while somebody waits.
     moves: watch::Sender<u64>,
     waiters: Mutex<Waiters>,
+    /// Held while positions are listed, so that a list with a later moment has no older position.
+    listing: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -49,6 +52,7 @@ impl Positions {
             node,
             moves: watch::Sender::new(0),
             waiters: Mutex::default(),
+            listing: Mutex::default(),
         })
     }
 
@@ -88,15 +92,40 @@ impl Positions {
         }
     }
 
-    /// Where these databases are. Of many, those that moved last: a token has room for so many.
+    /// Returns all databases if the program may use one that the filter misses, by a typo or
+    /// a link. That is so if the filter finds nothing, or names a database that does not exist.
+    pub(super) fn all_if_misnamed(
+        &self,
+        filter: &DatabaseFilter,
+        found: &[DbName],
+    ) -> Option<Vec<DbName>> {
+        let mut named = (filter.patterns().iter())
+            .filter(|pattern| !pattern.as_str().contains(['*', '?']))
+            .filter_map(|pattern| pattern.as_str().parse().ok());
+        let is_missing = found.is_empty() || named.any(|db| self.node.standing(&db).is_none());
+        let all = is_missing.then(|| self.node.databases())?;
+        all.iter().any(|db| !filter.matches(db)).then_some(all)
+    }
+
+    /// Lists the primary's positions, with a moment before which they miss nothing.
+    pub(super) fn list(&self, epoch: u64, names: impl Fn() -> Vec<DbName>) -> (Moment, Token) {
+        let _listing = self.listing.lock();
+        let (moment, mut token) = (Moment::now(epoch), Token::default());
+        for name in names() {
+            if let Some(at) = self.node.standing(&name) {
+                token.set(name, at.into());
+            }
+        }
+        (moment, token)
+    }
+
+    /// Returns the positions of these databases; of several, only the recent ones.
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
         let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
         let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
         if found.len() > 1 {
             let since = crate::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
             found.retain(|(_, at)| at.timestamp_ms >= since);
-            found.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
-            found.truncate(MAX_DATABASES);
         }
         let mut token = Token::default();
         for (db, at) in found {
@@ -105,9 +134,9 @@ impl Positions {
         token
     }
 
-    /// Writes a token; of too many databases, those that this node does not have yet and those that moved last.
-    pub(super) fn write(&self, token: &mut Token) -> String {
-        token.to_fitting_text(|db, seen| match self.node.standing(db) {
+    /// Shortens a token to the positions that this node lacks, and the newest. Returns the others.
+    pub(super) fn shorten(&self, token: &mut Token) -> Token {
+        token.shorten(|db, seen| match self.node.standing(db) {
             Some(at) if seen.is_in(&at) => at.timestamp_ms,
             _ => i64::MAX,
         })
@@ -235,7 +264,7 @@ mod tests {
         let filter = DatabaseFilter::new(vec!["*.db".parse().unwrap()]);
         let names = positions.names(&filter, None);
         assert_eq!(names.len(), 60);
-        assert_eq!(positions.token(&names).len(), MAX_DATABASES);
+        assert_eq!(positions.token(&names).len(), 60);
         let one = "07.db".parse().unwrap();
         assert_eq!(
             positions.names(&filter, Some(&one)),
@@ -243,6 +272,6 @@ mod tests {
         );
         node.age("07.db");
         assert_eq!(positions.token(&[one]).len(), 1);
-        assert_eq!(positions.token(&names[..]).len(), MAX_DATABASES);
+        assert_eq!(positions.token(&names[..]).len(), 59);
     }
 }

@@ -5,7 +5,7 @@ use hyper::Method;
 /// Path of the health check.
 pub(super) const HEALTH: &str = "/litefs/health";
 
-/// `proxy.passthrough` or `proxy.always-forward`: a whole path, in which `*` stands for any characters.
+/// A whole path or the name of a cookie, in which `*` stands for any characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathPattern(String);
 
@@ -64,8 +64,8 @@ pub(super) fn classify(
         return Class::Passthrough;
     }
     match *method {
-        Method::GET if path == HEALTH => Class::Health,
-        Method::GET | Method::HEAD if !is_any(always_forward) => Class::Read,
+        _ if path == HEALTH && is_safe(method) => Class::Health,
+        Method::GET | Method::HEAD | Method::OPTIONS if !is_any(always_forward) => Class::Read,
         _ => Class::Write,
     }
 }
@@ -124,7 +124,9 @@ mod tests {
             ("HEAD", "/x", Class::Read),
             ("POST", "/", Class::Write),
             ("DELETE", "/x", Class::Write),
-            ("OPTIONS", "/x", Class::Write),
+            ("OPTIONS", "/x", Class::Read),
+            ("OPTIONS", "/admin/x", Class::Write),
+            ("OPTIONS", HEALTH, Class::Health),
             ("PROPFIND", "/x", Class::Write),
             ("GET", "/admin/x", Class::Write),
             ("GET", "/ws", Class::Write),

@@ -174,6 +174,7 @@ async fn connection(
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(None)
+            .preserve_header_case(true)
             .max_buf_size(MAX_HEAD_LEN)
             .max_header_size(MAX_HEAD_LEN)
             .max_headers(MAX_HEADERS);

@@ -44,6 +44,9 @@ fn site(
         debug: false,
         passthrough: Vec::new(),
         always_forward: Vec::new(),
+        session_cookies: Vec::new(),
+        retry_on_primary: Vec::new(),
+        is_primary_only: false,
         primary_redirect_timeout: Duration::from_millis(200),
         read_timeout: None,
         write_timeout: None,
@@ -262,4 +265,67 @@ fn a_websocket_has_the_slot_of_its_connection() {
     site.wait_for_slots(CLIENTS - 2);
     drop(tcp);
     site.wait_for_slots(CLIENTS - 1);
+}
+
+#[test]
+fn the_proxy_adds_at_most_one_kib_to_a_head() {
+    const HEAD: &str = "200 OK\r\nDate: x\r\nConnection: close\r\nAccess-Control-Allow-Origin: *";
+    let own_len = format!("HTTP/1.1 {HEAD}\r\nContent-Length: 0\r\n\r\n").len();
+    let cookies: String = (0..64).map(|i| format!("__txid_{i}=x; ")).collect();
+    for (count, name_len) in [(1, 1), (100, 3), (100, 44), (100, 240)] {
+        let site = site(|_| {}, |_, tcp| say(tcp, HEAD));
+        for i in 0..count {
+            site.node.put(&format!("{i:0name_len$}"), 1, 1);
+        }
+        for method in ["GET", "POST"] {
+            let answer = site.ask(&format!("{method} / HTTP/1.1\r\nCookie: {cookies}"));
+            assert!(answer.contains("Max-Age=300") && answer.contains("Max-Age=0"));
+            assert!(answer.len() - own_len <= 1024, "{answer}");
+        }
+    }
+}
+
+#[test]
+fn a_preflight_needs_no_primary_and_allows_the_token() {
+    const HEAD: &str =
+        "200 OK\r\nAccess-Control-Allow-Origin: *\r\nAccess-Control-Allow-Headers: a";
+    let site = site(
+        |config| config.consistency = Consistency::Strong,
+        |_, tcp| say(tcp, HEAD),
+    );
+    site.node.put("app.db", 1, 1);
+    site.node.set_primary(Primary::Unknown);
+    let answer =
+        site.ask("OPTIONS / HTTP/1.1\r\nAccess-Control-Request-Headers: a,litefs-position");
+    for want in [
+        " 200 ",
+        "Allow-Headers: a, litefs-position\r",
+        "expose-headers: litefs-position\r",
+    ] {
+        assert!(answer.contains(want), "{answer}");
+    }
+}
+
+#[test]
+fn an_error_of_the_proxy_that_leaves_a_body_unread_announces_the_close() {
+    let site = site(|_| {}, |_, tcp| drop(tcp));
+    for (primary, more, status) in [
+        (Primary::Here, "", " 502 "),
+        (Primary::Here, "Expect: more\r\n", " 417 "),
+        (Primary::Unknown, "", " 503 "),
+    ] {
+        site.node.set_primary(primary);
+        let mut tcp = TcpStream::connect(("127.0.0.1", site.port)).unwrap();
+        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        write!(
+            tcp,
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n{more}\r\n"
+        )
+        .unwrap();
+        let answer = read_head(&mut tcp).unwrap();
+        assert!(
+            answer.contains(status) && answer.contains("connection: close"),
+            "{answer}"
+        );
+    }
 }

@@ -4,6 +4,7 @@
 //! ```text
 //! app.db:000000000000001f/9c1f5ac3a81f3f4e@3~tenants/7.db:...   name, TXID, checksum, epoch (hex)
 //! 000000000000001f                                              LiteFS's form, for one database
+//! *:0000000000000003/98f3a1c2d4e5f607~app.db:...                a moment, for all other databases
 //! ```
 //! The epoch distinguishes histories. A transaction of an older epoch was lost if the newer epoch
 //! does not have it. If epoch and TXID are equal, the checksum decides.
@@ -12,15 +13,20 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use super::moment::Moment;
 use crate::ltx::{Checksum, Pos, Txid};
 use crate::replication::DbName;
 
 /// Name of the header, both ways.
 pub const HEADER: &str = "litefs-position";
-/// Longest text that is read or written: a cookie may have 4096 bytes with its name and attributes.
+/// Longest text that is read: a cookie may have 4096 bytes with its name and attributes.
 pub const MAX_LEN: usize = 3500;
 /// Most databases in one token.
 pub const MAX_DATABASES: usize = 40;
+/// Longest text that a response carries.
+pub(super) const ISSUED_LEN: usize = 360;
+/// Begins the part that holds a moment. In a database's name, a star is escaped.
+const REST: &str = "*:";
 
 /// How far one database was seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +91,7 @@ impl Seen {
     }
 
     /// Whether it is of a later time than another of the same database.
-    fn is_after(&self, other: &Seen) -> bool {
+    pub(super) fn is_after(&self, other: &Seen) -> bool {
         match (self.epoch, other.epoch) {
             (Some(a), Some(b)) if a != b => a > b,
             _ => self.txid > other.txid,
@@ -139,7 +145,11 @@ pub struct TokenError {
 
 /// Positions by database, in the order of their names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Token(BTreeMap<DbName, Seen>);
+pub struct Token {
+    named: BTreeMap<DbName, Seen>,
+    /// The client may also have seen any commit before this moment, in any database.
+    pub(super) rest: Option<Moment>,
+}
 
 impl Token {
     /// Reads a token; `only` is the database that a text without a name is about.
@@ -155,7 +165,13 @@ impl Token {
             return Err(error("it is longer than 3500 bytes"));
         }
         let mut seen = BTreeMap::new();
+        let mut rest = None;
         for part in text.split('~') {
+            if let Some(moment) = part.strip_prefix(REST) {
+                let why = "send the part that begins with * as it came";
+                rest = rest.max(Some(Moment::parse(moment).ok_or_else(|| error(why))?));
+                continue;
+            }
             if seen.len() >= MAX_DATABASES {
                 return Err(error("it names more than 40 databases"));
             }
@@ -179,25 +195,29 @@ impl Token {
                 return Err(error("it names a database twice"));
             }
         }
-        Ok(Token(seen))
+        Ok(Token { named: seen, rest })
     }
 
     /// Of one database.
     #[must_use]
     pub fn of(db: DbName, seen: Seen) -> Token {
-        Token(BTreeMap::from([(db, seen)]))
+        Token {
+            named: BTreeMap::from([(db, seen)]),
+            rest: None,
+        }
     }
 
     /// Takes what is later in `other`.
     pub fn merge(&mut self, other: Token) {
-        for (db, seen) in other.0 {
+        self.rest = self.rest.max(other.rest);
+        for (db, seen) in other.named {
             self.advance(db, seen);
         }
     }
 
     /// Takes a position, unless there is a later one.
     pub fn advance(&mut self, db: DbName, seen: Seen) {
-        match self.0.entry(db) {
+        match self.named.entry(db) {
             std::collections::btree_map::Entry::Vacant(entry) => drop(entry.insert(seen)),
             std::collections::btree_map::Entry::Occupied(mut entry) => {
                 let old = entry.get_mut();
@@ -211,49 +231,52 @@ impl Token {
 
     /// Takes a position, whatever it was before.
     pub fn set(&mut self, db: DbName, seen: Seen) {
-        self.0.insert(db, seen);
+        self.named.insert(db, seen);
     }
 
     /// Keeps the databases for which `keep` says so.
     pub fn retain(&mut self, mut keep: impl FnMut(&DbName, &Seen) -> bool) {
-        self.0.retain(|db, seen| keep(db, seen));
+        self.named.retain(|db, seen| keep(db, seen));
     }
 
     /// What is known of a database.
     #[must_use]
     pub fn get(&self, db: &DbName) -> Option<&Seen> {
-        self.0.get(db)
+        self.named.get(db)
     }
 
     /// All of it.
     pub fn iter(&self) -> impl Iterator<Item = (&DbName, &Seen)> {
-        self.0.iter()
+        self.named.iter()
     }
 
     /// Whether some of it was committed after a tenure.
     #[must_use]
     pub fn is_newer_than(&self, tenure: u64) -> bool {
         let is_newer = |seen: &Seen| seen.epoch.is_some_and(|epoch| epoch > tenure);
-        self.0.values().any(is_newer)
+        self.named.values().any(is_newer) || self.rest.is_some_and(|rest| rest.epoch > tenure)
     }
 
     /// Whether it is about nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.named.is_empty() && self.rest.is_none()
     }
 
     /// How many databases it is about.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.named.len()
     }
 
     /// Writes all of it.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut text = String::with_capacity(64 * self.0.len());
-        for (db, seen) in &self.0 {
+        let mut text = String::with_capacity(64 * self.named.len());
+        if let Some(rest) = self.rest {
+            let _ = write!(text, "{REST}{rest}");
+        }
+        for (db, seen) in &self.named {
             if !text.is_empty() {
                 text.push('~');
             }
@@ -264,23 +287,26 @@ impl Token {
         text
     }
 
-    /// Writes it, without the databases that moved longest ago if it would be too long to be read.
-    pub fn to_fitting_text(&mut self, moved_at: impl Fn(&DbName, &Seen) -> i64) -> String {
-        let text = self.to_text();
-        if self.0.len() <= MAX_DATABASES && text.len() <= MAX_LEN {
-            return text;
+    /// Takes out the databases that moved longest ago, if the text would exceed [`ISSUED_LEN`].
+    /// Returns them, and leaves room for the moment that has to cover them.
+    pub(super) fn shorten(&mut self, moved_at: impl Fn(&DbName, &Seen) -> i64) -> Token {
+        let mut left_out = Token::default();
+        if self.len() <= MAX_DATABASES && self.to_text().len() <= ISSUED_LEN {
+            return left_out;
         }
-        let mut all: Vec<(DbName, Seen)> = std::mem::take(&mut self.0).into_iter().collect();
+        let mut all: Vec<(DbName, Seen)> = std::mem::take(&mut self.named).into_iter().collect();
         all.sort_by_cached_key(|(db, seen)| Reverse(moved_at(db, seen)));
-        let mut len = 0;
-        for (db, seen) in all.into_iter().take(MAX_DATABASES) {
-            len += Token::of(db.clone(), seen).to_text().len() + 1;
-            if len > MAX_LEN {
-                break;
+        let mut len = format!("{REST}{}", Moment::end_of(0)).len();
+        for (db, seen) in all {
+            if len <= ISSUED_LEN {
+                len += Token::of(db.clone(), seen).to_text().len() + 1;
             }
-            self.set(db, seen);
+            match len <= ISSUED_LEN {
+                true => self.set(db, seen),
+                false => left_out.set(db, seen),
+            }
         }
-        self.to_text()
+        left_out
     }
 }
 
@@ -385,6 +411,7 @@ mod tests {
             ":",
             "a:",
             "a:1",
+            "*:1/2",
             ":0000000000000001",
             "../x:0000000000000001",
             "a:000000000000000g",
@@ -466,7 +493,7 @@ mod tests {
 
     #[test]
     fn a_text_that_would_be_too_long_has_the_databases_that_moved_last() {
-        for (name_len, count) in [(1, MAX_DATABASES), (200, 14)] {
+        for (name_len, count) in [(1, 7), (200, 1)] {
             let mut token = Token::default();
             for i in 0..60 {
                 token.set(
@@ -475,8 +502,13 @@ mod tests {
                 );
             }
             let all = token.clone();
-            let text = token.to_fitting_text(|_, seen| i64::try_from(seen.txid.0).unwrap());
-            assert!(text.len() <= MAX_LEN);
+            let left_out = token.shorten(|_, seen| i64::try_from(seen.txid.0).unwrap());
+            assert_eq!(left_out.len(), 60 - count);
+            token.rest = Some(Moment::now(3));
+            let text = token.to_text();
+            assert!(text.len() <= ISSUED_LEN);
+            // An earlier release reads the moment as a database.
+            assert!(Token::parse(&text.replace('*', "%2A"), None).is_ok());
             assert_eq!(Token::parse(&text, None).unwrap(), token);
             let last: Vec<_> = all.iter().skip(60 - count).collect();
             assert_eq!(token.iter().collect::<Vec<_>>(), last);

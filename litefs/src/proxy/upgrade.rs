@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::header::{self, HeaderValue};
-use hyper::{Response, StatusCode};
+use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
 use super::answer::{Answer, say};
 use super::body::AnswerBody;
 use super::headers;
 use super::inbound::Inbound;
-use super::port::{Primary, ProxyNode};
+use super::port::{InFlight, Primary, ProxyNode};
 
 /// Passes an answer on. A connection that is upgraded by it, and may be written through, ends when `as_primary` is primary no
 /// more: the client connects again, and comes to the node that is.
@@ -20,14 +19,12 @@ pub(super) fn pass(
     mut answer: Response<Incoming>,
     as_primary: Option<Arc<dyn ProxyNode>>,
 ) -> Answer {
+    // The version belongs to one connection (RFC 9110, 6.2). hyper adapts it to the client's.
+    *answer.version_mut() = Version::HTTP_11;
+    let in_flight = answer.extensions_mut().remove::<InFlight>();
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         headers::strip_hop_by_hop(answer.headers_mut());
-        if !inbound.body.is_done() && !inbound.is_http2 {
-            // Without a word, whoever sent it would send its next on a connection that is about to be closed.
-            let close = HeaderValue::from_static("close");
-            answer.headers_mut().insert(header::CONNECTION, close);
-        }
-        return answer.map(AnswerBody::theirs);
+        return answer.map(|body| AnswerBody::theirs(body, in_flight));
     }
     let Some(client) = inbound.upgrade.take() else {
         return say(

@@ -3,6 +3,10 @@
 mod app;
 mod browser;
 mod client;
+mod detours;
+mod primary_only;
+mod protocols;
+mod tokens;
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -21,9 +25,14 @@ struct Site {
 }
 
 fn options(app: &App, proxy: u16, more: &str) -> Options {
+    let db = if more.contains(" db:") {
+        ""
+    } else {
+        ", db: app.db"
+    };
     Options {
         keys: format!(
-            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{}', db: app.db{more}}}",
+            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{}'{db}{more}}}",
             app.port
         ),
         ..Options::default()
@@ -42,7 +51,7 @@ impl Site {
             .unwrap();
         drop(db);
         let site = Site { node, app, proxy };
-        site.wait_until_served();
+        wait_for_proxy(site.proxy);
         site
     }
 
@@ -53,15 +62,15 @@ impl Site {
         let mut node = Node::replica_of_port(dir, name, port, options);
         node.launch();
         let site = Site { node, app, proxy };
-        site.wait_until_served();
+        wait_for_proxy(site.proxy);
         site
     }
+}
 
-    fn wait_until_served(&self) {
-        wait_for("the proxy to listen", || {
-            std::net::TcpStream::connect(("127.0.0.1", self.proxy)).is_ok()
-        });
-    }
+fn wait_for_proxy(port: u16) {
+    wait_for("the proxy to listen", || {
+        std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+    });
 }
 
 /// A primary, and a replica whose stream comes through a relay.
@@ -322,7 +331,7 @@ fn requests_arrive_unchanged_except_for_hop_by_hop_headers() {
             "x-forwarded-for: 9.9.9.9, 127.0.0.1",
             "x-forwarded-host: app.example",
             "x-forwarded-proto: http",
-            "forwarded: for=127.0.0.1;host=app.example;proto=http",
+            "forwarded: for=9.9.9.9;host=app.example;proto=http, for=127.0.0.1;host=app.example;proto=http",
             "x-own: a",
             "x-own: b",
         ] {

@@ -60,6 +60,7 @@ impl Election {
             .get(&to)
             .context("the node is not a voter")?
             .clone();
+        let _stopped = self.roles.programs.stop_for_handoff().await;
         let began = Instant::now();
         node.is_draining.store(true, Ordering::Release);
         let drained = self.drain(epoch, to).await;

@@ -214,6 +214,12 @@ async fn route(
             }
             Ok(text(StatusCode::OK, out))
         }
+        "/session" => {
+            let mut response = text(StatusCode::OK, name);
+            let cookie = HeaderValue::from_static("PHPSESSID=1; Path=/");
+            response.headers_mut().insert("set-cookie", cookie);
+            Ok(response)
+        }
         "/public" => {
             let mut response = text(StatusCode::OK, name);
             let headers = response.headers_mut();

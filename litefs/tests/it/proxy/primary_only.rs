@@ -1,0 +1,110 @@
+//! A program with its state in memory runs on the primary only (`exec.if-primary`).
+
+use super::*;
+
+/// Three nodes that run `counter.py`.
+struct Counters {
+    cluster: Cluster,
+    proxies: Vec<u16>,
+    programs: Vec<u16>,
+}
+
+impl Counters {
+    /// The lease is to outlast a stall of the machine: a failover would lose the count.
+    fn start(dir: &Path) -> Counters {
+        let all = free_ports(9);
+        let [ports, proxies, programs] = [0, 3, 6].map(|at| all[at..at + 3].to_vec());
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/counter.py");
+        let node = |i: usize| {
+            let (proxy, program, at) = (proxies[i], programs[i], dir.display());
+            let options = Options {
+                keys: format!(
+                    "exec: [{{cmd: python3 {script} {program} {at}/node{i}/mnt/app.db, if-primary: true}}]\n\
+                     proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: app.db, \
+                     passthrough: ['/static/*']}}"
+                ),
+                lease_keys: ", ttl: 4s".into(),
+                ..Options::default()
+            };
+            Node::elector(dir, i, &ports, options)
+        };
+        let mut nodes: Vec<Node> = (0..3).map(node).collect();
+        nodes.iter_mut().for_each(Node::spawn);
+        nodes.iter_mut().for_each(Node::wait_until_ready);
+        proxies.iter().copied().for_each(wait_for_proxy);
+        let cluster = Cluster { nodes };
+        cluster.wait_until_all_vote();
+        Counters {
+            cluster,
+            proxies,
+            programs,
+        }
+    }
+
+    fn running(&self) -> Vec<usize> {
+        let listens =
+            |i: &usize| std::net::TcpStream::connect(("127.0.0.1", self.programs[*i])).is_ok();
+        (0..3).filter(listens).collect()
+    }
+
+    fn add(&self, through: usize, want: usize) {
+        assert_eq!(
+            ask(self.proxies[through], "POST", "/", "", "").body,
+            want.to_string()
+        );
+    }
+}
+
+#[test]
+fn a_handoff_loses_neither_a_request_nor_the_memory_of_a_program_that_follows_the_role() {
+    let dir = testkit::fixture!();
+    let mut site = Counters::start(dir.path());
+    let first = site.cluster.primary();
+    let other = site.cluster.others(first)[0];
+    let mut count = 1;
+    site.add(other, count);
+    for to in [other, first] {
+        std::thread::scope(|scope| {
+            let handoff = scope.spawn(|| site.cluster.promote(to));
+            while !handoff.is_finished() {
+                count += 1;
+                site.add(count % 3, count);
+            }
+        });
+        for port in &site.proxies {
+            assert_eq!(get(*port, "/static/x", "").body, count.to_string());
+            wait_for("health", || get(*port, "/litefs/health", "").status == 200);
+        }
+        assert_eq!(site.running(), [to]);
+    }
+    site.add(other, count + 1);
+    site.cluster.nodes[first].stop();
+    site.add(other, count + 2);
+}
+
+#[test]
+fn a_program_for_the_primary_runs_again_after_a_failed_handoff_and_ends_with_the_lease() {
+    let dir = testkit::fixture!();
+    let mut site = Counters::start(dir.path());
+    let primary = site.cluster.primary();
+    let others = site.cluster.others(primary);
+    site.add(others[0], 1);
+    let node = &site.cluster.nodes[primary];
+    let writer = node.open("other.db");
+    writer.execute_batch("CREATE TABLE t(x)").unwrap();
+    site.cluster.wait_until_level("other.db");
+    writer
+        .execute_batch("BEGIN; INSERT INTO t VALUES(1)")
+        .unwrap();
+    assert_eq!(ask(node.port, "POST", "/handoff", "", "").status, 409);
+    drop(writer);
+    assert!(node.log().contains("program ended"));
+    site.add(others[0], 2);
+    for other in &others {
+        site.cluster.nodes[*other].kill();
+    }
+    wait_for("the program to end", || site.running().is_empty());
+    site.cluster.nodes[others[0]].launch();
+    // The second request was only in memory.
+    assert_eq!(get(site.proxies[primary], "/", "").body, "1");
+}
