@@ -228,9 +228,14 @@ impl Node {
     fn config(&self, settings: &Settings) -> String {
         let url = |i| format!("\"http://{}:{}\"", address(i), settings.port());
         let peers: Vec<String> = (0..settings.nodes).map(url).collect();
+        // A retry would hide the errors of replicas. The other version may not know the key.
+        let no_retry = match self.runs_other {
+            true => "",
+            false => ", retry-on-primary: []",
+        };
         let proxy = match settings.workload.is_http() {
             true => format!(
-                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"}}\n",
+                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}}}\n",
                 http::PROXY_PORT,
                 http::PROGRAM_PORT,
                 settings.workload.names().join(" ")

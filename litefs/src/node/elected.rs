@@ -23,7 +23,7 @@ use crate::http::cluster::ClusterApi;
 use crate::replication::replicas::Replicas;
 
 /// How long a node that stops tries to give its role away.
-const LEAVE: Duration = Duration::from_secs(8);
+const LEAVE: Duration = Duration::from_secs(10);
 
 pub(super) struct Elected {
     election: Arc<Election>,

@@ -73,6 +73,9 @@ const EXEC_GRACE: Duration = Duration::from_secs(30);
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
 /// How long programs have, when the node stops, to end their transactions in databases that it has on loan.
 const GIVE_BACK: Duration = Duration::from_secs(3);
+/// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
+/// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.
+const LINGER: Duration = Duration::from_millis(500);
 /// Epoch of the only tenure there is under a static lease.
 const STATIC_EPOCH: u64 = 1;
 
@@ -405,7 +408,11 @@ async fn run_node(
     }
     let clients = tokio::spawn(front.stop());
     if let Some(elected) = &elected {
+        let was_primary = node.is_primary();
         elected.leave().await;
+        if was_primary && !node.is_primary() && config.proxy.is_some() {
+            tokio::time::sleep(LINGER).await;
+        }
     }
     drop(target);
     sender.close();
@@ -568,7 +575,7 @@ async fn run_programs(
             code = supervisor.wait() => return Ok(code?),
             signal = signals.recv() => {
                 if asks_to_stop(signal) {
-                    roles.programs.finish_requests().await;
+                    roles.programs.before_stop().await;
                 }
                 // `shutdown` sends TERM. A second one makes many programs quit without saving.
                 let is_term = signal == rustix::process::Signal::TERM;

@@ -1,4 +1,5 @@
-//! Ties the `exec` entries with `if-primary` to the node's role.
+//! Ties programs to the node's role. Every program finishes its writing requests before a handoff;
+//! `exec` entries with `if-primary` also start and end with the role.
 //!
 //! ```text
 //! handoff:   hold new requests ─▶ finish running ones ─▶ end the program ─▶ revoke writes
@@ -22,8 +23,10 @@ const REQUESTS: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_secs(10);
 /// How long it has once the role is lost. The next primary may already run its own.
 const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
+/// Another program gets requests again if it still runs so long after it was asked to end.
+const ENDING: Duration = Duration::from_secs(1);
 
-/// Starts and ends those entries. Does nothing on a node that has none.
+/// Holds requests, and starts and ends those entries.
 pub(super) struct PrimaryPrograms {
     has_entries: bool,
     supervisor: OnceLock<Arc<Supervisor>>,
@@ -90,8 +93,8 @@ impl PrimaryPrograms {
     /// Ends the programs while they can still write.
     pub(super) async fn stop_for_handoff(&self) -> Stopped<'_> {
         let mut running_in = self.running_in.lock().await;
+        self.finish_requests().await;
         if running_in.take().is_some() {
-            self.finish_requests().await;
             self.end(GRACE).await;
         }
         Stopped {
@@ -104,25 +107,36 @@ impl PrimaryPrograms {
     pub(super) fn handoff_delay(&self) -> Duration {
         match self.has_entries {
             true => REQUESTS + GRACE,
-            false => Duration::ZERO,
+            false => REQUESTS,
         }
     }
 
     /// Has the proxy hold new requests for the next primary, and waits for the running ones.
-    pub(super) async fn finish_requests(&self) {
-        if self.has_entries {
-            self.holds_requests.send_replace(true);
-            // A stream of events never ends by itself.
-            let _ = tokio::time::timeout(REQUESTS, self.holds_requests.closed()).await;
+    async fn finish_requests(&self) {
+        self.holds_requests.send_replace(true);
+        // A stream of events never ends by itself.
+        let _ = tokio::time::timeout(REQUESTS, self.holds_requests.closed()).await;
+    }
+
+    /// The same, before a node that stops asks its programs to end.
+    pub(super) async fn before_stop(self: &Arc<Self>) {
+        self.finish_requests().await;
+        if !self.has_entries {
+            let this = self.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(ENDING).await;
+                this.holds_requests.send_replace(false);
+            });
         }
     }
 
     pub(super) fn holds_requests(&self) -> bool {
-        self.has_entries && *self.holds_requests.borrow()
+        *self.holds_requests.borrow()
     }
 
-    pub(super) fn begin_request(&self) -> Option<InFlight> {
-        (self.has_entries).then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
+    pub(super) fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+        (self.has_entries || is_write)
+            .then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
     }
 
     async fn end(&self, grace: Duration) {

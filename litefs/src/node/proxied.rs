@@ -93,8 +93,8 @@ impl ProxyNode for Proxied {
         })
     }
 
-    fn begin_request(&self) -> Option<InFlight> {
-        self.programs.begin_request()
+    fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+        self.programs.begin_request(is_write)
     }
 
     fn lag_ms(&self) -> Option<i64> {

@@ -668,9 +668,10 @@ impl Proxy {
         };
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
+        let is_write = reason == Reason::Primary && !inbound.method.is_safe();
         let mut broken = 0;
         loop {
-            let in_flight = self.node.begin_request();
+            let in_flight = self.node.begin_request(is_write);
             if reason == Reason::Primary
                 && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
             {

@@ -40,9 +40,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
-    /// Announces a request to the program, if the node waits for those before it ends the program.
+    /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ProxyNode::primary).
-    fn begin_request(&self) -> Option<InFlight> {
+    fn begin_request(&self, _is_write: bool) -> Option<InFlight> {
         None
     }
     /// How far this node is behind, in milliseconds; nothing before it was level once.

@@ -54,6 +54,8 @@ pub(crate) struct Options {
     pub(crate) data: Option<PathBuf>,
     /// The whole litefs.yml, instead of one that is made of the above.
     pub(crate) config: Option<String>,
+    /// Another build of litefs to run.
+    pub(crate) program: Option<String>,
     /// Where the process runs.
     pub(crate) current_dir: Option<PathBuf>,
     /// Environment of the process.
@@ -223,7 +225,7 @@ impl Node {
         let log = fs::File::create(self.dir.join("log")).unwrap();
         let mut argv = self.options.as_nobody_by.clone();
         argv.push(match argv.is_empty() {
-            true => env!("CARGO_BIN_EXE_litefs").into(),
+            true => (self.options.program.clone()).unwrap_or(env!("CARGO_BIN_EXE_litefs").into()),
             false => "./litefs".into(),
         });
         let child = Command::new(&argv[0])

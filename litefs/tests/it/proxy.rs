@@ -6,6 +6,7 @@ mod client;
 mod detours;
 mod primary_only;
 mod protocols;
+mod rolling;
 mod tokens;
 
 use std::io::{Read, Write};
