@@ -226,3 +226,25 @@ fn a_restart_does_not_undo_a_commit_in_doubt() {
         );
     }
 }
+
+#[test]
+fn a_cut_off_that_comes_after_writes_were_revoked_leaves_the_files_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Writer::new(dir.path(), PLAIN).db;
+    db.settle_as_replica().unwrap();
+    let done = db.cut_off::<super::DbError>(|_| unreachable!(), || unreachable!());
+    assert!(!done.unwrap());
+}
+
+#[test]
+fn writes_are_not_revoked_between_the_close_of_a_journal_and_its_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Writer::new(dir.path(), PLAIN).db;
+    assert!(db.admit_journal_writer());
+    fs::write(&db.paths().journal, [0xd9; 512]).unwrap();
+    db.journal_writer_left();
+    assert!(db.bar_journal().is_none());
+    fs::remove_file(&db.paths().journal).unwrap();
+    let _bar = db.bar_journal().unwrap();
+    assert!(!db.admit_journal_writer());
+}

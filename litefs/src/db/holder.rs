@@ -186,7 +186,7 @@ impl Db {
         Ok(dir.join(format!("{what}-{}", crate::clock::wall_ms())))
     }
 
-    fn has_begun_journal(&self) -> bool {
+    pub(super) fn has_begun_journal(&self) -> bool {
         let mut head = [0; journal::JOURNAL_HEADER_LEN];
         File::open(&self.paths.journal)
             .and_then(|file| file.read_exact_at(&mut head, 0))
@@ -231,6 +231,9 @@ impl Db {
     /// its files, and `end_writes` ends writes to a file without a name. The programs get I/O
     /// errors, and have to open the database again.
     ///
+    /// Returns `false` and does nothing if writes were revoked meanwhile: litefs then writes these
+    /// files itself.
+    ///
     /// Uses the mount, and takes as long as the copies take.
     ///
     /// # Errors
@@ -239,10 +242,16 @@ impl Db {
         &self,
         end_writes: impl FnOnce(&File) -> Result<(), E>,
         replace: impl FnOnce() -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<bool, E> {
         let names = ["", "-wal", "-shm", "-journal"]
             .map(|suffix| with_suffix(&self.paths.relative, suffix));
-        self.is_cutting_off.store(true, Ordering::Release);
+        {
+            let _no_revocation = self.revoking.write();
+            if !self.is_primary() {
+                return Ok(false);
+            }
+            self.is_cutting_off.store(true, Ordering::Release);
+        }
         let invalidator = self.node.invalidator.lock().clone();
         let files: Vec<fuse::KnownFile> = invalidator
             .iter()
@@ -278,7 +287,7 @@ impl Db {
         }
         *self.cut_off_at.lock() = replaced.is_ok().then(Instant::now);
         self.is_cutting_off.store(false, Ordering::Release);
-        replaced
+        replaced.map(|()| true)
     }
 
     /// Returns whether programs were just cut off, and writes are not revoked yet. A program that

@@ -27,6 +27,9 @@ use crate::sqlite::header::DB_HEADER_LEN;
 
 /// The mount counts a handle at most this long after litefs allowed the open.
 const OPEN_TAKES: Duration = Duration::from_secs(2);
+/// SQLite closes a journal, and then commits by removing it (`pager_end_transaction` in pager.c).
+/// A journal that is still there after this long counts as abandoned.
+const REMOVAL_TAKES: Duration = Duration::from_millis(500);
 /// A session thread waits this long for a database whose lock holder may need the mount.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -39,6 +42,8 @@ pub(super) enum JournalWriters {
         count: u32,
         last_opened: Instant,
     },
+    /// The last one closed it at this time.
+    Left(Instant),
     /// litefs is revoking writes.
     Barred,
 }
@@ -70,14 +75,14 @@ impl Seal {
 }
 
 impl Db {
-    /// Counts a program that opens the journal for writing. Returns whether it may.
+    /// Counts a program that opens the journal for writing, or removes it. Returns whether it may.
     #[must_use]
     pub fn admit_journal_writer(&self) -> bool {
         let mut writers = self.journal_writers.lock();
         let count = match *writers {
             JournalWriters::Barred => return false,
             _ if !self.is_primary() && self.published().page_count > 0 => return false,
-            JournalWriters::None => 1,
+            JournalWriters::None | JournalWriters::Left(_) => 1,
             JournalWriters::Some { count, .. } => count + 1,
         };
         let last_opened = Instant::now();
@@ -89,16 +94,22 @@ impl Db {
     pub fn journal_writer_left(&self) {
         let mut writers = self.journal_writers.lock();
         match &mut *writers {
-            JournalWriters::Some { count: 1, .. } => *writers = JournalWriters::None,
+            JournalWriters::Some { count: 1, .. } => {
+                *writers = JournalWriters::Left(Instant::now())
+            }
             JournalWriters::Some { count, .. } => *count -= 1,
-            JournalWriters::None | JournalWriters::Barred => {}
+            JournalWriters::None | JournalWriters::Left(_) | JournalWriters::Barred => {}
         }
     }
 
     /// Keeps programs from opening the journal. Returns `None` if one has it open.
     pub(super) fn bar_journal(&self) -> Option<JournalBar<'_>> {
+        let may_commit = !self.is_in_doubt();
         let mut writers = self.journal_writers.lock();
         let is_in_use = match *writers {
+            JournalWriters::Left(at) => {
+                may_commit && at.elapsed() < REMOVAL_TAKES && self.has_begun_journal()
+            }
             JournalWriters::None => false,
             // A journal that was renamed or cut off stays in the count, and does not matter.
             JournalWriters::Some { last_opened, .. } => {

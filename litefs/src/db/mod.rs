@@ -384,7 +384,9 @@ pub struct Db {
     is_lent: AtomicBool,
     /// Copies are taking the places of its files (`holder`).
     is_cutting_off: AtomicBool,
-    /// When that ended, until writes are revoked.
+    /// Shared while writes are being revoked, exclusive while that flag is set. Before `inner`.
+    revoking: parking_lot::RwLock<()>,
+    /// When programs were last cut off, until writes are revoked.
     cut_off_at: Mutex<Option<std::time::Instant>>,
     /// The WAL whose name was removed last.
     removed: Mutex<Option<holder::Removed>>,

@@ -156,6 +156,7 @@ impl Db {
             borrowed_in: std::sync::atomic::AtomicU64::new(0),
             is_lent: std::sync::atomic::AtomicBool::new(false),
             is_cutting_off: std::sync::atomic::AtomicBool::new(false),
+            revoking: parking_lot::RwLock::default(),
             cut_off_at: Mutex::default(),
             removed: Mutex::default(),
             opened_ms: crate::clock::wall_ms(),

@@ -95,6 +95,7 @@ impl Db {
     pub fn fence(&self, patience: Duration) -> Result<(), DbError> {
         let deadline = Instant::now() + patience;
         let mut opened = None;
+        let _revoking = self.revoking.read();
         if self.is_cutting_off.load(Ordering::Acquire) {
             return Err(DbError::Locked {
                 what: "its programs are being cut off: the database",

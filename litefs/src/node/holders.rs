@@ -131,7 +131,8 @@ fn cut_off(db: &Db, data_dir: &DataDir) {
         done => done,
     });
     match done {
-        Ok(()) => tracing::error!(
+        Ok(false) => {}
+        Ok(true) => tracing::error!(
             db = %db.name(), elapsed_ms = began.elapsed().as_millis(),
             "a program may no longer write this database, and locks cannot stop it \
              (`locking_mode=EXCLUSIVE`, an engine that locks the whole file, or a removed WAL): \

@@ -37,7 +37,7 @@ impl LiteVolume {
             Op::Truncate { path, size } => return self.before_truncate(path, *size),
             Op::Unlink { path } => {
                 self.refuse_survivor(path, caller)?;
-                self.before_unlink(path).inspect_err(|_| {
+                self.before_unlink(path, caller).inspect_err(|_| {
                     // It stays, and removing it is tried again.
                     if matches!(Role::of(path), Role::Journal(_)) {
                         self.node.survivors.journal_used(path, caller.pid);
@@ -132,7 +132,7 @@ impl LiteVolume {
         Ok(Flow::Proceed)
     }
 
-    fn before_unlink(&self, path: &Path) -> Result<(), Errno> {
+    fn before_unlink(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
         match Role::of(path) {
             Role::Main => {
                 if let Some(db) = self.store.at(path) {
@@ -147,11 +147,17 @@ impl LiteVolume {
                     db.wal_loses_name();
                 }
             }
-            Role::Journal(main) => {
-                if let Some(db) = self.owner(&main) {
-                    self.commit_journal(&db)?;
+            Role::Journal(main) => match self.owner(&main) {
+                Some(db) if self.is_own(caller) => self.commit_journal(&db)?,
+                Some(db) if db.admit_journal_writer() => {
+                    let committed = self.commit_journal(&db);
+                    db.journal_writer_left();
+                    committed?;
                 }
-            }
+                // litefs is rolling the transaction back, so its commit must fail.
+                Some(_) => return Err(Errno::EACCES),
+                None => {}
+            },
             Role::Shm(_) => {}
         }
         Ok(())
