@@ -1,7 +1,8 @@
 //! `litefs`: SQLite databases in a FUSE directory, replicated page by page to every node.
 //!
 //! Layers, top to bottom; nothing points up:
-//! `cmd -> node -> proxy -> {http, volume} -> replication -> store -> db -> {ltx, sqlite, disk}`.
+//! `cmd -> node -> proxy -> {http, volume} -> replication -> store -> db -> {ltx, sqlite, disk,
+//! encryption}`.
 //! Connections are made by `net -> security`, below `replication`.
 
 pub mod clock;
@@ -9,6 +10,7 @@ pub mod cmd;
 pub mod config;
 pub mod db;
 pub mod disk;
+pub mod encryption;
 pub mod exec;
 pub mod exit;
 pub mod history;

@@ -5,7 +5,7 @@
 use super::ConfigError;
 
 /// Returns the text of a config file, without its byte order mark.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
     let (text, is_complete) = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => utf16(bytes, u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, _, ..] => utf16(bytes, u16::from_be_bytes),

@@ -41,6 +41,8 @@ pub(crate) struct Data {
     pub(crate) retention_size: Option<ByteSize>,
     pub(crate) retain_without_replicas: Option<Flag>,
     pub(crate) segment_size: Option<ByteSize>,
+    #[serde(default, deserialize_with = "written")]
+    pub(crate) encryption_key_file: Option<Option<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -182,6 +184,9 @@ impl File {
 
 /// Says which key is unknown, where there is one; the parser's own words otherwise.
 fn explain(text: &str, error: &serde_yaml_ng::Error) -> ConfigError {
+    if super::aliases::expand_too_far(text) {
+        return yaml(error);
+    }
     let document = match serde_yaml_ng::from_str(text) {
         Ok(document) => document,
         // Not even YAML: better than what the typed reader stumbled over first.
@@ -224,6 +229,11 @@ fn yaml(error: &serde_yaml_ng::Error) -> ConfigError {
             problem: words,
         },
     }
+}
+
+/// Tells a key without a value from a key that is not there.
+fn written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
 }
 
 fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {

@@ -45,6 +45,7 @@ pub const KEYS: &[Key] = &[
     key("data.retention-size", Ours),
     key("data.retain-without-replicas", Ours),
     key("data.segment-size", Ours),
+    key("data.encryption-key-file", Ours),
     key("fuse.dir", Full),
     key("fuse.allow-other", Full),
     key("fuse.list-virtual", Full),

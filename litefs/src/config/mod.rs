@@ -8,6 +8,7 @@
 //! when a file has an unknown one. Only [`load`] touches the disk.
 
 mod addr;
+mod aliases;
 mod durability;
 mod duration;
 mod encoding;
@@ -27,6 +28,7 @@ pub use crate::replication::DatabaseFilter;
 pub use addr::{AddrError, ListenAddr, NodeUrl};
 pub use durability::{DURABILITY_REMEDY, DurabilityError, parse_durability, show_durability};
 pub(crate) use duration::GoDuration;
+pub(crate) use encoding::decode as decode_text;
 pub use env::{Env, expand};
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Support};

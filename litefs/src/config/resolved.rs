@@ -74,6 +74,8 @@ pub struct ExecCommand {
 pub struct Data {
     /// Absolute directory of databases and logs.
     pub dir: PathBuf,
+    /// The file with the keys that encrypt the log and diverged transactions.
+    pub encryption_key_file: Option<PathBuf>,
     /// Age beyond which log segments go; `None` keeps them whatever their age.
     pub retention: Option<Duration>,
     /// How often retention is enforced; `None` never.
@@ -276,6 +278,7 @@ impl Data {
             .map_or(DEFAULT_RETENTION_SIZE_BYTES, |size| size.0);
         Ok(Self {
             dir: directory("data.dir", file.dir, DEFAULT_DATA_DIR)?,
+            encryption_key_file: file.encryption_key_file.map(key_file).transpose()?,
             retention: file
                 .retention
                 .map_or(Some(DEFAULT_RETENTION), |d| d.positive()),
@@ -660,6 +663,13 @@ fn directory(
             remedy(),
         )
     })
+}
+
+/// Refuses an empty path: a variable that is not set must not switch encryption off.
+fn key_file(path: Option<String>) -> Result<PathBuf, ConfigError> {
+    let remedy = "name the key file, or remove the line";
+    let path = path.filter(|path| !path.is_empty()).map(PathBuf::from);
+    path.ok_or_else(|| ConfigError::setting("data.encryption-key-file", "it is empty", remedy))
 }
 
 /// Refuses a mount point within the data directory, or the reverse: either would hang.

@@ -25,15 +25,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::log::{Apart, Milestone, Older, write_apart};
-use super::page_checksums::PageChecksums;
 use super::view::View;
-use super::{Db, DbError, Inner};
+use super::{Db, DbError, Inner, lost_copy};
 use crate::disk::crash_point;
 use crate::ltx::{Checksum, Pos, Txid};
 
@@ -133,7 +131,7 @@ pub struct Logged {
     pub first: String,
     /// Last transaction.
     pub last: String,
-    /// Length of the file.
+    /// Length of the file without encryption.
     pub bytes: u64,
     /// All transactions since the histories part, or all that the log had if that is not known. If not, the rest is in
     /// `quarantine`, as far as it could be read at all.
@@ -161,7 +159,7 @@ impl From<Apart> for Logged {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Copied {
-    /// Its length.
+    /// Its length without encryption.
     pub bytes: u64,
     /// Bytes per page.
     pub page_size: u32,
@@ -534,22 +532,12 @@ impl Db {
         }
         crash_point(steps::DATABASE);
         let copy = || -> std::io::Result<Checksum> {
-            let mut file = File::options()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(path)?;
-            std::io::copy(&mut File::open(&self.paths.main)?, &mut file)?;
-            let mut page = vec![0; view.page_size.len()];
-            for pgno in view.wal_pages().filter(|p| p.get() <= view.page_count) {
-                view.page(pgno, &mut page)?;
-                file.write_all_at(&page, view.page_size.offset(pgno))?;
-            }
-            file.set_len(bytes)?;
+            let key = self.node.log_options.key;
+            let file = File::create(path)?;
+            lost_copy::write(&view, &self.paths.main, key, &file)?;
             crash_point(steps::DATABASE_SYNC);
             file.sync_all()?;
-            let sums = PageChecksums::scan(&file, view.page_size, view.page_count, SCAN_THREADS)?;
+            let sums = lost_copy::checksums(path, key, view.page_size, view.page_count)?;
             Ok(sums.total())
         };
         let checksum = copy().map_err(DbError::io("keep a copy", path))?;
@@ -562,8 +550,6 @@ impl Db {
         Ok((Some(copied), None))
     }
 }
-
-const SCAN_THREADS: usize = 2;
 
 fn older(has_all: bool) -> Older {
     match has_all {

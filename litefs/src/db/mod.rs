@@ -44,6 +44,7 @@ mod loan;
 mod lockless;
 pub mod log;
 pub mod lost;
+pub(crate) mod lost_copy;
 mod overwrite;
 pub(crate) mod owner;
 pub mod page_checksums;

@@ -10,7 +10,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use crate::db::Trust;
-use crate::disk::crash_point;
+use crate::disk::{Disk, RealDisk, crash_point};
 use crate::http::cluster::Witnessed;
 use crate::survivors::MountRecord;
 
@@ -82,7 +82,55 @@ impl DataDir {
     }
 
     pub(super) fn tmp(&self) -> PathBuf {
-        self.root.join("tmp")
+        let usual = self.root.join("tmp");
+        match usual.is_file() {
+            true => self.root.join("scratch"),
+            false => usual,
+        }
+    }
+
+    /// Returns whether files may be encrypted.
+    pub(super) fn is_marked_encrypted(&self) -> bool {
+        self.root.join("encrypted").exists()
+    }
+
+    /// Records that files may be encrypted. Versions without encryption would take them for damage.
+    /// They cannot start without the directory `tmp`, so a file takes its place.
+    pub(super) fn mark_encrypted(&self) -> anyhow::Result<()> {
+        const NOTE: &[u8] = b"This data directory needs data.encryption-key-file. Keep this file: \
+                              it stops versions of litefs that cannot read encrypted data.\n";
+        if !self.is_marked_encrypted() {
+            self.write_durably(&self.root.join("encrypted"), NOTE)?;
+        }
+        let tmp = self.root.join("tmp");
+        if !tmp.is_file() {
+            self.move_tmp(&tmp, &self.root.join("scratch"))?;
+            self.write_durably(&tmp, NOTE)?;
+        }
+        Ok(())
+    }
+
+    /// Records that no file is encrypted any more.
+    pub(super) fn unmark_encrypted(&self) -> anyhow::Result<()> {
+        let remove = |path: &Path| {
+            fs::remove_file(path).with_context(|| format!("remove {}", path.display()))
+        };
+        let tmp = self.root.join("tmp");
+        if tmp.is_file() {
+            remove(&tmp)?;
+            self.move_tmp(&self.root.join("scratch"), &tmp)?;
+        }
+        if self.is_marked_encrypted() {
+            remove(&self.root.join("encrypted"))?;
+        }
+        Ok(())
+    }
+
+    fn move_tmp(&self, from: &Path, to: &Path) -> anyhow::Result<()> {
+        // An interrupted start may have left it.
+        let _ = fs::remove_dir_all(to);
+        let moved = RealDisk.rename(steps::RENAME, from, to);
+        moved.with_context(|| format!("rename {} to {}", from.display(), to.display()))
     }
 
     /// Says which files are immutable while programs are cut off from them.

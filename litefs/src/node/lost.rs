@@ -8,6 +8,7 @@ use tokio::sync::broadcast;
 use super::ports::Ports;
 use crate::db::OnLost;
 use crate::db::log::Error as LogError;
+use crate::encryption::Key;
 use crate::http::lost::{Detail, LostApi, Record, Summary};
 use crate::http::{Event, Export, MetricKind, MetricsText, NodeError};
 use crate::ltx::{Txid, verify};
@@ -20,6 +21,10 @@ use crate::store::{
 pub(super) struct Lost(pub(super) Arc<Ports>);
 
 impl Lost {
+    fn key(&self) -> Option<Key> {
+        self.0.node.log_options.key
+    }
+
     fn find(&self, id: &str) -> Result<Kept, NodeError> {
         Ok(lost::find(&self.0.node.metas, id)?)
     }
@@ -68,7 +73,7 @@ impl LostApi for Lost {
             differing_pages: None,
         };
         let mut wrong = None;
-        let read = kept.read_transactions(|found| match record(&found) {
+        let read = kept.read_transactions(self.key(), |found| match record(&found) {
             Ok(record) => {
                 detail.records.push(record);
                 true
@@ -85,7 +90,7 @@ impl LostApi for Lost {
         if with_pages && let Some(db) = self.0.store.get(&kept.entry.database) {
             let (_, now) = db.checksums();
             let differing = kept
-                .differing_pages(&now)
+                .differing_pages(self.key(), &now)
                 .map_err(io(format!("compare {}", kept.path.display())))?;
             detail.differing_pages =
                 differing.map(|pages| pages.iter().map(|pgno| pgno.get()).collect());
@@ -111,21 +116,14 @@ impl LostApi for Lost {
             });
         };
         let what = format!("read {}", path.display());
-        let opened = crate::store::open_regular(path).and_then(|file| {
-            let len = file.metadata()?.len();
-            Ok((file, len))
-        });
-        let (file, len) = opened.map_err(io(what))?;
-        Ok(Export {
-            len: Some(len),
-            bytes: Box::new(file),
-        })
+        let (bytes, len) = kept.open_database(self.key()).map_err(io(what))?;
+        Ok(Export { len, bytes })
     }
 
     fn export_record(&self, id: &str, first: Txid, last: Txid) -> Result<Export, NodeError> {
         let kept = self.find(id)?;
         let mut found = None;
-        let read = kept.read_transactions(|record| {
+        let read = kept.read_transactions(self.key(), |record| {
             if (record.meta.min_txid, record.meta.max_txid) == (first, last) {
                 found = Some(record.ltx);
             }

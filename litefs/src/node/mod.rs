@@ -11,6 +11,7 @@ mod data_dir;
 mod decide;
 mod elected;
 mod election;
+mod encryption;
 mod holders;
 mod lender;
 mod loans;
@@ -121,6 +122,7 @@ async fn run_node(
     let Some(outlived) = cut_off_survivors(&config, &data_dir, former, &mut signals).await? else {
         return Ok(0);
     };
+    let key = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
     let listener = listen(&config.http.addr, "http.addr").await?;
     tracing::info!(addr = %listener.local_addr()?, "http api");
 
@@ -132,7 +134,7 @@ async fn run_node(
         Role::Candidate | Role::Follower => !last_session.is_replica,
     };
     let was_replica = opens_as_primary && last_session.is_dead_replica;
-    let node = make_context(&config, &data_dir, opens_as_primary, was_replica)?;
+    let node = make_context(&config, &data_dir, opens_as_primary, was_replica, key)?;
     let dialer = security::start(secrets, &config, &node)?;
     let local = LocalClients::beside(&listener, &dialer)?;
     node.survivors
@@ -679,6 +681,7 @@ fn make_context(
     data_dir: &DataDir,
     is_primary: bool,
     was_replica: bool,
+    key: Option<crate::encryption::Key>,
 ) -> anyhow::Result<Arc<NodeContext>> {
     let role = config.lease.role;
     if role == Role::Primary {
@@ -691,6 +694,7 @@ fn make_context(
         }
     }
     let mut log_options = LogOptions::new(ltx_meta);
+    log_options.key = key;
     log_options.segment_bytes = config.data.segment_size_bytes;
     log_options.retention_age = config.data.retention.unwrap_or(Duration::MAX);
     log_options.retention_bytes = config.data.retention_size_bytes.unwrap_or(u64::MAX);

@@ -111,7 +111,7 @@ impl Security {
 }
 
 /// Returns the lines that are neither blank nor comments, trimmed, each with its number.
-fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = text
         .lines()
         .map(|line| line.trim_start_matches('\u{feff}').trim());

@@ -5,17 +5,20 @@
 //! id, or by how that begins.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use super::rekey::Layout;
 use crate::clock;
 use crate::db::log::{self, Record, read_apart};
 use crate::db::lost::{
     Copied, DATABASE, DIR, Entry, Logged, METADATA, Reason, TRANSACTIONS, UNFINISHED,
     discard_steps as steps, entry_id,
 };
+use crate::db::lost_copy;
 use crate::db::page_checksums::PageChecksums;
 use crate::disk::{Disk, crash_point};
+use crate::encryption::{self, Key, RECORD_OVERHEAD};
 use crate::ltx::{PageSize, Pgno, Pos};
 
 /// Fewer digits name no entry.
@@ -143,9 +146,13 @@ impl Kept {
     ///
     /// # Errors
     /// Disk; damage, after those before it.
-    pub fn read_transactions(&self, each: impl FnMut(Record) -> bool) -> Result<(), log::Error> {
+    pub fn read_transactions(
+        &self,
+        key: Option<Key>,
+        each: impl FnMut(Record) -> bool,
+    ) -> Result<(), log::Error> {
         match &self.transactions {
-            Some(path) => read_apart(path, each),
+            Some(path) => read_apart(path, key, each),
             None => Ok(()),
         }
     }
@@ -155,7 +162,11 @@ impl Kept {
     ///
     /// # Errors
     /// The copy cannot be read.
-    pub fn differing_pages(&self, now: &PageChecksums) -> io::Result<Option<Vec<Pgno>>> {
+    pub fn differing_pages(
+        &self,
+        key: Option<Key>,
+        now: &PageChecksums,
+    ) -> io::Result<Option<Vec<Pgno>>> {
         let (Some(path), Some(copy)) = (&self.database, &self.entry.copy) else {
             return Ok(None);
         };
@@ -163,9 +174,30 @@ impl Kept {
         else {
             return Ok(None);
         };
-        let sums =
-            PageChecksums::scan(&File::open(path)?, page_size, copy.page_count, SCAN_THREADS)?;
+        let sums = lost_copy::checksums(path, self.key(key), page_size, copy.page_count)?;
         Ok(Some(sums.differing_pages(now).collect()))
+    }
+
+    /// Returns the bytes of the whole database, and their number if that is known.
+    ///
+    /// # Errors
+    /// There is no copy, or it cannot be read.
+    pub fn open_database(
+        &self,
+        key: Option<Key>,
+    ) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
+        let file = super::open_regular(self.database.as_ref().ok_or(io::ErrorKind::NotFound)?)?;
+        let key = self.key(key);
+        let len = match key {
+            Some(_) => self.entry.copy.as_ref().map(|copy| copy.bytes),
+            None => Some(file.metadata()?.len()),
+        };
+        Ok((encryption::plaintext(key, file)?, len))
+    }
+
+    /// Returns the key of the copy. A database in quarantine is never encrypted.
+    fn key(&self, of_node: Option<Key>) -> Option<Key> {
+        of_node.filter(|_| self.is_entry)
     }
 
     /// Removes it for good.
@@ -195,8 +227,6 @@ impl Kept {
         }
     }
 }
-
-const SCAN_THREADS: usize = 2;
 
 fn is_finished(path: &Path) -> bool {
     path.extension().is_none_or(|e| e != UNFINISHED)
@@ -239,12 +269,20 @@ fn read_entry(path: PathBuf, name: &str) -> Kept {
     let lacks = |is_there: bool, wanted: u64, path: &Option<PathBuf>| {
         is_there && path.as_ref().map(&len) != Some(wanted)
     };
-    let copied = entry.copy.as_ref().map_or(0, |copy| copy.bytes);
+    // The entry has the lengths without encryption.
+    let is_encrypted = |layout: Layout, name| matches!(layout.key(&path.join(name)), Ok(Some(_)));
+    let mut copied = entry.copy.as_ref().map_or(0, |copy| copy.bytes);
+    if is_encrypted(Layout::Whole, DATABASE) {
+        copied = encryption::encrypted_len(copied);
+    }
     if lacks(entry.copy.is_some(), copied, &database) {
         let path = path.join(DATABASE);
         problem = Some(format!("{} does not have {copied} bytes", path.display()));
     }
-    let logged = entry.transactions.bytes;
+    let mut logged = entry.transactions.bytes;
+    if is_encrypted(Layout::Segment, TRANSACTIONS) {
+        logged += entry.transactions.record_count * RECORD_OVERHEAD as u64;
+    }
     if lacks(logged > 0, logged, &transactions) {
         let path = path.join(TRANSACTIONS);
         problem = Some(format!("{} does not have {logged} bytes", path.display()));

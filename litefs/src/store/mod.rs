@@ -10,6 +10,7 @@
 mod local;
 pub mod lost;
 pub(crate) mod original;
+pub mod rekey;
 mod removed;
 mod retire;
 
@@ -26,6 +27,8 @@ use crate::db::{Db, DbError, NodeContext, Trust};
 use crate::disk::crash_point;
 use crate::replication::DbName;
 use crate::sqlite::header::{DB_HEADER_LEN, DbHeader};
+#[doc(hidden)] // for litefs/fuzz
+pub use original::ltx_v1::read as read_ltx_v1;
 use removed::Removed;
 pub use removed::steps as removed_steps;
 

@@ -10,7 +10,7 @@
 //! INV-ADOPT-1: the files of the original are only read. They are the way back to it.
 
 mod adoption;
-mod ltx_v1;
+pub(super) mod ltx_v1;
 mod recovery;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -15,7 +15,7 @@ use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, wait_for};
 use crate::power::Image;
 
 /// Runs `litefs lost` against a node.
-fn lost(node: &Node, args: &[&str]) -> Output {
+pub(crate) fn lost(node: &Node, args: &[&str]) -> Output {
     let url = format!("http://127.0.0.1:{}", node.port);
     Command::new(env!("CARGO_BIN_EXE_litefs"))
         .arg("lost")
@@ -29,17 +29,17 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-fn json(node: &Node, args: &[&str]) -> Value {
+pub(crate) fn json(node: &Node, args: &[&str]) -> Value {
     let output = lost(node, &[args, &["--json"]].concat());
     assert!(output.status.success(), "{args:?}: {}", said(&output));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn list(node: &Node) -> Vec<Value> {
+pub(crate) fn list(node: &Node) -> Vec<Value> {
     json(node, &["list"])["lost"].as_array().unwrap().clone()
 }
 
-fn id(entry: &Value) -> &str {
+pub(crate) fn id(entry: &Value) -> &str {
     entry["id"].as_str().unwrap()
 }
 
@@ -62,7 +62,7 @@ fn values(db: &Connection) -> BTreeSet<String> {
     all.map(Result::unwrap).collect()
 }
 
-fn insert(db: &Connection, value: &str) {
+pub(crate) fn insert(db: &Connection, value: &str) {
     db.execute("INSERT INTO t(v) VALUES(?1)", [value]).unwrap();
 }
 
@@ -295,14 +295,14 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
 }
 
 /// A node that follows by hand, and is primary by hand at times; the other is the primary.
-struct Former {
+pub(crate) struct Former {
     primary: Node,
-    former: Node,
+    pub(crate) former: Node,
     round: u32,
 }
 
 impl Former {
-    fn start(dir: &Path, options: Options, mode: &str, more: &str) -> Former {
+    pub(crate) fn start(dir: &Path, options: Options, mode: &str, more: &str) -> Former {
         let mut former = Node::primary_with(dir, options);
         let mut primary = Node::replica(dir, "replica", &former, "");
         let db = create(&former, "a.db", mode);
@@ -325,7 +325,7 @@ impl Former {
     }
 
     /// Has both write as primaries; the one that is to follow then stops. Returns what it wrote.
-    fn part(&mut self) -> BTreeSet<String> {
+    pub(crate) fn part(&mut self) -> BTreeSet<String> {
         self.round += 1;
         self.former.stop();
         self.former.become_primary();
@@ -351,7 +351,7 @@ impl Former {
     }
 
     /// Requires that one more entry is there, and that it has what was written.
-    fn check(&self, dir: &Path, before: usize, wrote: &BTreeSet<String>, what: &str) {
+    pub(crate) fn check(&self, dir: &Path, before: usize, wrote: &BTreeSet<String>, what: &str) {
         assert_same(&self.primary, &self.former, "a.db");
         let all = list(&self.former);
         assert_eq!(

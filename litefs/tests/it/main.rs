@@ -10,6 +10,7 @@ mod confinement;
 mod crash;
 mod doubts;
 mod election;
+mod encryption;
 mod faults;
 mod fences;
 mod first_start;

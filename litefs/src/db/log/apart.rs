@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use super::record::{self, Kind, RECORD_HEADER_LEN};
 use super::segment::{self, SEGMENT_HEADER_LEN};
-use super::{Error, Fault, Log, ReadAfter, Record, RecordMeta};
+use super::{Error, Fault, Log, ReadAfter, Record, RecordMeta, encrypted};
 use crate::disk::{Disk, OpenMode, Step};
+use crate::encryption::Key;
 use crate::ltx::Txid;
 
 /// How much of the log is read at once.
@@ -26,7 +27,7 @@ pub struct Apart {
     pub first: Txid,
     /// Last transaction.
     pub last: Txid,
-    /// Length of the file.
+    /// Length of the file without encryption.
     pub len: u64,
     /// All that the log has after the position is there; if not, it ends where the log cannot be read, or the file would
     /// be too long.
@@ -55,6 +56,8 @@ pub fn write_apart(
     };
     let mut at = after.max(log.base());
     let mut file = None;
+    let key = log.options.key;
+    let mut offset = SEGMENT_HEADER_LEN as u64;
     let mut is_full = false;
     while !is_full {
         let records = match log.read_after(at, CHUNK) {
@@ -75,18 +78,20 @@ pub fn write_apart(
                 Some(file) => file,
                 None => {
                     let new = disk.open(step, path, OpenMode::Truncate)?;
-                    let head = segment::encode_header(record.meta.min_txid, &record.meta);
+                    let head = segment::encode_header(record.meta.min_txid, &record.meta, key);
                     disk.write_all_at(step, &new, &head, 0)?;
                     apart.len = SEGMENT_HEADER_LEN as u64;
                     apart.first = record.meta.min_txid;
                     file.insert(new)
                 }
             };
-            let head = record::encode_header(&record.meta, Kind::Transactions, &record.ltx);
-            disk.write_all_at(step, file, &head, apart.len)?;
-            let body = apart.len + head.len() as u64;
-            disk.write_all_at(step, file, &record.ltx, body)?;
-            apart.len = body + record.ltx.len() as u64;
+            let stored = encrypted::encrypt(key, &record.meta, &record.ltx)?;
+            let head = record::encode_header(&record.meta, Kind::Transactions, &stored);
+            for part in [&head[..], &stored] {
+                disk.write_all_at(step, file, part, offset)?;
+                offset += part.len() as u64;
+            }
+            apart.len += (head.len() + record.ltx.len()) as u64;
             apart.record_count += 1;
             apart.tx_count += record.meta.max_txid.0 - record.meta.min_txid.0 + 1;
             apart.last = record.meta.max_txid;
@@ -104,7 +109,11 @@ pub fn write_apart(
 ///
 /// # Errors
 /// The disk; damage, after the records before it.
-pub fn read_apart(path: &Path, mut each: impl FnMut(Record) -> bool) -> Result<(), Error> {
+pub fn read_apart(
+    path: &Path,
+    key: Option<Key>,
+    mut each: impl FnMut(Record) -> bool,
+) -> Result<(), Error> {
     const STEP: Step = super::steps::READ;
     let io = |e| Error::io(STEP, path, e);
     let corrupt = |offset, fault| Error::Corrupt {
@@ -118,6 +127,7 @@ pub fn read_apart(path: &Path, mut each: impl FnMut(Record) -> bool) -> Result<(
     let read_exact = std::os::unix::fs::FileExt::read_exact_at;
     read_exact(&file, &mut head, 0).map_err(|_| corrupt(0, Fault::CutShort))?;
     segment::decode_header(&head).map_err(|fault| corrupt(0, fault))?;
+    encrypted::check_key(path, segment::key_of(&head), key)?;
     let mut at = head.len() as u64;
     let mut last: Option<RecordMeta> = None;
     while at < len {
@@ -133,6 +143,7 @@ pub fn read_apart(path: &Path, mut each: impl FnMut(Record) -> bool) -> Result<(
         read_exact(&file, &mut bytes, at).map_err(io)?;
         let (record, _) =
             record::decode(&Bytes::from(bytes)).map_err(|fault| corrupt(at, fault))?;
+        let record = encrypted::decrypt(key, record).map_err(|fault| corrupt(at, fault))?;
         if let Some(last) = last
             && last.pos() != record.meta.pre_apply_pos()
         {

@@ -61,6 +61,12 @@ pub enum Error {
         /// What is wrong with it.
         fault: Fault,
     },
+    /// An intact file has another key than the log. It stays as it is.
+    #[error("{} was written with another data.encryption-key-file", path.display())]
+    OtherKey {
+        /// The file.
+        path: PathBuf,
+    },
     /// The compaction function failed; the segment stays as it is.
     #[error("compact {}", path.display())]
     Compact {

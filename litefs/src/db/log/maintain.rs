@@ -145,10 +145,17 @@ impl Log {
         bytes: &[u8],
         segment: &Path,
     ) -> Result<Sealed, Error> {
+        let encrypted = self
+            .options
+            .key
+            .map(|key| key.encrypt_file(bytes))
+            .transpose();
+        let encrypted = encrypted.map_err(|e| Error::io(steps::SEAL_WRITE, segment, e))?;
+        let stored = encrypted.as_deref().unwrap_or(bytes);
         let sealed = Sealed {
             min_txid: meta.min_txid,
             max_txid: meta.max_txid,
-            len: bytes.len() as u64,
+            len: stored.len() as u64,
             timestamp_ms: Some(meta.timestamp_ms),
         };
         self.check_sealed(&sealed, meta, bytes, segment)?;
@@ -157,7 +164,7 @@ impl Log {
         let file = self.open_file(steps::SEAL_OPEN, &tmp, OpenMode::Truncate)?;
         let written = self
             .disk
-            .write_all_at(steps::SEAL_WRITE, &file, bytes, 0)
+            .write_all_at(steps::SEAL_WRITE, &file, stored, 0)
             .map_err(|e| Error::io(steps::SEAL_WRITE, &tmp, e))
             .and_then(|()| self.sync_at(steps::SEAL_SYNC, &file, &tmp))
             .and_then(|()| {

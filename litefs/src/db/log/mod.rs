@@ -4,7 +4,7 @@
 //! append ──> log/<first txid>.seg ... log/<first txid>.seg      records as captured, the last one grows
 //!                      │ maintain: compact
 //!                      v
-//!            ltx/<min>-<max>.ltx ...                             plain standard LTX files
+//!            ltx/<min>-<max>.ltx ...                             standard LTX, or encrypted
 //!                      │ maintain: retention
 //!                      v
 //!                   removed          damaged or unreachable files ──> quarantine/, never removed here
@@ -30,6 +30,7 @@
 //! An LTX file is opaque here: [`LogOptions::ltx_meta`] looks into it.
 
 mod apart;
+mod encrypted;
 mod error;
 mod maintain;
 mod open;
@@ -52,6 +53,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub use apart::{Apart, read_apart, write_apart};
+pub use encrypted::{rekey_segment, segment_key};
 pub use error::{BoxError, Error};
 pub use maintain::{Compact, Maintained};
 pub use open::{Finding, Opened};
@@ -59,6 +61,7 @@ pub use read::{Milestone, NewestFirst, ReadAfter};
 pub use record::{Fault, Record, RecordMeta, WalCursor};
 
 use crate::disk::{Disk, OpenMode, Step};
+use crate::encryption::Key;
 use crate::ltx::{Pos, Txid};
 use crate::mutants::{self, Mutant};
 use record::{Kind, MAX_LTX_LEN, RECORD_HEADER_LEN};
@@ -146,6 +149,8 @@ pub struct LogOptions {
     pub tail_cache_bytes: usize,
     /// Looks into a sealed file.
     pub ltx_meta: LtxMeta,
+    /// The key of all files of the log, if they are encrypted.
+    pub key: Option<Key>,
 }
 
 impl LogOptions {
@@ -158,6 +163,7 @@ impl LogOptions {
             retention_bytes: 1 << 30,
             tail_cache_bytes: 1 << 20,
             ltx_meta,
+            key: None,
         }
     }
 }
@@ -308,7 +314,7 @@ impl Log {
     /// `quarantine/` and listed in [`Opened::findings`].
     ///
     /// # Errors
-    /// [`Error::Io`] if the disk does not do what recovery needs.
+    /// [`Error::Io`] if the disk does not do what recovery needs; [`Error::OtherKey`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -383,10 +389,12 @@ impl Log {
             self.cut(active)?; // before a new segment could begin: INV-LOG-3
             *writer = Writer::default();
         }
-        let header = record::encode_header(meta, Kind::Transactions, ltx);
+        let stored = encrypted::encrypt(self.options.key, meta, ltx)
+            .map_err(|e| Error::io(steps::APPEND, &self.paths.segments, e))?;
+        let header = record::encode_header(meta, Kind::Transactions, &stored);
         match active {
             Some(active) if !self.must_rotate(&active, meta)? => {
-                let len = self.append_to(&mut writer, &active, &header, ltx)?;
+                let len = self.append_to(&mut writer, &active, &header, &stored)?;
                 self.prepare(&mut writer, &active, active.len + len);
                 let copy = self.tail_copy(meta, ltx);
                 let mut state = self.state.lock();
@@ -394,7 +402,7 @@ impl Log {
                 state.push_tail(copy, self.options.tail_cache_bytes);
             }
             _ => {
-                let segment = self.rotate(meta, &header, ltx)?;
+                let segment = self.rotate(meta, &header, &stored)?;
                 let copy = self.tail_copy(meta, ltx);
                 let mut state = self.state.lock();
                 state.add_segment(segment);
@@ -544,7 +552,7 @@ impl Log {
         let path = self.paths.restart();
         let first = meta.max_txid.next();
         let file = self.open_file(steps::RESTART_OPEN, &path, OpenMode::Truncate)?;
-        let header = segment::encode_header(first, meta);
+        let header = segment::encode_header(first, meta, self.options.key);
         let record = record::encode_header(meta, kind, b"");
         let mut parts = [IoSlice::new(&header), IoSlice::new(&record)];
         let written = self
@@ -702,7 +710,7 @@ impl Log {
         let path = self.paths.segment(meta.min_txid);
         // Whatever has this name is what an earlier attempt left.
         let file = self.open_file(steps::ROTATE_OPEN, &path, OpenMode::Truncate)?;
-        let segment_header = segment::encode_header(meta.min_txid, meta);
+        let segment_header = segment::encode_header(meta.min_txid, meta, self.options.key);
         let mut parts = [
             IoSlice::new(&segment_header),
             IoSlice::new(header),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::segment::{self, SEGMENT_HEADER_LEN, Scan, Segment};
 use super::{Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State};
-use super::{quarantine, quarantine_path, steps};
+use super::{encrypted, quarantine, quarantine_path, steps};
 use crate::disk::{Disk, OpenMode, Step};
 use crate::ltx::{Pos, Txid};
 
@@ -462,7 +462,11 @@ impl Recovery<'_> {
             .disk
             .read_file(steps::OPEN_SCAN, &path)
             .map_err(|e| Error::io(steps::OPEN_SCAN, &path, e))?;
-        Ok(file.verify(&bytes, self.options.ltx_meta))
+        if let Ok(found @ Some(_)) = crate::encryption::file_key(&bytes) {
+            encrypted::check_key(&path, found, self.options.key)?;
+        }
+        let ltx = encrypted::decrypt_sealed(self.options.key, bytes);
+        Ok(ltx.and_then(|ltx| file.verify(&ltx, self.options.ltx_meta)))
     }
 
     fn is_torn(&self, found: &Found) -> Result<bool, Error> {
@@ -473,7 +477,12 @@ impl Recovery<'_> {
     }
 
     fn scan(&self, path: &Path, file: &File, first: Txid) -> Result<Scan, Error> {
-        Scan::read(self.disk, file, first).map_err(|e| Error::io(steps::OPEN_SCAN, path, e))
+        let scan =
+            Scan::read(self.disk, file, first).map_err(|e| Error::io(steps::OPEN_SCAN, path, e))?;
+        if scan.good_len > 0 {
+            encrypted::check_key(path, scan.key, self.options.key)?;
+        }
+        Ok(scan)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> Result<File, Error> {

@@ -9,8 +9,9 @@ use bytes::Bytes;
 
 use super::record::{self, Prefix, RECORD_HEADER_LEN, RecordMeta};
 use super::segment::{Entry, Segment};
-use super::{Error, Fault, Log, Record, Sealed, State, steps};
+use super::{Error, Fault, Log, Record, Sealed, State, encrypted, steps};
 use crate::disk::OpenMode;
+use crate::encryption::Key;
 use crate::ltx::{Pos, Txid};
 
 /// What [`Log::read_after`] found.
@@ -211,7 +212,7 @@ impl Log {
         let mut bytes = Bytes::from(bytes);
         let mut records = Vec::with_capacity(part.entries.len());
         for entry in &part.entries {
-            let (record, len) = decode_entry(&bytes, entry)
+            let (record, len) = decode_entry(&bytes, entry, self.options.key)
                 .map_err(|fault| self.condemn(entry.max_txid, &path, entry.offset, fault))?;
             records.push(record);
             bytes = bytes.slice(len..);
@@ -232,9 +233,11 @@ impl Log {
             }
             Err(e) => return Err(Error::io(steps::READ, &path, e)),
         };
+        let condemn = |fault| self.condemn(file.max_txid, &path, 0, fault);
+        let bytes = encrypted::decrypt_sealed(self.options.key, bytes).map_err(condemn)?;
         let meta = file
             .verify(&bytes, self.options.ltx_meta)
-            .map_err(|fault| self.condemn(file.max_txid, &path, 0, fault))?;
+            .map_err(condemn)?;
         Ok(Some(Record {
             meta,
             ltx: bytes.into(),
@@ -258,12 +261,12 @@ impl Log {
     }
 }
 
-fn decode_entry(bytes: &Bytes, entry: &Entry) -> Result<(Record, usize), Fault> {
+fn decode_entry(bytes: &Bytes, entry: &Entry, key: Option<Key>) -> Result<(Record, usize), Fault> {
     let (record, len) = record::decode(bytes)?;
     if (record.meta.min_txid, record.meta.max_txid) != (entry.min_txid, entry.max_txid) {
         return Err(Fault::Field("transaction range"));
     }
-    Ok((record, len))
+    Ok((encrypted::decrypt(key, record)?, len))
 }
 
 impl State {

@@ -111,6 +111,9 @@ pub enum Fault {
     /// The bytes are not those that were written.
     #[error("crc-32 mismatch")]
     Crc,
+    /// Encrypted bytes are not those that were written.
+    #[error("the encrypted bytes were changed")]
+    Authentication,
     /// Not a segment of a log.
     #[error("not a log segment")]
     Magic,

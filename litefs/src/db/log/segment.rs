@@ -7,11 +7,13 @@ use std::sync::Arc;
 use super::record::{self, Kind, Prefix, RECORD_HEADER_LEN, RecordMeta, u32_at, u64_at};
 use super::{Fault, steps};
 use crate::disk::Disk;
+use crate::encryption::{Key, KeyId};
 use crate::ltx::{PageSize, Pos, Txid};
 
 pub(super) const SEGMENT_HEADER_LEN: usize = 48;
 const MAGIC: [u8; 8] = *b"litefslg";
 const VERSION: u32 = 1;
+const ENCRYPTED_VERSION: u32 = 2;
 const _: () = assert!(SEGMENT_HEADER_LEN == 8 + 4 + 4 + 8 + 8 + 12 + 4);
 
 /// Where a record lies in its segment.
@@ -49,13 +51,27 @@ impl Segment {
 ///
 /// # Source
 /// docs/formats/log.md "Segment header".
-pub(super) fn encode_header(first: Txid, meta: &RecordMeta) -> [u8; SEGMENT_HEADER_LEN] {
+pub(super) fn encode_header(
+    first: Txid,
+    meta: &RecordMeta,
+    key: Option<Key>,
+) -> [u8; SEGMENT_HEADER_LEN] {
     let mut out = [0; SEGMENT_HEADER_LEN];
     out[..8].copy_from_slice(&MAGIC);
-    out[8..12].copy_from_slice(&VERSION.to_be_bytes());
     out[12..16].copy_from_slice(&meta.page_size.get().to_be_bytes());
     out[16..24].copy_from_slice(&first.0.to_be_bytes());
     out[24..32].copy_from_slice(&meta.epoch.to_be_bytes());
+    with_key(out, key)
+}
+
+/// Sets the version, the key and the CRC of a header.
+pub(super) fn with_key(
+    mut out: [u8; SEGMENT_HEADER_LEN],
+    key: Option<Key>,
+) -> [u8; SEGMENT_HEADER_LEN] {
+    let (version, id) = key.map_or((VERSION, [0; 8]), |key| (ENCRYPTED_VERSION, key.id().0));
+    out[8..12].copy_from_slice(&version.to_be_bytes());
+    out[32..40].copy_from_slice(&id);
     let crc = crc32fast::hash(&out[..44]);
     out[44..].copy_from_slice(&crc.to_be_bytes());
     out
@@ -70,16 +86,23 @@ pub(super) fn decode_header(bytes: &[u8; SEGMENT_HEADER_LEN]) -> Result<Txid, Fa
         return Err(Fault::Crc);
     }
     match u32_at(bytes, 8) {
-        VERSION => {}
+        VERSION | ENCRYPTED_VERSION => {}
         version => return Err(Fault::Version(version)),
     }
     PageSize::new(u32_at(bytes, 12)).ok_or(Fault::Field("page size"))?;
     Ok(Txid(u64_at(bytes, 16)))
 }
 
+/// Returns the key that a valid header names.
+pub(super) fn key_of(header: &[u8; SEGMENT_HEADER_LEN]) -> Option<KeyId> {
+    (u32_at(header, 8) == ENCRYPTED_VERSION).then(|| KeyId(u64_at(header, 32).to_be_bytes()))
+}
+
 /// What a segment file contains, as far as it can be trusted.
 #[derive(Debug)]
 pub(super) struct Scan {
+    /// The key that the header names, if that is good.
+    pub(super) key: Option<KeyId>,
     pub(super) entries: Vec<Entry>,
     /// The base record, if the segment begins with one, and whether older files may be removed.
     pub(super) base: Option<(RecordMeta, bool)>,
@@ -99,6 +122,7 @@ impl Scan {
     pub(super) fn read(disk: &dyn Disk, file: &File, first: Txid) -> io::Result<Scan> {
         let file_len = disk.len(steps::OPEN_SCAN, file)?;
         let mut scan = Scan {
+            key: None,
             entries: Vec::new(),
             base: None,
             begin: None,
@@ -135,6 +159,7 @@ impl Scan {
             Err(fault) => Err(fault),
             Ok(named) if named != first => Err(Fault::Name(Segment::name(named))),
             Ok(_) => {
+                self.key = key_of(&header);
                 self.good_len = SEGMENT_HEADER_LEN as u64;
                 Ok(())
             }

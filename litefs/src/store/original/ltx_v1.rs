@@ -23,7 +23,7 @@ const COMPRESSED: u8 = 1;
 ///
 /// # Errors
 /// `InvalidData` or `UnexpectedEof` for a damaged file, of which `on_page` may have seen pages.
-pub(super) fn read(
+pub fn read(
     mut file: impl Read + Seek,
     mut on_page: impl FnMut(Pgno, &[u8]) -> io::Result<()>,
 ) -> io::Result<(Header, Pos)> {

@@ -319,14 +319,14 @@ fn an_unknown_version_is_kept() {
     make(dir.path());
     let last = files(dir.path(), "log").pop().unwrap();
     let mut bytes = fs::read(&last).unwrap();
-    bytes[11] = 2;
+    bytes[11] = 3;
     let crc = crc32fast::hash(&bytes[..44]);
     bytes[44..48].copy_from_slice(&crc.to_be_bytes());
     fs::write(&last, &bytes).unwrap();
     let (_, opened) = open(dir.path());
     let [
         Finding::Damaged {
-            fault: Fault::Version(2),
+            fault: Fault::Version(3),
             ..
         },
     ] = opened.findings[..]

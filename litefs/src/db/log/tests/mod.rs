@@ -5,6 +5,7 @@ mod basics;
 mod concurrent;
 mod crash;
 mod damage;
+mod encryption;
 mod maintain;
 mod model;
 
@@ -139,6 +140,7 @@ fn options() -> LogOptions {
         retention_bytes: u64::MAX,
         tail_cache_bytes: 1000,
         ltx_meta: toy_meta,
+        key: None,
     }
 }
 

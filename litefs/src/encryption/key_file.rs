@@ -1,0 +1,71 @@
+//! The key file: one key a line. The first encrypts, and all decrypt.
+
+use data_encoding::HEXLOWER;
+
+use super::{Key, KeyId};
+
+/// Guesses can be tried against any encrypted file, so a password will not do.
+const MIN_LEN: usize = 32;
+/// In the place of the first key, this word switches encryption off.
+const NO_KEY: &str = "none";
+
+/// Why a file is no key file. No message quotes a key.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyFileError {
+    /// There are only comments and blank lines.
+    #[error("there is no key in it")]
+    Empty,
+    /// The encoding is unknown.
+    #[error("it is neither text nor 32 raw bytes")]
+    Encoding,
+    /// The line of this number is no key.
+    #[error("line {0}: a key has at least 32 ASCII characters, and no spaces")]
+    Line(usize),
+}
+
+/// The content of a key file. The default has no key.
+#[derive(Debug, Clone, Default)]
+pub struct Keys {
+    /// The key that files are written with.
+    pub current: Option<Key>,
+    /// The keys that files may still have.
+    pub former: Vec<Key>,
+}
+
+impl Keys {
+    /// Reads text in any encoding that litefs.yml may have, or 32 raw bytes, which stand for their
+    /// hex digits.
+    ///
+    /// # Errors
+    /// [`KeyFileError`].
+    pub fn parse(bytes: &[u8]) -> Result<Keys, KeyFileError> {
+        let text = match bytes.len() == MIN_LEN && str::from_utf8(bytes).is_err() {
+            true => HEXLOWER.encode(bytes),
+            false => crate::config::decode_text(bytes).map_err(|_| KeyFileError::Encoding)?,
+        };
+        let mut keys = crate::security::lines(&text).map(|(line_no, line)| match line {
+            NO_KEY => Ok(None),
+            _ if line.len() >= MIN_LEN && line.bytes().all(|b| b.is_ascii_graphic()) => {
+                Ok(Some(Key::of(line)))
+            }
+            _ => Err(KeyFileError::Line(line_no)),
+        });
+        Ok(Keys {
+            current: keys.next().ok_or(KeyFileError::Empty)??,
+            former: keys
+                .filter_map(Result::transpose)
+                .collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Finds a key by its name.
+    #[must_use]
+    pub fn find(&self, id: KeyId) -> Option<Key> {
+        self.current
+            .iter()
+            .chain(&self.former)
+            .copied()
+            .find(|key| key.id() == id)
+    }
+}
