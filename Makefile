@@ -4,6 +4,8 @@
 # make check         the linters, and the tests that need no mount
 # make it T=name     integration tests by name
 # make sim SEED=n    replays one seed of the cluster simulation
+# make fuzz          every parser under libFuzzer, for FUZZ_SECONDS
+# make audit         licences, sources and advisories of dependencies; needs the network
 # make bench         the table of speeds
 # make conformance   test suites of SQLite and others, in the mount and in a plain directory
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
@@ -14,8 +16,10 @@ PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
 LITESTREAM := target/tools/bin/litestream
 APPS := target/tools/apps
 LINTERS := target/tools/lint/installed
+FUZZ_SECONDS := 60
+AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
-.PHONY: test demo bench conformance jepsen kernels lint tools setup check it sim
+.PHONY: test demo bench conformance jepsen kernels lint tools setup check it sim fuzz audit
 RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run || echo test)
 
 setup:
@@ -57,6 +61,15 @@ sim:
 test it: PACKAGES += curl
 test: tools $(LINTERS)
 	@scripts/test
+
+fuzz: PACKAGES += g++
+fuzz: setup
+	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
+	@scripts/fuzz $(FUZZ_SECONDS)
+
+audit:
+	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
+	cargo deny check --hide-inclusion-graph $(AUDIT)
 
 demo: setup
 	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."

@@ -55,3 +55,5 @@ pub use storage::Fault;
 pub use timing::{Timing, TimingError};
 pub use transport::{BoxFuture, Transport};
 pub use view::View;
+#[doc(hidden)]
+pub use wire::reencode;

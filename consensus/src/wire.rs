@@ -175,6 +175,15 @@ pub(crate) fn decode_response(bytes: &[u8]) -> Result<Answer, Refusal> {
     decode::<Response>(bytes)?.result
 }
 
+/// Reads a request or a response and writes it again, for litefs/fuzz.
+#[must_use]
+pub fn reencode(bytes: &[u8]) -> Option<Bytes> {
+    match decode_request(bytes) {
+        Ok(request) => encode_request(&request).ok(),
+        Err(_) => Some(encode_response(decode::<Response>(bytes).ok()?.result)),
+    }
+}
+
 fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, Refusal> {
     let unreadable = |e: serde_json::Error| Refusal::Unreadable { why: e.to_string() };
     let probe: Probe = serde_json::from_slice(bytes).map_err(unreadable)?;

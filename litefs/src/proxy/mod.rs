@@ -22,6 +22,8 @@ mod cors;
 #[cfg(test)]
 mod fake;
 mod forwarded;
+#[doc(hidden)]
+pub mod fuzz;
 mod grpc;
 mod handle;
 mod headers;

@@ -293,10 +293,13 @@ pub fn fresh_block(header: &WalIndexHeader) -> Vec<u8> {
 #[must_use]
 pub fn read_pages(file: &std::fs::File, first: u32, last: u32) -> Option<Vec<Pgno>> {
     use std::os::unix::fs::FileExt;
-    let mut pages = Vec::with_capacity(last.checked_sub(first)? as usize + 1);
+    // `last` comes from a header that any program can write, so it must not size the memory.
+    let mut pages = Vec::with_capacity(last.checked_sub(first)?.min(BLOCK_FRAMES) as usize + 1);
     let mut next = first;
     while next <= last {
-        let until = last.min(frames_before(block_of(next) + 1));
+        let block_end =
+            FIRST_BLOCK_FRAMES.checked_add(block_of(next).checked_mul(BLOCK_FRAMES)?)?;
+        let until = last.min(block_end);
         let mut bytes = vec![0; (until - next + 1) as usize * 4];
         file.read_exact_at(&mut bytes, page_at(next) as u64).ok()?;
         for bytes in bytes.as_chunks::<4>().0 {

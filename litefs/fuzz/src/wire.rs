@@ -1,0 +1,80 @@
+//! What nodes send each other.
+
+use bytes::{Buf, BytesMut};
+use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
+use litefs::replication::message::{Message, PagePacker};
+
+use crate::{MIB, Target, put};
+
+/// An accepted message survives a round trip. Compressed pages may unpack to 8 MiB.
+pub const STREAM: Target = Target {
+    check: check_stream,
+    seeds: frames,
+    fixed_bytes: 48 * MIB,
+};
+
+/// An accepted request or response is accepted again after it was encoded.
+pub const RAFT: Target = Target {
+    check: check_raft,
+    seeds: || {
+        include_str!("../seeds/raft.jsonl")
+            .lines()
+            .map(Vec::from)
+            .collect()
+    },
+    fixed_bytes: MIB,
+};
+
+/// Senders cut a reason for people at this many characters.
+const MAX_WHY_LEN: usize = 2000;
+
+fn frames() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    for line in include_str!("../../testdata/stream/v1.txt").lines() {
+        let hex = line.split_once(' ').unwrap().1;
+        let frame = data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap();
+        if let Some(Message::Pages(batch)) = decode(&frame) {
+            let mut out = WireBuf::default();
+            PagePacker::default().encode(1, &batch, &mut out);
+            frames.push(out.copy_to_bytes(out.remaining()).to_vec());
+        }
+        frames.push(frame);
+    }
+    frames
+}
+
+fn decode(frame: &[u8]) -> Option<Message> {
+    Message::decode(decode_frame(&mut frame.into()).ok()??).ok()
+}
+
+fn check_stream(input: &[u8]) -> Option<()> {
+    let _ = decode(input);
+    let mut frame = BytesMut::from(input);
+    let len = u32::try_from(input.len().checked_sub(frame::HEADER_LEN)?).ok()?;
+    put(&mut frame, 0, &len.to_le_bytes())?;
+    if let Err(FrameError::Damaged { got, .. }) = decode_frame(&mut frame.clone()) {
+        put(&mut frame, 8, &got.to_le_bytes())?;
+    }
+    let message = decode(&frame)?;
+    let mut out = WireBuf::default();
+    message.encode(1, &mut out);
+    let again = decode(&out.copy_to_bytes(out.remaining())).unwrap();
+    match &message {
+        Message::Stalled { why }
+        | Message::Refuse { why }
+        | Message::Bye { why }
+        | Message::Ask { why, .. }
+            if why.len() > MAX_WHY_LEN => {}
+        _ => assert_eq!(again, message),
+    }
+    Some(())
+}
+
+fn check_raft(input: &[u8]) -> Option<()> {
+    let once = consensus::reencode(input)?;
+    let twice = consensus::reencode(&once).unwrap();
+    // serde_json may round the last digit of a fraction. No command has one.
+    let is_fraction = |pair: &[u8]| pair[0].is_ascii_digit() && b".e".contains(&pair[1]);
+    assert!(once == twice || once.windows(2).any(is_fraction));
+    Some(())
+}
