@@ -109,7 +109,12 @@ impl Program {
         let Some(Ok(id)) = path.strip_prefix('/').map(str::parse::<i64>) else {
             return Err("fail no such row".into());
         };
+        let asked = std::time::Instant::now();
         let mut connection = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        // On slow disks the queue would outgrow the clients' patience, and none would succeed.
+        if asked.elapsed() > BUSY {
+            return Err("fail the program is busy".into());
+        }
         let fail = |error: rusqlite::Error| format!("fail {}", workload::show(&error));
         let mut db = connection
             .take()

@@ -2,7 +2,7 @@
 
 use super::NodeArgs;
 use super::table::table;
-use crate::http::client::Client;
+use crate::http::client::{Client, ClientError};
 use crate::http::cluster::Peer;
 use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS};
 use anyhow::{Context as _, bail};
@@ -46,7 +46,12 @@ pub(super) async fn ask(client: &Client) -> anyhow::Result<Status> {
             client.url()
         );
     };
-    answer.context("ask the node: is `litefs mount` running there, and is --url right?")
+    match answer {
+        Err(refusal @ ClientError::Status { .. }) => Err(refusal.into()),
+        answer => {
+            answer.context("ask the node: is `litefs mount` running there, and is --url right?")
+        }
+    }
 }
 
 /// Finds a node by its identity, host name or address.

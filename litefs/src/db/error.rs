@@ -58,7 +58,7 @@ pub enum DbError {
     /// The name of a database leads to a link, a pipe or a device.
     #[error("{} is a link or not a regular file, and a database needs its name: move it away", path.display())]
     SpecialFile {
-        /// What is in the way.
+        /// The file that is in the way.
         path: PathBuf,
     },
     /// A borrower cannot send a transaction to the primary.

@@ -85,9 +85,10 @@ impl Caller {
             Origin::Tls(session) if session.is_node() => Caller::Node,
             Origin::Tls(session) => match bearer(headers).map(|text| session.present(text)) {
                 Some(Some(token)) => Caller::Token(token),
-                Some(None) => {
-                    Caller::Stranger("the token is not in this node's security.tokens-file")
-                }
+                Some(None) => Caller::Stranger(
+                    "the token is not in this node's security.tokens-file, or that file has an \
+                     error: see the node's log",
+                ),
                 None => Caller::Stranger("the request has no token"),
             },
         }

@@ -50,7 +50,7 @@ pub(super) struct Connections {
     pub(super) closing: CancellationToken,
 }
 
-/// What keeps one client from crowding out the others.
+/// Keeps one client from crowding out the others.
 #[derive(Default)]
 pub(super) struct Guards {
     strangers: Strangers,
@@ -58,7 +58,7 @@ pub(super) struct Guards {
     of_nodes: Limits,
 }
 
-/// What one connection holds.
+/// The resources of one connection.
 struct Client {
     slot: Mutex<Slot>,
     /// Its place in the lobby, until a request of it is allowed.

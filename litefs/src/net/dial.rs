@@ -183,7 +183,8 @@ fn explain(error: io::Error) -> io::Error {
             ExpiredContext { .. } | NotValidYetContext { .. },
         )) => "the clock of the node there is weeks apart from this machine's: set both clocks",
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "the node there has another secret: compare `litefs secret authority` on both sides"
+            "the node there has another secret: compare `litefs secret authority` on both sides; \
+             a client needs that output in its LITEFS_CA_FILE"
         }
         _ => return error,
     };

@@ -31,13 +31,25 @@ pub(super) fn receive(
     })?;
     let stated_len =
         u64::from(header.page_count_in_header.unwrap_or(0)) * u64::from(header.page_size.get());
-    copy_within_free_space(&mut head.chain(bytes), file, stated_len).map_err(failed)?;
+    let len = copy_within_free_space(&mut head.chain(bytes), file, stated_len).map_err(failed)?;
+    // SQLite reads the rest of a short last page as zeros, and its own checks may pass.
+    let whole_len = match stated_len {
+        0 => len.next_multiple_of(header.page_size.get().into()),
+        stated => stated,
+    };
+    if len < whole_len {
+        let (db, why) = (
+            db.clone(),
+            format!("it is cut short: {len} of {whole_len} bytes"),
+        );
+        return Err(NodeError::BadDatabase { db, why });
+    }
     Ok(header)
 }
 
 /// An import is on the disk twice before it is done, so it must leave as much room as it takes.
 /// The free space is read again for each part, since other imports and programs use it too.
-fn copy_within_free_space(from: &mut dyn Read, to: &mut File, stated_len: u64) -> io::Result<()> {
+fn copy_within_free_space(from: &mut dyn Read, to: &mut File, stated_len: u64) -> io::Result<u64> {
     const PART_LEN: u64 = 1 << 20;
     let mut len = 0;
     loop {
@@ -50,8 +62,33 @@ fn copy_within_free_space(from: &mut dyn Read, to: &mut File, stated_len: u64) -
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         match io::copy(&mut from.take(PART_LEN), to)? {
-            0 => return Ok(()),
+            0 => return Ok(len),
             copied => len += copied,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_that_is_cut_short_is_refused() {
+        let db = rusqlite::Connection::open_in_memory().unwrap();
+        db.execute_batch("CREATE TABLE t AS SELECT randomblob(30000)")
+            .unwrap();
+        let whole = db.serialize("main").unwrap().to_vec();
+        for missing in [0, 1, 1000, 4096] {
+            let mut bytes = &whole[..whole.len() - missing];
+            let got = receive(
+                &"a.db".parse().unwrap(),
+                &mut bytes,
+                &mut tempfile::tempfile().unwrap(),
+            );
+            let refusal = got
+                .err()
+                .map(|error| error.to_string().contains("cut short"));
+            assert_eq!(refusal, (missing > 0).then_some(true));
         }
     }
 }

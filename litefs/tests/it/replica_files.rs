@@ -1,4 +1,4 @@
-//! What tools and other users find in the mount of a replica.
+//! The mount of a replica, as tools and other users see it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
