@@ -372,6 +372,8 @@ fn inject(cluster: &mut Cluster, fault: Fault, dice: &mut Dice) -> Result<(Strin
             said = "all".into();
         }
         "slow-disk-failover" => {
+            // The node that was killed last may still be starting, and no majority would be left.
+            cluster.settled(fault.name)?;
             let takes = Duration::from_millis(dice.between(10, 401));
             for node in &cluster.nodes {
                 node.syncs.take(takes);
