@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn an_upload_that_is_cut_short_is_refused() {
-        let db = rusqlite::Connection::open_in_memory().unwrap();
+        let mut db = rusqlite::Connection::open_in_memory().unwrap();
         db.execute_batch("CREATE TABLE t AS SELECT randomblob(30000)")
             .unwrap();
         let whole = db.serialize("main").unwrap().to_vec();
