@@ -1,5 +1,8 @@
 """rows.py PORT DATABASE: adds a row for each POST after some work, and dies at once at a signal."""
 
+import os
+import select
+import signal
 import sqlite3
 import sys
 import time
@@ -16,4 +19,12 @@ class Rows(BaseHTTPRequestHandler):
         self.end_headers()
 
 
-ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Rows).serve_forever()
+server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Rows)
+signals: list[int] = []
+if "LITEFS_OLD_BIN" in os.environ:
+    # Earlier releases leave it to the program to finish its requests.
+    server.daemon_threads, server.timeout = False, 0.005
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+while not signals or select.select([server], [], [], 0)[0]:
+    server.handle_request()
+server.server_close()
