@@ -1,4 +1,4 @@
-//! What must hold for any bytes that a parser is given: no panic, bounded memory, and round trips.
+//! Checks each parser with arbitrary bytes: no panic, bounded memory, and round trips.
 //!
 //! libFuzzer drives these targets through `fuzz_targets/`, and the workspace's test `fuzz` through
 //! `seeded.rs`. A target repairs the checksums of its input, so that changes reach the code behind.

@@ -1,4 +1,4 @@
-//! What nodes send each other.
+//! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
 use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};

@@ -1,4 +1,4 @@
-//! What has to survive the way through two nodes: gRPC, and the spelling of headers.
+//! gRPC and the spelling of headers survive the way through two nodes.
 
 use std::convert::Infallible;
 
