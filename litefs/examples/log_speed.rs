@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use litefs::base::disk::{Disk, OpenMode, RealDisk};
 use litefs::db::log::{Log, LogOptions, RecordMeta, ltx_meta};
 use litefs::db::page_checksums::PageChecksums;
-use litefs::disk::{Disk, OpenMode, RealDisk};
-use litefs::ltx::{Checksum, PageSize, Pos, Txid};
+use ltx::{Checksum, PageSize, Pos, Txid};
 
 const APPENDS: u32 = 200_000;
 const LTX_LEN: usize = 300;

@@ -12,18 +12,17 @@
 //! of it: what its records say is compared then, and the line says so.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::{fs, io};
 
 use anyhow::{Context, bail};
+use litefs::base::disk::RealDisk;
 use litefs::db::log::{Log, LogOptions, ReadAfter, Record, ltx_meta};
+use litefs::db::range::{LtxRange, RangeMeta, Wants};
 use litefs::db::{Db, NodeContext, Trust};
-use litefs::disk::RealDisk;
-use litefs::ltx::{Decoder, Pgno, Pos, Txid};
-use litefs::replication::{self, Wants};
+use ltx::{Decoder, Pgno, Pos, Txid};
 
 /// Bytes of the log that are read at a time.
 const CHUNK_LEN: usize = 8 << 20;
@@ -135,14 +134,14 @@ impl Outcome {
 fn replay(log: &Log, until: Txid, root: &Path) -> anyhow::Result<Db> {
     let node = NodeContext::new(root.join("files"), root.join("dbs"), root.join("mnt"));
     let node = Arc::new(node);
-    for dir in [&node.files, &node.metas, &node.mount] {
+    for dir in [&node.dirs.files, &node.dirs.metas, &node.dirs.mount] {
         fs::create_dir_all(dir)?;
     }
-    let meta = node.metas.join("0");
+    let meta = node.dirs.metas.join("0");
     let db = Db::open(node, "rebuilt.db".parse()?, meta, Trust::CleanEnd)?;
     each_record(log, Txid::ZERO, until, |record| {
         let at = record.meta.pos();
-        let record = replication::Record {
+        let record = LtxRange {
             meta: sent(&record),
             ltx: record.ltx,
         };
@@ -154,9 +153,9 @@ fn replay(log: &Log, until: Txid, root: &Path) -> anyhow::Result<Db> {
 }
 
 /// Describes a record as the stream does.
-fn sent(record: &Record) -> replication::RecordMeta {
+fn sent(record: &Record) -> RangeMeta {
     let meta = &record.meta;
-    replication::RecordMeta {
+    RangeMeta {
         epoch: meta.epoch,
         min_txid: meta.min_txid,
         max_txid: meta.max_txid,

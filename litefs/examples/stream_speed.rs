@@ -3,19 +3,20 @@
 //! `cargo run --release -p litefs --example stream_speed`. Both ends run in this process on stores that only hand out
 //! and drop bytes, so the numbers are those of the stream itself: frames, CRC, LZ4's tries, TCP, threads.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
-use litefs::ltx::{Checksum, Pgno, Pos, Txid};
+use litefs::base::{ChangeHub, Changes, DbName};
+use litefs::db::range::{Applied, LtxRange, RangeMeta, SnapshotStart};
 use litefs::replication::conn::Conn;
 use litefs::replication::receive::{Dial, DialError, Dialing, ReceiveConfig, Receiver};
 use litefs::replication::replicas::{AckListener, Replicas};
 use litefs::replication::send::{SendConfig, Sender};
 use litefs::replication::*;
+use ltx::{Checksum, Pgno, Pos, Txid};
 use tokio::net::{TcpListener, TcpStream};
 
 const PAGE_LEN: usize = 4096;
@@ -88,8 +89,8 @@ impl Source for Port {
             return Ok(Fetch::NeedSnapshot { why });
         }
         let count = (max / self.0.record_len.max(1)).max(1) as u64;
-        let record = |txid: u64| Record {
-            meta: RecordMeta {
+        let record = |txid: u64| LtxRange {
+            meta: RangeMeta {
                 epoch: 1,
                 min_txid: Txid(txid),
                 max_txid: Txid(txid),
@@ -239,7 +240,7 @@ impl SnapshotWriter for DrainPages {
         Ok(())
     }
 
-    fn records(&mut self, _: Vec<Record>) -> Result<(), SinkError> {
+    fn records(&mut self, _: Vec<LtxRange>) -> Result<(), SinkError> {
         Ok(())
     }
 
@@ -282,7 +283,7 @@ struct Pair {
 impl Pair {
     async fn start(store: Store) -> anyhow::Result<Pair> {
         let store = Arc::new(store);
-        let replicas = Replicas::new(Arc::new(litefs::history::History::new(None, None)));
+        let replicas = Replicas::new(Arc::new(litefs::base::history::History::new(None, None)));
         let (acks_in, acks) = mpsc::channel();
         replicas.set_listener(Arc::new(Acks(acks_in)));
         let port = Arc::new(Port(Arc::clone(&store)));

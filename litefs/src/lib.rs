@@ -5,33 +5,25 @@
 //! encryption}`.
 //! Connections are made by `net -> security`, below `replication`.
 
-pub mod clock;
+pub mod api;
+pub mod base;
 pub mod cmd;
 pub mod config;
 pub mod db;
-pub mod disk;
 pub mod encryption;
 pub mod exec;
 pub mod exit;
-pub mod history;
-pub mod http;
-pub mod lag;
 pub mod logging;
-pub mod ltx;
 #[cfg(test)]
 mod manual_tests;
-mod mutants;
+pub mod mount;
 pub mod net;
 pub mod node;
-mod parallel;
 pub mod proxy;
 pub mod replication;
 pub mod security;
-pub mod sqlite;
 pub mod store;
 pub mod survivors;
-pub mod volume;
-pub mod watch;
 
 /// Has a write to a connection that is gone fail, as it does in every Rust program but a test: there it ends all tests of the binary.
 #[cfg(test)]
@@ -42,13 +34,13 @@ fn survive_broken_pipes() {
 
 /// Returns every labelled step at which `LITEFS_CRASH_AT` can kill the daemon (see [`disk`]).
 #[must_use]
-pub fn steps() -> Vec<disk::Step> {
+pub fn steps() -> Vec<base::disk::Step> {
     [
         db::log::steps::ALL,
         db::page_checksums::steps::ALL,
         db::steps::ALL,
-        db::lost::steps::ALL,
-        db::lost::discard_steps::ALL,
+        db::diverged::steps::ALL,
+        db::diverged::discard_steps::ALL,
         store::steps::ALL,
         store::removed_steps::ALL,
         node::steps::ALL,

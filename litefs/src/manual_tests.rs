@@ -384,37 +384,37 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "128 KiB of headers",
-        "http/connection.rs",
+        "api/connection.rs",
         "MAX_HEAD_LEN: usize = 128 << 10;",
     ),
     (
         "32 KiB from all but nodes",
-        "http/connection.rs",
+        "api/connection.rs",
         "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
     ),
     (
         "pauses for 60 s",
-        "http/limits.rs",
+        "api/limits.rs",
         "STALL: Duration = Duration::from_secs(60);",
     ),
     (
         "1000 bytes a second",
-        "http/limits/body.rs",
+        "api/limits/body.rs",
         "TIME_PER_BYTE: Duration = Duration::from_millis(1);",
     ),
     (
         "256 MiB for all bodies",
-        "http/limits.rs",
+        "api/limits.rs",
         "MAX_BUFFERED_LEN: usize = 256 << 20;",
     ),
     (
         "3072 of the port",
-        "http/server.rs",
+        "api/server.rs",
         "MAX_UNPROVED: usize = 3072;",
     ),
     (
         "1024 bytes at most",
-        "replication/mod.rs",
+        "base/db_name.rs",
         "MAX_DB_NAME_LEN: usize = 1024;",
     ),
     (
@@ -434,7 +434,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "64 MiB for a transaction",
-        "db/capture_scan.rs",
+        "db/capture/full_scan.rs",
         "MAX_RANGE_LEN: usize = 64 << 20;",
     ),
     (
@@ -464,7 +464,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "while they have 256 MiB together",
-        "db/lost.rs",
+        "db/diverged/mod.rs",
         "KEPT_BYTES: u64 = 256 << 20;",
     ),
     (
@@ -479,7 +479,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "4096 forwarded requests",
-        "http/server.rs",
+        "api/server.rs",
         "MAX_FORWARDING: usize = 4096;",
     ),
     (
@@ -518,7 +518,7 @@ fn the_limits_in_the_manual_are_those_of_the_code() {
 /// All source code, with texts that go over several lines joined.
 fn source() -> String {
     let mut source = String::new();
-    let mut dirs = ["litefs/src", "consensus/src", "fuse/src"]
+    let mut dirs = ["litefs/src", "litefs/crates", "consensus/src", "fuse/src"]
         .map(|dir| top().join(dir))
         .to_vec();
     while let Some(dir) = dirs.pop() {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use litefs::base::disk::RealDisk;
 use litefs::db::log::{self, Log, LogOptions, Older, Opened, Record, ltx_meta};
-use litefs::disk::RealDisk;
 use litefs::encryption::{self, Key, Keys};
 use litefs::store::rekey::Plan;
 

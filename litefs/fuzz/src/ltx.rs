@@ -3,11 +3,11 @@
 use std::io::{Cursor, Write};
 
 use crc_fast::{CrcAlgorithm, Digest};
-use litefs::ltx::{
-    self, Checksum, Decoder, Encoder, HEADER_LEN, Header, HeaderFlags, LtxError, PageSize, Pgno,
-    Txid, page_checksum,
-};
 use litefs::store::read_ltx_v1;
+use ltx::{
+    Checksum, Decoder, Encoder, HEADER_LEN, Header, HeaderFlags, LtxError, PageSize, Pgno, Txid,
+    page_checksum,
+};
 
 use crate::{MIB, Target, put};
 
@@ -62,10 +62,11 @@ pub(crate) fn history(count: u8) -> Vec<Vec<u8>> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let framed =
-        include_bytes!("../../testdata/ltx/litestream-0.5.5/0000000000000003-0000000000000003.ltx");
+    let framed = include_bytes!(
+        "../../crates/ltx/testdata/litestream-0.5.5/0000000000000003-0000000000000003.ltx"
+    );
     let blocks = include_bytes!(
-        "../../testdata/ltx/litestream-0.5.17/0000000000000001-0000000000000001.ltx"
+        "../../crates/ltx/testdata/litestream-0.5.17/0000000000000001-0000000000000001.ltx"
     );
     [history(2), vec![framed.to_vec(), blocks.to_vec()]].concat()
 }

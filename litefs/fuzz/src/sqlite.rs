@@ -1,13 +1,13 @@
 //! SQLite's files. A program can write any bytes into them.
 
-use litefs::ltx::{PageSize, Pgno};
-use litefs::sqlite::header::{self, DB_MAGIC, DbHeader};
-use litefs::sqlite::journal::{self, JOURNAL_MAGIC};
-use litefs::sqlite::wal::{
+use ltx::{PageSize, Pgno};
+use sqlite_format::header::{self, DB_MAGIC, DbHeader};
+use sqlite_format::journal::{self, JOURNAL_MAGIC};
+use sqlite_format::wal::{
     self, ByteOrder, WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader,
     WalReader, WalSalts,
 };
-use litefs::sqlite::wal_index::{self, BLOCK_LEN, WalIndex, WalIndexHeader};
+use sqlite_format::wal_index::{self, BLOCK_LEN, WalIndex, WalIndexHeader};
 
 use crate::{MIB, Target, be32, put, tempdir};
 
@@ -128,7 +128,7 @@ fn check_database(input: &[u8]) -> Option<()> {
             .all(|leaf| (2..=page_count).contains(&leaf.get()))
     );
     if let Some(page) = input.get(..header.page_size.len()) {
-        let _ = litefs::sqlite::page_sum::are_kept(page);
+        let _ = sqlite_format::page_sum::are_kept(page);
     }
     Some(())
 }

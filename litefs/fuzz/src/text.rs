@@ -2,10 +2,10 @@
 
 use std::path::{Component, Path};
 
-use litefs::config::{self, Env, Overrides};
+use litefs::config::{self, Consistency, Env, Overrides};
 use litefs::encryption::Keys;
+use litefs::proxy::fuzz::check_headers;
 use litefs::proxy::token::{self, Token};
-use litefs::proxy::{Consistency, fuzz::check_headers};
 use litefs::security::{Secrets, Tokens};
 
 use crate::{MIB, Target, tempdir};
@@ -108,7 +108,7 @@ fn check_config(input: &[u8]) -> Option<()> {
     let Err(error) = config::load(Some(&path), &Overrides::default(), &env) else {
         return Some(());
     };
-    assert!(litefs::store::chain(&error).contains("litefs.yml"));
+    assert!(litefs::base::chain(&error).contains("litefs.yml"));
     None
 }
 

@@ -1,16 +1,18 @@
 //! `litefs cluster`: who belongs to the cluster, and what it promises.
 
-use super::NodeArgs;
-use super::status::{self, label};
-use crate::config::NodeUrl;
-use crate::http::client::{Client, ClientError, path_with_query};
-use crate::http::cluster::{Added, Peer};
-use crate::http::status::{NodeRole, Protection, Status};
+use std::time::{Duration, Instant};
+
 use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;
 use hyper::StatusCode;
 use serde::de::DeserializeOwned;
-use std::time::{Duration, Instant};
+
+use super::NodeArgs;
+use super::status::{self, label};
+use crate::api::client::{Client, ClientError, path_with_query};
+use crate::api::cluster::{Added, Peer};
+use crate::api::status::{NodeRole, Protection, Status};
+use crate::config::NodeUrl;
 
 /// How long a new node has to come level.
 const DEFAULT_WAIT: &str = "5m";
@@ -173,7 +175,7 @@ fn votes(status: &Status, node: &Peer) -> bool {
 }
 
 fn progress(status: &Status, node: &Peer) -> String {
-    let behind = |db: &crate::http::status::DbRow| {
+    let behind = |db: &crate::api::status::DbRow| {
         let copy = db.copies.iter().find(|copy| copy.node == node.id)?;
         copy.behind
     };

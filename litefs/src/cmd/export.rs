@@ -1,14 +1,16 @@
 //! `litefs export`: copies a database out of the cluster into an ordinary file.
 
-use super::NodeArgs;
-use crate::http::client::{Client, path_with_query};
-use anyhow::Context as _;
-use http_body_util::BodyExt as _;
-use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use http_body_util::BodyExt as _;
 use tokio::io::AsyncWriteExt as _;
+
+use super::NodeArgs;
+use crate::api::client::{Client, path_with_query};
+use crate::base::files::with_suffix;
 
 /// Copy a database out of the cluster.
 ///
@@ -93,12 +95,6 @@ fn replace(finished: &Path, path: &Path) -> anyhow::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))
         .and_then(|dir| dir.sync_all())
         .with_context(context)
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = OsString::from(path);
-    path.push(suffix);
-    path.into()
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! `litefs handoff` and `litefs promote`: another node becomes the primary, and no transaction is lost.
 
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+
 use super::NodeArgs;
 use super::status::{self, label};
-use crate::http::client::{Client, path_with_query};
-use crate::http::cluster::Peer;
-use crate::http::status::{LeaseType, Status};
-use anyhow::bail;
-use std::time::{Duration, Instant};
+use crate::api::client::{Client, path_with_query};
+use crate::api::cluster::Peer;
+use crate::api::status::{LeaseType, Status};
 
 /// How long until the other node takes writes.
 const OPEN: Duration = Duration::from_secs(10);

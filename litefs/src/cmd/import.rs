@@ -1,19 +1,21 @@
 //! `litefs import`: replaces a database of the cluster with an ordinary file.
 
-use super::NodeArgs;
-use crate::db::paths::with_suffix;
-use crate::http::client::{Client, path_with_query};
-use crate::store::original;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use anyhow::Context as _;
 use futures_util::TryStreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use std::fs::{File, Permissions};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tokio_util::io::ReaderStream;
+
+use super::NodeArgs;
+use crate::api::client::{Client, path_with_query};
+use crate::base::files::with_suffix;
+use crate::store::original;
 
 const CHUNK_LEN: usize = 64 << 10;
 /// How long to wait for a program that holds a lock of the file.

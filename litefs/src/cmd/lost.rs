@@ -1,14 +1,16 @@
 //! `litefs lost`: what is kept of histories that gave way to another.
 
-use super::NodeArgs;
-use crate::http::client::Client;
-use crate::http::events::rfc3339;
-use crate::http::lost::{Detail, Listing, Summary};
+use std::path::{Path, PathBuf};
+
 use anyhow::Context as _;
 use clap::Subcommand;
 use http_body_util::BodyExt as _;
-use std::path::{Path, PathBuf};
 use tokio::io::AsyncWriteExt as _;
+
+use super::NodeArgs;
+use crate::api::client::Client;
+use crate::api::events::rfc3339;
+use crate::api::lost::{Detail, Listing, Summary};
 
 /// List, inspect, export or discard diverged transactions.
 ///

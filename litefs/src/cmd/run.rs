@@ -1,14 +1,5 @@
 //! `litefs run`: starts a program once the node beside it is ready.
 
-use super::NodeArgs;
-use crate::db::paths::with_suffix;
-use crate::exec::ExecError;
-use crate::http::client::{Client, ClientError};
-use crate::http::cluster::Peer;
-use crate::http::info::NodeInfo;
-use crate::sqlite::locks::{HALT, OfdLocks};
-use anyhow::{Context as _, bail};
-use hyper::StatusCode;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd as _;
@@ -16,6 +7,17 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use hyper::StatusCode;
+use sqlite_format::locks::{HALT, OfdLocks};
+
+use super::NodeArgs;
+use crate::api::client::{Client, ClientError};
+use crate::api::cluster::Peer;
+use crate::api::info::NodeInfo;
+use crate::base::files::with_suffix;
+use crate::exec::ExecError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the handoff of the primary's role may take.
@@ -210,7 +212,7 @@ mod tests {
     use super::super::tests::serve;
     use super::super::{Cli, Command, dashes};
     use super::*;
-    use crate::http::info::PrimaryInfo;
+    use crate::api::info::PrimaryInfo;
     use axum::{Json, Router, routing};
     use clap::Parser as _;
     use std::sync::atomic::{AtomicUsize, Ordering};

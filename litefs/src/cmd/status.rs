@@ -1,12 +1,14 @@
 //! `litefs status`: who is there, who is primary, and where each database is on each node.
 
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+
 use super::NodeArgs;
 use super::table::table;
-use crate::http::client::{Client, ClientError};
-use crate::http::cluster::Peer;
-use crate::http::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS};
-use anyhow::{Context as _, bail};
-use std::time::Duration;
+use crate::api::client::{Client, ClientError};
+use crate::api::cluster::Peer;
+use crate::api::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS};
 
 const WAITING_WITNESS: &str = "the witness has no vote yet: if that lasts, check that it has the \
     same lease.ttl as the other nodes, and see the log of the primary";
@@ -277,7 +279,7 @@ fn dash(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::status::DbRow;
+    use crate::api::status::DbRow;
 
     fn row(n: u64, hostname: &str, role: NodeRole) -> NodeRow {
         NodeRow {

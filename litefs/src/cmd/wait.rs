@@ -1,11 +1,14 @@
 //! `litefs wait`: returns once a database is where a client has seen it, on the node that is asked.
 
-use super::NodeArgs;
-use crate::http::client::Client;
-use crate::proxy::{Consistency, Waited, check_pos, wait_path};
-use crate::replication::DbName;
-use anyhow::{Context as _, bail};
 use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+
+use super::NodeArgs;
+use crate::api::client::Client;
+use crate::base::DbName;
+use crate::config::Consistency;
+use crate::proxy::{Waited, check_pos, wait_path};
 
 /// How much longer than the node the command waits for its answer.
 const GRACE: Duration = Duration::from_secs(5);

@@ -9,6 +9,7 @@
 
 mod addr;
 mod aliases;
+mod consistency;
 mod durability;
 mod duration;
 mod encoding;
@@ -16,6 +17,7 @@ mod env;
 mod error;
 mod file;
 mod keys;
+mod path_pattern;
 mod proxy;
 mod resolved;
 mod scalar;
@@ -24,14 +26,16 @@ mod size;
 
 use std::path::{Path, PathBuf};
 
-pub use crate::replication::DatabaseFilter;
+pub use crate::base::DatabaseFilter;
 pub use addr::{AddrError, ListenAddr, NodeUrl};
+pub use consistency::{Consistency, ConsistencyError};
 pub use durability::{DURABILITY_REMEDY, DurabilityError, parse_durability, show_durability};
 pub(crate) use duration::GoDuration;
 pub(crate) use encoding::decode as decode_text;
 pub use env::{Env, expand};
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Support};
+pub use path_pattern::PathPattern;
 pub use proxy::{Proxy, ProxyTarget, Redirect};
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::{ConfigError, DatabaseFilter, ListenAddr, file};
-use crate::proxy::{Consistency, PathPattern};
-use crate::replication::{DbName, DbPattern};
+use crate::base::{DbName, DbPattern};
+use crate::config::{Consistency, PathPattern};
 
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(10);
 const DEFAULT_REDIRECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{Db, Published};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Is told each new position of a database, in order, under the database's lock. Must not block.
 pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;
@@ -29,15 +29,18 @@ impl Db {
     /// Reports a step from one published state to the next, if it is a transaction.
     pub(super) fn report(&self, before: &Published, now: &Published) {
         // It is set once the databases are open: positions found at the start are no news.
-        let Some(on_position) = self.node.on_position.get() else {
+        let Some(on_position) = self.node.hooks.on_position.get() else {
             return;
         };
         if now.pos == before.pos || now.page_count == 0 && before.page_count == 0 {
             return;
         }
-        let (commits, lag_ms) = match self.is_primary() {
+        let (commits, lag_ms) = match self.is_writable() {
             true => (now.pos.txid.0.saturating_sub(before.pos.txid.0), 0),
-            false => (0, crate::clock::wall_ms().saturating_sub(now.timestamp_ms)),
+            false => (
+                0,
+                crate::base::clock::wall_ms().saturating_sub(now.timestamp_ms),
+            ),
         };
         let Activity {
             commit_count,

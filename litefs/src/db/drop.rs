@@ -5,12 +5,13 @@
 
 use std::path::Path;
 
-use super::commit::Range;
+use ltx::{Checksum, PageSize, Pos};
+
+use super::capture::commit::Range;
 use super::log::{Log, Older, RecordMeta};
 use super::page_checksums::PageChecksums;
 use super::{Db, DbError, Inner, NodeContext};
-use crate::ltx::{Checksum, PageSize, Pos};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Where a removed database ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +31,7 @@ impl Db {
     /// Log.
     pub fn dropped(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if !self.is_primary() {
+        if !self.is_writable() {
             return Ok(());
         }
         if inner.page_count > 0 {
@@ -58,7 +59,7 @@ impl Db {
     }
 
     pub(super) fn commit_drop(&self, inner: &mut Inner) -> Result<(), DbError> {
-        crate::disk::crash_point(super::steps::DROP_RECORD);
+        crate::base::disk::crash_point(super::steps::DROP_RECORD);
         let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
         let range = Range {
             page_size,

@@ -3,8 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ltx::{LtxError, Pos};
+
 use super::log;
-use crate::ltx::{LtxError, Pos};
 
 /// Why something could not be done to a database.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +62,9 @@ pub enum DbError {
         /// The file that is in the way.
         path: PathBuf,
     },
+    /// Programs cannot be cut off from the files.
+    #[error(transparent)]
+    CutOff(#[from] crate::survivors::CutOffError),
     /// A borrower cannot send a transaction to the primary.
     #[error(
         "{}: a transaction that {why} cannot be sent to the primary: run it there",

@@ -8,9 +8,10 @@
 
 use std::sync::atomic::Ordering;
 
+use ltx::PageSize;
+
 use super::log::{Older, RecordMeta};
 use super::{Db, DbError, Inner};
-use crate::ltx::PageSize;
 
 impl Db {
     /// Begins the log anew if it has grown to a segment, by half of one since the last upkeep, and nobody wants what is
@@ -26,7 +27,7 @@ impl Db {
         let is_burst = self.captured_bytes() - before > full / 2;
         let is_long = || self.log.len_bytes() >= full;
         // The primary may not have it yet.
-        let is_pinned = || !self.pins.lock().is_empty() || self.is_on_loan();
+        let is_pinned = || !self.pins.lock().is_empty() || self.is_borrowed();
         if !is_burst || self.node.history.is_wanted() || !is_long() || is_pinned() {
             return Ok(false);
         }
@@ -45,7 +46,7 @@ impl Db {
     /// Describes a log that begins at the present position.
     pub(super) fn meta_here(&self, inner: &Inner) -> RecordMeta {
         RecordMeta {
-            epoch: self.node.epoch.load(Ordering::Acquire),
+            epoch: self.node.role.epoch.load(Ordering::Acquire),
             min_txid: inner.pos.txid,
             max_txid: inner.pos.txid,
             pre_apply_checksum: inner.pos.post_apply_checksum,

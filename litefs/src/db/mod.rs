@@ -22,55 +22,25 @@
 //! into the mount, except where `replica_wal` says so.
 
 mod activity;
-mod adopted;
-mod apply;
-mod capture_journal;
-mod capture_round;
-mod capture_scan;
-mod capture_wal;
-mod commit;
-mod dirs;
+pub(crate) mod capture;
+mod context;
+pub mod diverged;
 mod drop;
 mod error;
-mod heal;
-mod held;
-mod hidden;
+pub mod files;
 mod history;
-pub mod holder;
-mod large;
-pub(crate) mod lineage;
-mod live_index;
-mod loan;
-mod lockless;
 pub mod log;
-pub mod lost;
-pub(crate) mod lost_copy;
-mod overwrite;
-pub(crate) mod owner;
 pub mod page_checksums;
-mod pages;
-pub mod paths;
-mod play_back;
-mod recover;
-mod replacing;
-mod replica_wal;
-mod role;
-mod shm;
+mod quorum_commit;
+pub mod range;
+mod recovery;
+mod replica;
 mod snapshot;
-mod stand_in;
-pub(crate) mod super_journal;
-mod unborn;
-mod unopened;
-mod view;
-
-#[cfg(test)]
-mod held_tests;
-#[cfg(test)]
-mod wal_writer;
+pub mod write_access;
 
 /// Names of what a database does to files by itself, and of moments between two such acts.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         COMMIT_ENCODED = "commit:encoded",
         COMMIT_LOGGED = "commit:logged",
         DROP_RECORD = "drop:record",
@@ -115,7 +85,7 @@ pub mod steps {
 
 /// Names of moments that there are only where the primary is elected: a database changes hands, or a large commit waits.
 pub mod role_steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         FENCE_LOCKED = "role.fence:locked",
         FENCE_CAPTURED = "role.fence:captured",
         PROMOTE = "role.promote",
@@ -126,245 +96,27 @@ pub mod role_steps {
 }
 
 use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
 pub use activity::{Activity, OnPosition};
-pub(crate) use apply::from_log as record_from_log;
-pub use capture_scan::Scanned;
+pub use capture::full_scan::Scanned;
+pub use context::{CommitGate, Hooks, MountState, NodeContext, NodeDirs, NodeRole, OnDiverged};
 pub use drop::Ended;
 pub use error::DbError;
-pub(crate) use held::is_same_file;
-pub use loan::Loans;
-pub use paths::DbPaths;
-pub use snapshot::{PageCopyReader, PageCopyWriter};
+pub use files::paths::DbPaths;
+pub(crate) use quorum_commit::pending::is_same_file;
+pub(crate) use replica::apply::from_log as record_from_log;
+pub use snapshot::{IncomingSnapshot, OutgoingSnapshot};
+pub use write_access::loan::Loans;
 
-use crate::disk::Disk;
-use crate::ltx::{PageSize, Pos};
-use crate::replication::{ChangeHub, DbName};
+use crate::base::DbName;
 use log::{Log, WalCursor};
+use ltx::{PageSize, Pos};
 use page_checksums::PageChecksums;
-use replica_wal::ReplicaWal;
-
-/// Says when commits may be acknowledged to the programs that make them.
-pub trait CommitGate: Send + Sync {
-    /// Whether commits of a database wait. Does not block.
-    fn waits(&self, db: &DbName) -> bool;
-    /// Waits until other nodes have `pos` as durably as was promised. Returns whether they do; if not, it is not known
-    /// whether they will.
-    fn wait(&self, db: &Db, pos: Pos) -> bool;
-    /// Whether a replica hides the last commit of a database until a majority has it.
-    fn hides(&self, db: &DbName) -> bool;
-    /// Whether a majority has `pos`, the last position of this primary's history, on disk by now.
-    fn has(&self, db: &Db, pos: Pos) -> bool;
-}
-
-/// Takes note of a history that lost.
-pub type OnLost = Box<dyn Fn(&lost::Entry) + Send + Sync>;
-
-/// What all databases of a node share.
-pub struct NodeContext {
-    /// Who says when a commit may be acknowledged, if anybody does.
-    pub gate: std::sync::OnceLock<Arc<dyn CommitGate>>,
-    /// Who borrows databases from the primary, and asks it about their commits.
-    pub loans: std::sync::OnceLock<Arc<dyn Loans>>,
-
-    /// File operations that a crash could interrupt.
-    pub disk: Arc<dyn Disk>,
-    /// The directory that the mount shows.
-    pub files: PathBuf,
-    /// The directory of logs and checksums, one per database.
-    pub metas: PathBuf,
-    /// Where the mount is.
-    pub mount: PathBuf,
-    /// The same without symbolic links.
-    pub real_mount: PathBuf,
-    /// Tells who wants to know that a database moved.
-    pub hub: ChangeHub,
-    /// Whether this node may write: it is the primary. Each database has its own say, which follows this one.
-    pub is_primary: AtomicBool,
-    /// Some database has a commit in doubt.
-    pub has_doubts: AtomicBool,
-    /// A database was found damaged, and the primary has not been told yet.
-    pub has_new_damage: AtomicBool,
-    /// It has just become the primary, and hides commits that may have been acknowledged: until it shows them, it does not call itself
-    /// the primary, whose readers see all that was.
-    pub is_settling: AtomicBool,
-    /// Ends the mount should this process be killed.
-    pub guard: Mutex<Option<fuse::Guard>>,
-    /// The directory below the mount, as long as there is a mount.
-    pub bare: std::sync::OnceLock<fuse::BareDir>,
-    /// Whether it is about to give the role away: nothing new is begun.
-    pub is_draining: AtomicBool,
-    /// Whether it may become the primary while it runs: programs may then open databases for writing on a replica too.
-    pub is_candidate: bool,
-    /// Whether it borrows a database from the primary as soon as a program wants to write it.
-    pub forwards_writes: bool,
-    /// Whether it was primary, and has not had all that its primary has since: its databases may hold what no other does.
-    pub was_primary: AtomicBool,
-    /// Whether this node died as a replica and is primary now, until its databases are open: of their last transactions
-    /// the log alone is whole.
-    pub was_replica: AtomicBool,
-    /// Whether the kernel serves files straight from the backing directory.
-    pub passthrough: AtomicBool,
-    /// Fencing number of the current tenure.
-    pub epoch: AtomicU64,
-    /// Identity of this node, in LTX headers.
-    pub node_id: u64,
-    /// Kernel caches to be told of changes; there once mounted.
-    pub invalidator: Mutex<Option<fuse::Invalidator>>,
-    /// Threads of ours that open files through the mount and must be let through.
-    pub own_threads: Mutex<std::collections::HashSet<u32>>,
-    /// Reads wal-indexes through the mount.
-    pub index_reader: live_index::IndexReader,
-    /// Programs that outlived a former daemon.
-    pub survivors: crate::survivors::Survivors,
-    /// Whether somebody may come for what is in the logs.
-    pub history: Arc<crate::history::History>,
-    /// Settings of logs.
-    pub log_options: log::LogOptions,
-    /// Name of this node, for what it keeps of histories that lost.
-    pub hostname: String,
-    /// Told of each history that lost.
-    pub on_lost: std::sync::OnceLock<OnLost>,
-    /// Is told of each new position.
-    pub on_position: std::sync::OnceLock<OnPosition>,
-}
-
-impl std::fmt::Debug for NodeContext {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeContext")
-            .field("files", &self.files)
-            .finish_non_exhaustive()
-    }
-}
-
-impl NodeContext {
-    /// A replica without candidacy that follows nobody yet and is not mounted: what a node starts from.
-    #[must_use]
-    pub fn new(files: PathBuf, metas: PathBuf, mount: PathBuf) -> Self {
-        Self {
-            gate: std::sync::OnceLock::new(),
-            loans: std::sync::OnceLock::new(),
-            disk: Arc::new(crate::disk::RealDisk),
-            files,
-            metas,
-            real_mount: mount.clone(),
-            mount,
-            hub: ChangeHub::new(),
-            is_primary: AtomicBool::new(false),
-            has_new_damage: AtomicBool::new(false),
-            has_doubts: AtomicBool::new(false),
-            is_settling: AtomicBool::new(false),
-            guard: Mutex::new(None),
-            bare: std::sync::OnceLock::new(),
-            is_draining: AtomicBool::new(false),
-            is_candidate: false,
-            forwards_writes: false,
-            was_primary: AtomicBool::new(false),
-            was_replica: AtomicBool::new(false),
-            passthrough: AtomicBool::new(false),
-            epoch: AtomicU64::new(0),
-            node_id: rand::random(),
-            invalidator: Mutex::new(None),
-            own_threads: Mutex::new(std::collections::HashSet::new()),
-            index_reader: live_index::IndexReader::default(),
-            survivors: crate::survivors::Survivors::default(),
-            history: Arc::new(crate::history::History::new(None, None)),
-            log_options: log::LogOptions::new(log::ltx_meta),
-            hostname: String::new(),
-            on_lost: std::sync::OnceLock::new(),
-            on_position: std::sync::OnceLock::new(),
-        }
-    }
-
-    /// Returns whether this node is the primary.
-    #[must_use]
-    pub fn is_primary(&self) -> bool {
-        self.is_primary.load(Ordering::Acquire)
-    }
-
-    /// Returns whether this node tells others that it is the primary.
-    #[must_use]
-    pub fn is_known_as_primary(&self) -> bool {
-        self.is_primary() && !self.is_settling.load(Ordering::Acquire)
-    }
-
-    /// Returns who says when commits of a database may be acknowledged, if they wait.
-    #[must_use]
-    pub fn gate_of(&self, db: &DbName) -> Option<&dyn CommitGate> {
-        self.gate
-            .get()
-            .map(AsRef::as_ref)
-            .filter(|gate| gate.waits(db))
-    }
-
-    /// Returns whether programs here may come to write a database that they cannot write now: they may then open it for
-    /// writing all the same.
-    #[must_use]
-    pub fn keeps_writers(&self) -> bool {
-        self.is_candidate || self.forwards_writes || self.is_primary()
-    }
-
-    /// Returns whether programs may make new databases here.
-    #[must_use]
-    pub fn takes_writes(&self) -> bool {
-        self.is_primary() && !self.is_draining.load(Ordering::Acquire)
-    }
-
-    /// Returns whether programs share a wal-index with us by its backing file, which passthrough makes so.
-    pub(crate) fn shm_is_shared(&self) -> bool {
-        self.passthrough.load(Ordering::Acquire)
-    }
-
-    /// Does something in the mount that the volume lets through from no program's thread.
-    pub(crate) fn in_mount<T>(&self, call: impl FnOnce() -> T) -> T {
-        let tid = thread_id();
-        let is_outermost = self.own_threads.lock().insert(tid);
-        let _end = OwnThread {
-            node: self,
-            tid: is_outermost.then_some(tid),
-        };
-        call()
-    }
-
-    /// Tells the kernel that what a name stands for has changed.
-    pub fn invalidate_name(&self, path: &std::path::Path) {
-        self.invalidate(|inv| inv.name(path));
-    }
-
-    /// Returns whether programs have a file open whose reads and writes the kernel serves by itself.
-    #[must_use]
-    pub fn is_passed_through(&self, path: &std::path::Path) -> bool {
-        let invalidator = self.invalidator.lock().clone();
-        invalidator.is_some_and(|inv| inv.is_passed_through(path))
-    }
-
-    fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
-        // The kernel may keep the caller waiting, for a directory in which a commit waits for other nodes.
-        let invalidator = self.invalidator.lock().clone();
-        if let Some(inv) = invalidator {
-            call(&inv);
-        }
-    }
-}
-
-/// A thread of ours is let through until this is dropped.
-struct OwnThread<'a> {
-    node: &'a NodeContext,
-    tid: Option<u32>,
-}
-
-impl Drop for OwnThread<'_> {
-    fn drop(&mut self) {
-        if let Some(tid) = self.tid {
-            self.node.own_threads.lock().remove(&tid);
-        }
-    }
-}
+use replica::wal_writer::ReplicaWal;
 
 /// More bytes of LTX than these between two looks after the log are a burst.
 const BURST_BYTES: u64 = 8 << 20;
@@ -390,7 +142,7 @@ pub struct Db {
     /// When programs were last cut off, until writes are revoked.
     cut_off_at: Mutex<Option<std::time::Instant>>,
     /// The WAL whose name was removed last.
-    removed: Mutex<Option<holder::Removed>>,
+    removed: Mutex<Option<write_access::cut_off::Removed>>,
     /// When this was opened, in milliseconds since 1970.
     opened_ms: i64,
     /// Set once and for all, under `inner`, when the mount is about to go.
@@ -402,9 +154,9 @@ pub struct Db {
     /// Programs that have the wal-index open, through this mount.
     index_users: AtomicU32,
     /// Locked after `inner`, and never while the mount is used.
-    mounted_index: Mutex<live_index::MountedIndex>,
+    mounted_index: Mutex<capture::live_index::MountedIndex>,
     /// Never locked together with `inner`.
-    journal_writers: Mutex<lockless::JournalWriters>,
+    journal_writers: Mutex<write_access::lockless::JournalWriters>,
     /// Bytes of LTX made since this was opened.
     captured_bytes: AtomicU64,
     /// What they were when the log was last looked after.
@@ -417,7 +169,7 @@ pub struct Db {
     is_hiding_noted: AtomicBool,
     /// What was hidden when this was opened, and when that was.
     hidden_at_start: std::sync::OnceLock<(std::time::Instant, Pos)>,
-    pins: Mutex<Vec<(u64, crate::ltx::Txid)>>,
+    pins: Mutex<Vec<(u64, ltx::Txid)>>,
 }
 
 impl std::fmt::Debug for Db {
@@ -516,24 +268,16 @@ struct Inner {
     /// is on the disk.
     is_provisional: bool,
     /// What has the database's name instead of a whole one, and since when.
-    stand_in: Option<stand_in::Since>,
+    stand_in: Option<capture::stand_in::Since>,
     unseen: Option<Unseen>,
     /// The last commit, if it is in the WAL before others have it.
-    ahead: Option<large::Ahead>,
+    ahead: Option<quorum_commit::oversized::Ahead>,
     /// Where the database was before a commit that is logged and not in the files (INV-HELD-1).
     in_doubt: Option<Pos>,
     /// A commit that readers of a replica are not to see yet (INV-HIDE-1).
-    hidden: Option<hidden::Hidden>,
+    hidden: Option<quorum_commit::unconfirmed::Hidden>,
     /// A commit that waits for the word of the primary, which is another node.
-    held: Option<loan::Held>,
-}
-
-/// Returns the kernel's number of this thread, as FUSE requests carry it.
-fn thread_id() -> u32 {
-    rustix::thread::gettid()
-        .as_raw_nonzero()
-        .get()
-        .cast_unsigned()
+    held: Option<write_access::loan::Held>,
 }
 
 /// Tells whether a file was written since.
@@ -554,7 +298,7 @@ impl Stamp {
         if has_fine_times() {
             return true;
         }
-        let now = i128::from(crate::clock::wall_ms());
+        let now = i128::from(crate::base::clock::wall_ms());
         let mtime = i128::from(self.mtime.0) * 1000 + i128::from(self.mtime.1) / 1_000_000;
         (now - mtime).unsigned_abs() > COARSE_TICK_MS
     }
@@ -659,7 +403,7 @@ impl Db {
 
     /// Returns whether programs write this database here.
     #[must_use]
-    pub fn is_primary(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         self.is_primary.load(Ordering::Acquire)
     }
 
@@ -699,7 +443,7 @@ impl Db {
             self.note_hidden(&inner);
         }
         // A replica logs first; it comes again to what it has not applied.
-        let is_ahead = !self.is_primary() && end.txid > inner.pos.txid;
+        let is_ahead = !self.is_writable() && end.txid > inner.pos.txid;
         if end != inner.pos && !is_ahead {
             // What the log gives up must be durable in the files.
             for path in [&self.paths.main, &self.paths.wal] {
@@ -723,9 +467,9 @@ impl Db {
         let pinned = if retain {
             self.pinned()
         } else {
-            Some(crate::ltx::Txid::ZERO)
+            Some(ltx::Txid::ZERO)
         };
-        let compact = |files: &[&[u8]]| crate::ltx::compact(files);
+        let compact = |files: &[&[u8]]| ltx::compact(files);
         let captured = self.captured_bytes();
         let before = self.captured_at_upkeep.swap(captured, Ordering::Relaxed);
         let is_burst = captured - before > BURST_BYTES;
@@ -735,7 +479,7 @@ impl Db {
         let sync_files = || self.sync_files().map_err(std::io::Error::other);
         let done = self
             .log
-            .maintain(crate::clock::wall_ms(), &compact, pinned, &sync_files)
+            .maintain(crate::base::clock::wall_ms(), &compact, pinned, &sync_files)
             .map_err(self.log_error())?;
         let reaped = &self.activity.reaped_count;
         reaped.fetch_add(done.removed.into(), Ordering::Relaxed);
@@ -850,7 +594,7 @@ impl Db {
         }
     }
 
-    fn ltx_error(&self) -> impl Fn(crate::ltx::LtxError) -> DbError {
+    fn ltx_error(&self) -> impl Fn(ltx::LtxError) -> DbError {
         let db = self.name.to_string();
         move |source| DbError::Ltx {
             db: db.clone(),

@@ -12,16 +12,16 @@
 //! written in turn, so a crash during one write leaves the other file intact.
 
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{io, thread};
 
-use crate::disk::{Disk, OpenMode, Step};
-use crate::ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+
+use crate::base::disk::{Disk, OpenMode, Step};
 
 /// Names of the disk operations of the table.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         MKDIR = "checksums.persist:mkdir",
         OPEN = "checksums.persist:open",
         LOOK = "checksums.persist:look",
@@ -357,7 +357,7 @@ fn scan_part(
     for chunk in sums.chunks_mut(SCAN_CHUNK_LEN / page_size.len()) {
         let bytes = &mut bytes[..chunk.len() * page_size.len()];
         let offset = index as u64 * u64::from(page_size.get());
-        let n = super::capture_wal::read_full(file, bytes, offset)?;
+        let n = crate::base::files::read_full(file, bytes, offset)?;
         bytes[n..].fill(0);
         for (sum, page) in chunk.iter_mut().zip(bytes.chunks_exact(page_size.len())) {
             if let Some(pgno) = pgno_at(index)
@@ -474,7 +474,7 @@ fn be_u64(bytes: &[u8; HEADER_LEN], at: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{FailingDisk, Failure, RealDisk};
+    use crate::base::disk::{FailingDisk, Failure, RealDisk};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
     use std::fs;

@@ -3,7 +3,7 @@
 //! ```text
 //! Pool, Client, stream ─▶ Dialer ══ TCP, TLS or Unix socket ══▶ Clients ─▶ admit ─▶ http::Server
 //! ```
-//! This module finds out what is at the other end. `http::access` decides what that end may do.
+//! This module finds out what is at the other end. `api::access` decides what that end may do.
 
 mod admit;
 mod dial;

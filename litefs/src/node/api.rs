@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ltx::Pos;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{broadcast, watch};
@@ -15,14 +16,14 @@ use tokio::sync::{broadcast, watch};
 use super::election::Election;
 use super::loans::Tenure;
 use super::ports::Ports;
-use crate::db::{Db, OnPosition, owner};
-use crate::http::{
+use crate::api::{
     Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryHost,
 };
-use crate::ltx::Pos;
+use crate::base::{DbName, chain};
+use crate::db::files::owner;
+use crate::db::{Db, OnPosition};
+use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
-use crate::replication::{DbName, Sink};
-use crate::store::chain;
 
 /// How long an import or export waits for a lock of SQLite's.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,7 +102,7 @@ fn check_name(name: &DbName, files: &std::path::Path) -> Result<(), NodeError> {
         .any(|part| part.len() > MAX_PART_LEN)
     {
         "a part of it is longer than 247 bytes, and SQLite adds 8 for its journal"
-    } else if crate::db::paths::special_file_on(files, name.as_str().as_ref()).is_some() {
+    } else if crate::db::files::paths::special_file_on(files, name.as_str().as_ref()).is_some() {
         "a link, a pipe or a device has this name, or a part of it"
     } else if files.join(name.as_str()).is_dir() {
         "it is a directory"
@@ -118,7 +119,7 @@ struct Remove(PathBuf);
 impl Drop for Remove {
     fn drop(&mut self) {
         for suffix in ["", "-journal", "-wal", "-shm"] {
-            let _ = std::fs::remove_file(crate::db::paths::with_suffix(&self.0, suffix));
+            let _ = std::fs::remove_file(crate::base::files::with_suffix(&self.0, suffix));
         }
     }
 }
@@ -268,7 +269,7 @@ impl NodeApi for Api {
             why,
         };
         let target = self.mount.join(name.as_str());
-        check_name(name, &self.ports.node.files)?;
+        check_name(name, &self.ports.node.dirs.files)?;
         let (path, mut file) = self.tmp()?;
         let _remove = Remove(path.clone());
         let header = super::upload::receive(name, bytes, &mut file)?;

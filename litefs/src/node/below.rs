@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use crate::base::files::is_database;
 use crate::db::NodeContext;
-use crate::store::is_database;
 
 pub(super) struct Below {
     node: Arc<NodeContext>,
@@ -19,7 +19,7 @@ pub(super) struct Below {
 
 impl Below {
     pub(super) fn new(node: Arc<NodeContext>) -> Below {
-        let names = node.bare.get().and_then(|bare| bare.names().ok());
+        let names = node.mount.bare.get().and_then(|bare| bare.names().ok());
         Below {
             known: names.into_iter().flatten().collect(),
             node,
@@ -28,7 +28,7 @@ impl Below {
 
     /// Looks for databases that are new.
     pub(super) fn look(&mut self) {
-        let Some(bare) = self.node.bare.get() else {
+        let Some(bare) = self.node.mount.bare.get() else {
             return;
         };
         bare.renew();
@@ -36,7 +36,7 @@ impl Below {
             let path = bare.path_of(&name);
             if !self.known.contains(&name) && path.is_some_and(|path| is_database(&path)) {
                 tracing::error!(
-                    mount = %self.node.mount.display(), database = %name.to_string_lossy(),
+                    mount = %self.node.dirs.mount.display(), database = %name.to_string_lossy(),
                     "a program wrote a database into the directory below the mount, where no \
                      other program sees it: the program does not see the mount. Start its \
                      container after litefs, or bind the parent directory as `rslave`"

@@ -11,13 +11,13 @@ use consensus::View;
 
 use super::election::{Election, peer, write_reply};
 use super::members::Joining;
-use crate::config::NodeUrl;
-use crate::http::NodeError;
-use crate::http::client::{Client, ClientError};
-use crate::http::cluster::{
+use crate::api::NodeError;
+use crate::api::client::{Client, ClientError};
+use crate::api::cluster::{
     Added, Answering, ClusterApi, FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest,
     Overview, Peer, parse_id, show_id,
 };
+use crate::config::NodeUrl;
 use crate::replication::Sink;
 
 /// How long the winner's request may be ahead of what this node hears of the election.
@@ -70,10 +70,10 @@ fn raft_error(error: consensus::Error) -> NodeError {
             primary: leader.as_ref().map(|(_, member)| member.hostname.clone()),
         },
         consensus::Error::NoQuorum | consensus::Error::ChangeInProgress => {
-            NodeError::NotReady(crate::store::chain(&error))
+            NodeError::NotReady(crate::base::chain(&error))
         }
         _ => NodeError::Conflict {
-            what: crate::store::chain(&error),
+            what: crate::base::chain(&error),
             remedy: "see `litefs status`".to_owned(),
         },
     }
@@ -158,7 +158,7 @@ impl Cluster {
                 Ok(Err(ClientError::Status { status, .. }))
                     if status == StatusCode::SERVICE_UNAVAILABLE
                         && tokio::time::Instant::now() < deadline => {}
-                Ok(Err(error)) => return Err(failed(crate::store::chain(&error))),
+                Ok(Err(error)) => return Err(failed(crate::base::chain(&error))),
                 Err(_) => return Err(failed("no answer in time".to_owned())),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

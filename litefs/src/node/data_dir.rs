@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
+use crate::api::cluster::Witnessed;
+use crate::base::disk::{Disk, RealDisk, crash_point};
 use crate::db::Trust;
-use crate::disk::{Disk, RealDisk, crash_point};
-use crate::http::cluster::Witnessed;
 use crate::survivors::MountRecord;
 
 /// Names of what is done to replace a small file of the node.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         WRITE = "data_dir.write:tmp",
         RENAME = "data_dir.write:rename",
         OVERWRITE = "data_dir.write:over",
@@ -64,7 +64,7 @@ impl DataDir {
             root: root.to_owned(),
         };
         for path in [dir.files(), dir.metas(), dir.tmp()] {
-            crate::db::owner::create_private(&path)
+            crate::db::files::owner::create_private(&path)
                 .with_context(|| format!("create directory {} (in data.dir)", path.display()))?;
         }
         for entry in fs::read_dir(dir.tmp())?.filter_map(Result::ok) {
@@ -378,7 +378,7 @@ impl DataDir {
             return Ok(());
         }
         if was {
-            return crate::parallel::create_marker(&path)
+            return crate::base::parallel::create_marker(&path)
                 .with_context(|| format!("write {}", path.display()));
         }
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))

@@ -18,8 +18,8 @@ use super::quorum::Quorum;
 use super::resolve::Resolver;
 use super::roles::Roles;
 use super::waits::Measured;
+use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
-use crate::http::cluster::ClusterApi;
 use crate::replication::replicas::Replicas;
 
 /// How long a node that stops tries to give its role away.
@@ -53,7 +53,7 @@ async fn warn_of_two_voters(mut views: watch::Receiver<consensus::View>) {
     while views.wait_for(|view| view.voters.len() == 2).await.is_ok() {
         tokio::time::sleep(PASSING).await;
         if views.borrow().voters.len() == 2 {
-            tracing::warn!("{}", crate::http::status::TWO_VOTERS);
+            tracing::warn!("{}", crate::api::status::TWO_VOTERS);
         }
         if views.wait_for(|view| view.voters.len() != 2).await.is_err() {
             return;
@@ -104,7 +104,7 @@ impl Elected {
         let quorum = Quorum::new(ports.node.clone(), cluster.clone());
         replicas.set_listener(quorum.clone());
         let waits = Measured::new(quorum.clone());
-        let _ = ports.node.gate.set(waits.clone());
+        let _ = ports.node.hooks.gate.set(waits.clone());
         Ok(Elected {
             election: Arc::new(Election {
                 cluster,

@@ -24,6 +24,7 @@ use anyhow::Context;
 use consensus::{Cluster, Lease, Member, NodeId, View};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use ltx::{Checksum, Pos};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -38,15 +39,16 @@ use super::quorum::Quorum;
 use super::roles::Roles;
 use super::waits::Measured;
 use super::witness;
+use crate::api::cluster::{
+    FenceReply, FenceRequest, Peer, Standing as StandingText, parse_id, show_id,
+};
+use crate::api::{HttpDial, MetricKind, MetricsText};
+use crate::base::DbName;
+use crate::base::mutants::{self, Mutant};
 use crate::db::{CommitGate, Db, DbError, Ended};
-use crate::http::cluster::{FenceReply, FenceRequest, Peer, show_id};
-use crate::http::cluster::{Standing as StandingText, parse_id};
-use crate::http::{HttpDial, MetricKind, MetricsText};
-use crate::ltx::{Checksum, Pos};
-use crate::mutants::{self, Mutant};
+use crate::replication::Sink;
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
-use crate::replication::{DbName, Sink};
 
 /// How long a node may take to answer the winner: it may have to take the right to write from its programs first.
 const FENCE_PATIENCE: Duration = Duration::from_secs(2);
@@ -100,7 +102,7 @@ impl Election {
 
     fn is_primary_in(&self, epoch: u64) -> bool {
         let node = &self.ports.node;
-        node.is_primary() && node.epoch.load(Ordering::Acquire) == epoch
+        node.is_primary() && node.role.epoch.load(Ordering::Acquire) == epoch
     }
 
     /// Returns the lease under which this node may take writes.
@@ -196,22 +198,22 @@ impl Election {
     fn settle_doubts(&self) {
         let node = &self.ports.node;
         // Before the look: what comes after it is looked at next.
-        node.has_doubts.store(false, Ordering::Release);
+        node.role.has_doubts.store(false, Ordering::Release);
         let mut locked = Vec::new();
         for db in self.ports.store.all() {
-            if !db.is_primary() || !db.is_in_doubt() {
+            if !db.is_writable() || !db.is_in_doubt() {
                 continue;
             }
-            match db.fence(Duration::from_millis(100)) {
+            match db.revoke_writes(Duration::from_millis(100)) {
                 Ok(()) => {}
                 Err(DbError::Locked { .. }) => {
-                    node.has_doubts.store(true, Ordering::Release);
+                    node.role.has_doubts.store(true, Ordering::Release);
                     locked.push(db);
                     continue;
                 }
                 Err(error) => {
-                    tracing::error!(db = %db.name(), error = crate::store::chain(&error), "cannot record a commit in doubt, will try again");
-                    node.has_doubts.store(true, Ordering::Release);
+                    tracing::error!(db = %db.name(), error = crate::base::chain(&error), "cannot record a commit in doubt, will try again");
+                    node.role.has_doubts.store(true, Ordering::Release);
                     continue;
                 }
             }
@@ -223,12 +225,12 @@ impl Election {
         self.roles.holders.look(&locked, &self.roles.data_dir);
         for db in self.ports.store.all() {
             // INV-ROLE-6: this tenure began with it.
-            let hidden = db.hidden_pos().filter(|_| !db.is_primary());
+            let hidden = db.unconfirmed_pos().filter(|_| !db.is_writable());
             if let Some(pos) = hidden.filter(|_| !self.roles.is_lent(&db)) {
                 doubts::note(&mut self.doubtful.lock(), db, pos, Arc::ptr_eq);
             }
         }
-        let epoch = self.ports.node.epoch.load(Ordering::Acquire);
+        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
         let mut doubtful = self.doubtful.lock();
         // Another epoch has decided about the others.
         doubtful.retain(|(db, pos)| self.is_primary_in(epoch) && db.logged_pos() == *pos);
@@ -253,7 +255,7 @@ impl Election {
         drop(doubtful);
         match is_settled {
             true => self.roles.settled(epoch),
-            false => node.has_doubts.store(true, Ordering::Release),
+            false => node.role.has_doubts.store(true, Ordering::Release),
         }
     }
 
@@ -329,7 +331,7 @@ impl Election {
                     tracing::error!(epoch, "stepping down, so that another node can take over");
                     if let Err(error) = self.give_up(epoch, self.cluster.step_down()).await {
                         tracing::warn!(
-                            error = crate::store::chain(&error),
+                            error = crate::base::chain(&error),
                             "cannot give the role up"
                         );
                     }
@@ -376,7 +378,7 @@ impl Election {
         for w in &wanted {
             let db = self.ports.store.get(w.db.as_str());
             anyhow::ensure!(
-                db.is_none_or(|db| !db.is_primary()),
+                db.is_none_or(|db| !db.is_writable()),
                 "{}: another node is ahead, and a program here is still in a write transaction of \
                  an earlier epoch",
                 w.db
@@ -402,7 +404,7 @@ impl Election {
         };
         let (removed, wanted): (Vec<Wanted>, Vec<Wanted>) =
             wanted.into_iter().partition(is_removed);
-        let when_ms = crate::clock::wall_ms();
+        let when_ms = crate::base::clock::wall_ms();
         let removed: Vec<(DbName, Ended)> = removed
             .into_iter()
             .map(|w| {
@@ -427,12 +429,12 @@ impl Election {
         let seen = self.ports.newest_epoch();
         for db in self.ports.store.all() {
             if let Err(error) = db.finish_logged(seen) {
-                tracing::warn!(db = %db.name(), error = crate::store::chain(&error), "the files are behind the log");
+                tracing::warn!(db = %db.name(), error = crate::base::chain(&error), "the files are behind the log");
             }
         }
         if *self.ports.seen_epoch.read() == epoch {
             let report = self.report();
-            crate::parallel::try_each(&self.ports.store.all(), |db| db.sync_log())?;
+            crate::base::parallel::try_each(&self.ports.store.all(), |db| db.sync_log())?;
             if !self.ports.node.is_primary() || self.is_primary_in(epoch) {
                 return Ok(report);
             }
@@ -440,7 +442,7 @@ impl Election {
         self.ports.observe_epoch(epoch)?;
         let node = &self.ports.node;
         let turn = self.roles.turn();
-        if node.is_primary() && node.epoch.load(Ordering::Acquire) < epoch {
+        if node.is_primary() && node.role.epoch.load(Ordering::Acquire) < epoch {
             let left = self.roles.demote(turn, FENCE_PATIENCE / 2);
             self.unfenced.store(!left.is_empty(), Ordering::Release);
         }
@@ -492,7 +494,7 @@ impl Election {
     ) -> anyhow::Result<()> {
         let _one = self.changing_voters.lock().await;
         let ids: BTreeSet<NodeId> = goal.keys().copied().collect();
-        let epoch = self.ports.node.epoch.load(Ordering::Acquire);
+        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
         self.quorum.expect_voters(Some(ids.clone()));
         let changed = async {
             self.until_level(epoch, &goal).await?;
@@ -705,7 +707,7 @@ impl Election {
             ended = receiver.follow(url) => {
                 anyhow::ensure!(is_level(), "fetch from {url}: {}", match ended {
                     Ok(()) => "the stream ended".to_owned(),
-                    Err(error) => crate::store::chain(&error),
+                    Err(error) => crate::base::chain(&error),
                 });
                 Ok(())
             }
@@ -738,7 +740,7 @@ impl Election {
         let mut reported_turn = None;
         loop {
             let turn = self.roles.turn();
-            let epoch = node.epoch.load(Ordering::Acquire);
+            let epoch = node.role.epoch.load(Ordering::Acquire);
             let is_over = || {
                 let lease = self.cluster.lease().map(|lease| lease.epoch);
                 node.is_primary() && epochs::is_over(epoch, lease, self.ports.newest_epoch())
@@ -760,7 +762,7 @@ impl Election {
                     self.target.send_modify(|_| {});
                 }
             }
-            if node.is_primary() && node.has_doubts.load(Ordering::Acquire) {
+            if node.is_primary() && node.role.has_doubts.load(Ordering::Acquire) {
                 self.settle_doubts();
             }
             self.roles
@@ -769,7 +771,7 @@ impl Election {
             let wait = match lease.map(|lease| lease.until) {
                 // The next answer may say that another node is the primary.
                 Some(_) if lease.is_some_and(|lease| !lease.is_confirmed) => POLL,
-                Some(_) if node.is_primary() && node.has_doubts.load(Ordering::Acquire) => {
+                Some(_) if node.is_primary() && node.role.has_doubts.load(Ordering::Acquire) => {
                     10 * POLL
                 }
                 Some(until) if node.is_primary() => until

@@ -1,12 +1,11 @@
 //! Applies `data.encryption-key-file` to the data directory, before any log is opened.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::data_dir::DataDir;
+use crate::base::disk::RealDisk;
 use crate::config::ConfigError;
-use crate::disk::RealDisk;
 use crate::encryption::{Key, Keys};
 use crate::store::rekey::{self, Plan};
 

@@ -22,10 +22,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
+use crate::base::{DbName, chain};
 use crate::db::Db;
-use crate::db::holder::{FileStamp, Hold};
-use crate::replication::DbName;
-use crate::store::chain;
+use crate::db::write_access::cut_off::{FileStamp, Hold};
 use crate::survivors::{self, CutOffError};
 
 /// How long a program may hold a database for good that cannot be fenced.

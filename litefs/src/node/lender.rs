@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use ltx::{Pgno, Pos};
 use tokio::sync::watch;
 
 use super::ports::Ports;
-use crate::ltx::{Pgno, Pos};
+use crate::base::{Changes, DatabaseFilter, DbName, DbPattern};
+use crate::db::range::{Applied, SnapshotStart, Wants};
 use crate::replication::{
-    Applied, Batch, Changes, DatabaseFilter, DbName, DbPattern, Fetch, Milestone, PrimaryInfo,
-    Sink, SinkError, SnapshotReader, SnapshotRequest, SnapshotStart, SnapshotWriter, Source,
-    SourceError, Wants,
+    Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
+    SnapshotWriter, Source, SourceError,
 };
 
 /// The store of a node that was fenced, as the winner may read it.

@@ -3,19 +3,18 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
+use ltx::{Txid, verify};
 use tokio::sync::broadcast;
 
 use super::ports::Ports;
-use crate::db::OnLost;
+use crate::api::lost::{Detail, LostApi, Record, Summary};
+use crate::api::{Event, Export, MetricKind, MetricsText, NodeError};
+use crate::base::chain;
+use crate::db::OnDiverged;
 use crate::db::log::Error as LogError;
 use crate::encryption::Key;
-use crate::http::lost::{Detail, LostApi, Record, Summary};
-use crate::http::{Event, Export, MetricKind, MetricsText, NodeError};
-use crate::ltx::{Txid, verify};
-use crate::store::{
-    Store, chain,
-    lost::{self, Kept},
-};
+use crate::store::Store;
+use crate::store::diverged::{self, Kept};
 
 /// The entries of this node.
 pub(super) struct Lost(pub(super) Arc<Ports>);
@@ -26,7 +25,7 @@ impl Lost {
     }
 
     fn find(&self, id: &str) -> Result<Kept, NodeError> {
-        Ok(lost::find(&self.0.node.metas, id)?)
+        Ok(diverged::find(&self.0.node.dirs.metas, id)?)
     }
 }
 
@@ -60,8 +59,8 @@ fn record(record: &crate::db::log::Record) -> Result<Record, String> {
 
 impl LostApi for Lost {
     fn list(&self) -> Result<Vec<Summary>, NodeError> {
-        let metas = &self.0.node.metas;
-        let all = lost::list(metas).map_err(io(format!("read {}", metas.display())))?;
+        let metas = &self.0.node.dirs.metas;
+        let all = diverged::list(metas).map_err(io(format!("read {}", metas.display())))?;
         Ok(all.iter().map(summary).collect())
     }
 
@@ -168,13 +167,13 @@ pub(super) fn metrics(store: &Store, text: &mut MetricsText) {
     let help = "Entries of diverged transactions that this node keeps: see litefs lost list.";
     text.family(NAME, MetricKind::Gauge, help);
     for db in store.all() {
-        let count = u32::try_from(lost::count(&db.paths().meta)).map_or(f64::MAX, f64::from);
+        let count = u32::try_from(diverged::count(&db.paths().meta)).map_or(f64::MAX, f64::from);
         text.sample(NAME, &[("db", db.name().as_str())], count);
     }
 }
 
 /// Makes what tells of each new entry.
-pub(super) fn teller(events: broadcast::Sender<Event>) -> OnLost {
+pub(super) fn teller(events: broadcast::Sender<Event>) -> OnDiverged {
     Box::new(move |entry| {
         if let Ok(db) = entry.database.parse() {
             // Nobody listening is not an error.

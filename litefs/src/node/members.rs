@@ -24,12 +24,12 @@ pub(super) use self::beginning::adopted;
 use super::decide::witness;
 use super::election::{Election, peer};
 use super::resolve::Resolver;
-use crate::config::NodeUrl;
-use crate::http::NodeError;
-use crate::http::cluster::{
+use crate::api::NodeError;
+use crate::api::cluster::{
     Invitation, JoinReply, JoinRequest, NamedPeer, Overview, parse_id, show_id,
 };
-use crate::http::status::Protection;
+use crate::api::status::Protection;
+use crate::config::NodeUrl;
 use crate::replication::Sink;
 
 const LOOK: Duration = Duration::from_millis(200);
@@ -307,7 +307,7 @@ impl Members {
             // All at once: they may have each other's addresses.
             election.cluster.update_members(changed).await?;
         }
-        let epoch = election.ports.node.epoch.load(Ordering::Acquire);
+        let epoch = election.ports.node.role.epoch.load(Ordering::Acquire);
         for (id, member, overview) in new {
             let voters = election.cluster.view().voters;
             let others = voters.values().filter(|m| m.url != member.url);

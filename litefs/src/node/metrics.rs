@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::api::MetricKind::{self, Counter, Gauge};
+use crate::api::MetricsText;
 use crate::db::Db;
-use crate::http::MetricKind::{self, Counter, Gauge};
-use crate::http::MetricsText;
 use crate::store::Store;
 
 type Family = (&'static str, MetricKind, &'static str, fn(&Db) -> f64);

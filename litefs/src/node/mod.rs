@@ -44,23 +44,25 @@ use anyhow::Context;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, oneshot, watch};
 
+use crate::api::{HttpDial, Server};
+use crate::base::chain;
+use crate::base::history::History;
+use crate::base::lag::Lag;
 use crate::config::{Passthrough, Resolved, Role};
 use crate::db::log::{LogOptions, ltx_meta};
-use crate::db::{NodeContext, Trust};
+use crate::db::{MountState, NodeContext, NodeRole, Trust};
 use crate::exec::{Programs, Signals, Supervisor, asks_to_stop};
-use crate::history::History;
-use crate::http::{HttpDial, Server};
-use crate::lag::Lag;
+use crate::mount::LiteVolume;
+use crate::mount::watcher::Watcher;
 use crate::net::{LocalClients, listen};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
-use crate::store::{Store, chain, original};
+use crate::store::{Store, original};
 use crate::survivors::{self, MountRecord, Survivor};
-use crate::volume::LiteVolume;
-use crate::watch::Watcher;
 use api::Api;
 use data_dir::DataDir;
+
 pub use data_dir::steps;
 use elected::Elected;
 use lender::Lent;
@@ -137,9 +139,10 @@ async fn run_node(
     let node = make_context(&config, &data_dir, opens_as_primary, was_replica, key)?;
     let dialer = security::start(secrets, &config, &node)?;
     let local = LocalClients::beside(&listener, &dialer)?;
-    node.survivors
+    node.mount
+        .survivors
         .remember(&outlived.mounts, &outlived.programs);
-    let trust = match node.was_replica.load(Ordering::Acquire) {
+    let trust = match node.role.was_replica.load(Ordering::Acquire) {
         true => Trust::Nothing,
         false => last_session.trust,
     };
@@ -152,10 +155,10 @@ async fn run_node(
     let is_primary = role == Role::Primary;
     if opens_as_primary && !is_primary {
         store.settle_as_replicas();
-        node.is_primary.store(false, Ordering::Release);
+        node.role.is_primary.store(false, Ordering::Release);
     }
     data_dir.begin_session(is_primary, !store.has_broken())?;
-    node.was_replica.store(false, Ordering::Release);
+    node.role.was_replica.store(false, Ordering::Release);
     tracing::info!(
         databases = store.all().len(),
         elapsed_ms = started.elapsed().as_millis(),
@@ -178,7 +181,7 @@ async fn run_node(
         config.fuse.list_virtual,
     );
     let mount = || {
-        let _ = node.bare.set(clear_mount_point(&config)?);
+        let _ = node.mount.bare.set(clear_mount_point(&config)?);
         let mounted = fuse::mount(
             Arc::new(volume),
             &fuse::MountOptions {
@@ -250,13 +253,13 @@ async fn run_node(
             ..SendConfig::default()
         },
     );
-    let _ = node.on_lost.set(lost::teller(events.clone()));
+    let _ = node.hooks.on_diverged.set(lost::teller(events.clone()));
     tokio::spawn(api::publish_roles(
         ports.clone(),
         events.clone(),
         hostname.clone(),
     ));
-    let _ = node.on_position.set(api::tx_events(events.clone()));
+    let _ = node.hooks.on_position.set(api::tx_events(events.clone()));
     let (target, targets) = watch::channel(None);
     let roles = Arc::new(Roles {
         ports: ports.clone(),
@@ -279,7 +282,7 @@ async fn run_node(
     let lender = Lender::new(roles.clone(), tenure_of(&node, elected.as_ref()));
     let borrower = Borrower::new(roles.clone(), target.clone());
     let _ = roles.loans.set((lender.clone(), borrower.clone()));
-    let _ = node.loans.set(borrower.clone());
+    let _ = node.hooks.loans.set(borrower.clone());
     let for_winner = elected.as_ref().map(|_| {
         let config = SendConfig {
             hostname: hostname.clone(),
@@ -322,18 +325,18 @@ async fn run_node(
         .with_net(dialer.clone(), local);
     let (stop_http, http_stopped) = oneshot::channel::<()>();
     let http = {
-        let lost = crate::http::lost::router(Arc::new(lost::Lost(ports.clone())));
-        let desk = crate::http::status::router(Arc::new(desk));
+        let lost = crate::api::lost::router(Arc::new(lost::Lost(ports.clone())));
+        let desk = crate::api::status::router(Arc::new(desk));
         let mut router = server
             .router()
             .merge(desk)
             .merge(lost)
-            .merge(crate::http::loans::router(lender.clone()))
+            .merge(crate::api::loans::router(lender.clone()))
             .merge(front.router());
         if let Some(elected) = &elected {
-            router = router.merge(crate::http::cluster::router(elected.api(), dialer.clone()));
+            router = router.merge(crate::api::cluster::router(elected.api(), dialer.clone()));
         } else {
-            router = router.merge(crate::http::cluster::static_router(fixed_primary));
+            router = router.merge(crate::api::cluster::static_router(fixed_primary));
         }
         tokio::spawn(async move {
             server
@@ -457,14 +460,14 @@ async fn run_node(
         {
             mounts.pop();
             data_dir.set_mounts(&mounts)?;
-        } else if node.forwards_writes
+        } else if node.role.forwards_writes
             && let Some(connection) = connection
         {
             // Locks are ours to serve, and closing what we have open there would wait for us.
             fuse::abort_connection(connection).context("end the mount")?;
         }
         release_bare(&node);
-        *node.invalidator.lock() = None;
+        *node.mount.invalidator.lock() = None;
         let mut is_clean = true;
         for db in store.all() {
             if let Err(error) = db.persist(true) {
@@ -477,7 +480,7 @@ async fn run_node(
         } else if is_clean {
             data_dir.end_session(is_primary)?;
         }
-        drop(node.guard.lock().take());
+        drop(node.mount.guard.lock().take());
         Ok(())
     })
     .await?;
@@ -495,13 +498,13 @@ fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
     }
     let root = original::data_root(dir)?;
     if !config.fuse.dir.starts_with(&root) {
-        crate::db::owner::create_private(&root)
+        crate::db::files::owner::create_private(&root)
             .with_context(|| format!("create directory {} (data.dir)", root.display()))?;
     }
     let files = root.join("files");
-    crate::db::owner::create_root(&files, is_shared)
+    crate::db::files::owner::create_root(&files, is_shared)
         .with_context(|| format!("create directory {} (in data.dir)", files.display()))?;
-    if crate::db::owner::can_bypass_mount(&files) {
+    if crate::db::files::owner::can_bypass_mount(&files) {
         tracing::warn!(
             "every user can change the databases' files past the mount: run `chmod 700 {}`",
             root.display()
@@ -519,7 +522,7 @@ fn tenure_of(node: &Arc<NodeContext>, elected: Option<&Elected>) -> Tenure {
     let node = node.clone();
     Arc::new(move |_| {
         node.is_primary()
-            .then(|| node.epoch.load(Ordering::Acquire))
+            .then(|| node.role.epoch.load(Ordering::Acquire))
     })
 }
 
@@ -704,15 +707,24 @@ fn make_context(
         let dir = mount.parent().unwrap_or(mount).canonicalize()?;
         Ok::<_, std::io::Error>(dir.join(mount.file_name().unwrap_or_default()))
     });
+    let mut plain = NodeContext::new(data_dir.files(), data_dir.metas(), mount.clone());
+    if let Ok(real_mount) = real_mount {
+        plain.dirs.real_mount = real_mount;
+    }
     Ok(Arc::new(NodeContext {
-        real_mount: real_mount.unwrap_or_else(|_| mount.clone()),
-        is_primary: AtomicBool::new(is_primary),
-        is_candidate: role == Role::Candidate,
-        forwards_writes: config.forwards_writes,
-        was_primary: AtomicBool::new(data_dir.was_primary()),
-        was_replica: AtomicBool::new(was_replica),
-        passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
-        epoch: AtomicU64::new(data_dir.epoch()),
+        role: NodeRole {
+            is_primary: AtomicBool::new(is_primary),
+            is_candidate: role == Role::Candidate,
+            forwards_writes: config.forwards_writes,
+            was_primary: AtomicBool::new(data_dir.was_primary()),
+            was_replica: AtomicBool::new(was_replica),
+            epoch: AtomicU64::new(data_dir.epoch()),
+            ..NodeRole::default()
+        },
+        mount: MountState {
+            passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
+            ..MountState::default()
+        },
         node_id: match role.is_elected() {
             true => data_dir.node_id()?,
             false => rand::random(),
@@ -729,7 +741,7 @@ fn make_context(
             Role::Replica => os_hostname(),
             _ => config.lease.hostname.clone(),
         },
-        ..NodeContext::new(data_dir.files(), data_dir.metas(), mount.clone())
+        ..plain
     }))
 }
 
@@ -770,7 +782,7 @@ fn clear_mount_point(config: &Resolved) -> anyhow::Result<fuse::BareDir> {
         .collect();
     let databases: Vec<String> = hidden
         .iter()
-        .filter(|entry| crate::store::is_database(&entry.path()))
+        .filter(|entry| crate::base::files::is_database(&entry.path()))
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
     if !databases.is_empty() {
@@ -788,7 +800,7 @@ fn clear_mount_point(config: &Resolved) -> anyhow::Result<fuse::BareDir> {
 
 /// Lets programs write the directory below the mount, and remove it.
 fn release_bare(node: &NodeContext) {
-    if let Some(bare) = node.bare.get() {
+    if let Some(bare) = node.mount.bare.get() {
         bare.release();
     }
 }

@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::http::cluster::{
+use crate::api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
-use crate::http::status::NodeStatus;
+use crate::api::status::NodeStatus;
 use crate::net::{Dialer, Pool};
 
 /// How long a node may take to answer that is asked for what it knows.

@@ -6,23 +6,26 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ltx::{PageSize, Pgno, Pos};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::data_dir::DataDir;
 use super::decide::epochs;
 use super::decide::history::{self, Lead};
+use crate::base::files::with_suffix;
+use crate::base::lag::Lag;
+use crate::base::{Changes, DatabaseFilter, DbName, chain};
 use crate::db::log::{Error as LogError, ReadAfter};
-use crate::db::paths::with_suffix;
-use crate::db::{Db, DbError, Ended, NodeContext, PageCopyReader, PageCopyWriter, record_from_log};
-use crate::lag::Lag;
-use crate::ltx::{PageSize, Pgno, Pos};
-use crate::replication::{
-    Applied, Batch, Changes, DatabaseFilter, DbName, Fetch, Milestone, PrimaryInfo, Record, Sink,
-    SinkError, SnapshotReader, SnapshotRequest, SnapshotStart, SnapshotWriter, Source, SourceError,
-    Wants,
+use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
+use crate::db::{
+    Db, DbError, Ended, IncomingSnapshot, NodeContext, OutgoingSnapshot, record_from_log,
 };
-use crate::store::{Store, chain};
+use crate::replication::{
+    Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
+    SnapshotWriter, Source, SourceError,
+};
+use crate::store::Store;
 
 /// The store of this node behind both ports.
 pub(super) struct Ports {
@@ -48,7 +51,7 @@ pub(super) struct Ports {
     /// Where the primary's histories have been, as it said before the page copies that are to come.
     pub(super) histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
     /// Page copies that were broken off.
-    pub(super) paused: Mutex<HashMap<DbName, PageCopyWriter>>,
+    pub(super) paused: Mutex<HashMap<DbName, IncomingSnapshot>>,
     /// There is a database that the primary has not heard of.
     pub(super) has_own: AtomicBool,
     /// Whether the node has had everything its primary had, once.
@@ -149,7 +152,7 @@ impl Ports {
     /// # Errors
     /// Disk.
     pub(super) fn accept_epoch(&self, epoch: u64) -> anyhow::Result<bool> {
-        crate::parallel::try_each(&self.store.all(), |db| db.sync_log())?;
+        crate::base::parallel::try_each(&self.store.all(), |db| db.sync_log())?;
         // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
         // that it accepted, and the answer must stay true.
         let seen = self.seen_epoch.read();
@@ -241,7 +244,7 @@ impl Source for Ports {
     fn epoch(&self) -> Option<u64> {
         self.node
             .is_primary()
-            .then(|| self.node.epoch.load(Ordering::Acquire))
+            .then(|| self.node.role.epoch.load(Ordering::Acquire))
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
@@ -303,7 +306,7 @@ impl Source for Ports {
                         if let Some(last) = last.filter(|last| last.max_txid == r.meta.max_txid) {
                             r.meta.epoch = r.meta.epoch.max(last.epoch);
                         }
-                        Record {
+                        LtxRange {
                             meta: record_from_log(&r.meta),
                             ltx: r.ltx,
                         }
@@ -327,14 +330,15 @@ impl Source for Ports {
             .store
             .get(name.as_str())
             .ok_or_else(|| SourceError::NotFound(name.clone()))?;
-        if db.hidden_pos() == Some(request.replica_at) {
+        if db.unconfirmed_pos() == Some(request.replica_at) {
             // Nobody shows what no majority has; and the copy must not take the replica back (INV-HIDE-4).
             let shown = db.decided(request.replica_at, true, None);
             shown.map_err(|e| source_error(name, e))?;
         }
         let have = request.have.unwrap_or_default();
-        let reader = PageCopyReader::open(db.clone(), have, request.resume_at, request.replica_at)
-            .map_err(|e| source_error(name, e))?;
+        let reader =
+            OutgoingSnapshot::open(db.clone(), have, request.resume_at, request.replica_at)
+                .map_err(|e| source_error(name, e))?;
         Ok(Box::new(Reader {
             name: name.clone(),
             node: self.node.clone(),
@@ -348,7 +352,7 @@ impl Source for Ports {
         let gate = self.node.gate_of(db);
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
-            sync: gate.is_some() || self.node.has_doubts.load(Ordering::Acquire),
+            sync: gate.is_some() || self.node.role.has_doubts.load(Ordering::Acquire),
             hides_last: gate.is_some_and(|gate| gate.hides(db)),
         }
     }
@@ -366,7 +370,7 @@ impl Source for Ports {
     }
 
     fn now_ms(&self) -> i64 {
-        crate::clock::wall_ms()
+        crate::base::clock::wall_ms()
     }
 }
 
@@ -378,7 +382,7 @@ struct Reader {
     name: DbName,
     node: Arc<NodeContext>,
     db: Arc<Db>,
-    reader: PageCopyReader,
+    reader: OutgoingSnapshot,
     first_pass: bool,
 }
 
@@ -491,7 +495,7 @@ impl Sink for Ports {
     }
 
     fn take_new_damage(&self) -> bool {
-        self.node.has_new_damage.swap(false, Ordering::AcqRel)
+        self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
     }
 
     fn filter(&self) -> DatabaseFilter {
@@ -511,7 +515,7 @@ impl Sink for Ports {
         let ended = Ended {
             pos: at,
             epoch: sender_epoch,
-            when_ms: crate::clock::wall_ms(),
+            when_ms: crate::base::clock::wall_ms(),
         };
         let noted = self.store.note_ended(&[(name.clone(), ended)]);
         noted.map_err(|e| sink_error(name, e))?;
@@ -594,7 +598,7 @@ impl Sink for Ports {
                     s.next
                 )));
             }
-            _ => PageCopyWriter::begin(db.clone(), &s, page_size, history)
+            _ => IncomingSnapshot::begin(db.clone(), &s, page_size, history)
                 .map_err(|e| sink_error(name, e))?,
         };
         tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_difference, next = %s.next, "snapshot begins");
@@ -613,7 +617,7 @@ impl Sink for Ports {
         };
         // A commit that waits may be among what is here, and nothing else may come that would be acknowledged.
         // Who has no vote is not waited for, and never hears of the settings.
-        if self.node.is_candidate
+        if self.node.role.is_candidate
             && self.node.gate_of(name).is_some()
             && let Err(error) = db.sync_applied()
         {
@@ -627,7 +631,7 @@ impl Sink for Ports {
         if caught_up {
             // What the primary does not know yet may come to have its name there.
             if !self.has_own.load(Ordering::Acquire)
-                && self.node.was_primary.swap(false, Ordering::AcqRel)
+                && self.node.role.was_primary.swap(false, Ordering::AcqRel)
                 && let Err(error) = self.data_dir.set_was_primary(false)
             {
                 tracing::warn!(
@@ -664,7 +668,7 @@ struct Writer {
     ports: Weak<Ports>,
     sender_epoch: u64,
     db: Arc<Db>,
-    writer: Option<PageCopyWriter>,
+    writer: Option<IncomingSnapshot>,
 }
 
 impl SnapshotWriter for Writer {
@@ -677,7 +681,7 @@ impl SnapshotWriter for Writer {
             .map_err(|e| sink_error(self.db.name(), e))
     }
 
-    fn records(&mut self, records: Vec<Record>) -> Result<(), SinkError> {
+    fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
         if let Some(writer) = &mut self.writer {
             writer.records(records);
         }
@@ -716,8 +720,8 @@ impl Drop for Writer {
 mod tests {
     use super::*;
     use crate::db::Trust;
-    use crate::ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};
-    use crate::replication::RecordMeta;
+    use crate::db::range::RangeMeta;
+    use ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};
 
     fn ports(root: &std::path::Path) -> Arc<Ports> {
         let data_dir = DataDir::open(root).unwrap();
@@ -749,7 +753,7 @@ mod tests {
     }
 
     /// A transaction that leaves a database of one page, which it writes.
-    fn record(before: Pos, page: &[u8]) -> Record {
+    fn record(before: Pos, page: &[u8]) -> LtxRange {
         let page_size = PageSize::new(u32::try_from(page.len()).unwrap()).unwrap();
         let pgno = Pgno::new(1).unwrap();
         let post = page_checksum(pgno, page);
@@ -771,7 +775,7 @@ mod tests {
         };
         let mut encoder = Encoder::new(header, Vec::new()).unwrap();
         encoder.page(pgno, page).unwrap();
-        let meta = RecordMeta {
+        let meta = RangeMeta {
             epoch: 1,
             min_txid: txid,
             max_txid: txid,
@@ -782,7 +786,7 @@ mod tests {
             page_size: page_size.get(),
         };
         let ltx = encoder.finish(Some(post)).unwrap().into();
-        Record { meta, ltx }
+        LtxRange { meta, ltx }
     }
 
     /// The replica was told that a majority has the commit; the node that it follows now was not.
@@ -808,7 +812,7 @@ mod tests {
         };
         db.apply(&[first], 1, wants(false)).unwrap();
         db.apply(&[second], 1, wants(true)).unwrap();
-        assert_eq!((db.pos(), db.hidden_pos()), (shown, Some(hidden)));
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (shown, Some(hidden)));
 
         let copy_for = |replica_at| {
             let request = SnapshotRequest {
@@ -819,6 +823,6 @@ mod tests {
         };
         assert_eq!(copy_for(shown), shown, "nobody needs it shown yet");
         assert_eq!(copy_for(hidden), hidden);
-        assert_eq!((db.pos(), db.hidden_pos()), (hidden, None));
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (hidden, None));
     }
 }

@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use super::election::Election;
 use super::ports::Ports;
 use super::primary_programs::PrimaryPrograms;
+use crate::base::{Changes, DbName, chain};
 use crate::proxy::token::Standing;
 use crate::proxy::{InFlight, Primary, ProxyNode, Waiting};
-use crate::replication::{Changes, DbName, Sink};
-use crate::store::chain;
+use crate::replication::Sink;
 
 /// How often a request looks whether a majority has confirmed the lease.
 const POLL: Duration = Duration::from_millis(2);
@@ -68,7 +68,7 @@ impl ProxyNode for Proxied {
         if !node.is_primary() {
             return None;
         }
-        let epoch = node.epoch.load(Ordering::Acquire);
+        let epoch = node.role.epoch.load(Ordering::Acquire);
         match &self.election {
             Some(election) => election
                 .lease()
@@ -135,7 +135,7 @@ impl ProxyNode for Proxied {
             Some(Standing {
                 pos: db.published().arriving?,
                 epoch: db.log().end()?.epoch,
-                timestamp_ms: crate::clock::wall_ms(),
+                timestamp_ms: crate::base::clock::wall_ms(),
             })
         });
         // The standing of a primary includes its last commit in any case.
@@ -151,7 +151,7 @@ impl ProxyNode for Proxied {
 
     fn is_captured(&self, name: &DbName) -> bool {
         let db = self.ports.store.get(name.as_str());
-        db.is_none_or(|db| !db.is_primary() || db.has_no_news())
+        db.is_none_or(|db| !db.is_writable() || db.has_no_news())
     }
 
     fn capture(&self, name: &DbName) {

@@ -15,16 +15,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use consensus::{Cluster, Durability, NodeId, View};
+use ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::decide::acks::Acks;
 use super::decide::backlog::Backlog;
 use super::decide::epochs;
+use crate::base::DbName;
+use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, NodeContext};
-use crate::ltx::{Pos, Txid};
 use crate::replication::replicas::AckListener;
-use crate::replication::{Applied, DbName};
 
 /// How long a program waits for its commit. It cannot be interrupted meanwhile.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -128,7 +129,7 @@ impl Quorum {
     fn is_synced(&self, db: &Db) -> bool {
         let synced = db.sync_log();
         if let Err(error) = &synced {
-            tracing::error!(db = %db.name(), error = crate::store::chain(error), "this node does not count for a commit");
+            tracing::error!(db = %db.name(), error = crate::base::chain(error), "this node does not count for a commit");
         }
         synced.is_ok()
     }
@@ -156,7 +157,7 @@ impl CommitGate for Quorum {
     }
 
     fn wait(&self, db: &Db, pos: Pos) -> bool {
-        let epoch = self.node.epoch.load(Ordering::Acquire);
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let (base, copy_len) = db.base_and_len();
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
         let copy_time = Duration::from_secs_f64(copy_len as f64 / SLOWEST);
@@ -216,7 +217,7 @@ impl CommitGate for Quorum {
         if !self.waits(db.name()) {
             return true;
         }
-        let epoch = self.node.epoch.load(Ordering::Acquire);
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let is_here = db.sync_log().is_ok();
         let acks = &mut self.known.lock().acks;
         self.is_held(acks, epoch, db.name(), pos.txid, |p| p == pos, is_here)

@@ -19,10 +19,9 @@ use super::holders::Holders;
 use super::loans::{Borrower, Lender};
 use super::ports::Ports;
 use super::primary_programs::PrimaryPrograms;
+use crate::base::{chain, parallel};
 use crate::db::{Db, DbError, NodeContext};
-use crate::parallel;
-use crate::store::chain;
-use crate::watch::Watcher;
+use crate::mount::watcher::Watcher;
 
 /// How long one try to fence a database may take while others wait for their turn.
 const FENCE_TRY: Duration = Duration::from_millis(20);
@@ -78,7 +77,7 @@ impl Roles {
                 .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
             joined.context("record the start of this epoch")
         })?;
-        node.was_primary.store(true, Ordering::Release);
+        node.role.was_primary.store(true, Ordering::Release);
         let are_compared = !self.ports.store.has_broken();
         self.data_dir.begin_session(true, are_compared)?;
         let seen = self.ports.seen_epoch.read();
@@ -87,12 +86,12 @@ impl Roles {
             self.say_replica()?;
             return Ok(false);
         }
-        node.epoch.store(epoch, Ordering::Release);
+        node.role.epoch.store(epoch, Ordering::Release);
         let is_hiding =
-            |db: &Arc<Db>| db.hidden_pos().is_some() && node.gate_of(db.name()).is_some();
+            |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
         let is_settling = self.ports.store.all().iter().any(is_hiding);
-        node.is_settling.store(is_settling, Ordering::Release);
-        node.is_primary.store(true, Ordering::Release);
+        node.role.is_settling.store(is_settling, Ordering::Release);
+        node.role.is_primary.store(true, Ordering::Release);
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
         if let Some((lender, _)) = self.loans.get() {
@@ -103,9 +102,9 @@ impl Roles {
             db.loan_ended();
             if is_hiding(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
-                return node.has_doubts.store(true, Ordering::Release);
+                return node.role.has_doubts.store(true, Ordering::Release);
             }
-            match db.promote() {
+            match db.grant_writes() {
                 Ok(()) => self.watcher.written_at(&db.paths().relative),
                 Err(error) => self.leave_closed(db, &error),
             }
@@ -134,8 +133,8 @@ impl Roles {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
         if node.is_primary()
-            && node.epoch.load(Ordering::Acquire) == epoch
-            && node.is_settling.swap(false, Ordering::AcqRel)
+            && node.role.epoch.load(Ordering::Acquire) == epoch
+            && node.role.is_settling.swap(false, Ordering::AcqRel)
         {
             self.make_known(epoch);
         }
@@ -205,7 +204,7 @@ impl Roles {
         db: &Arc<Db>,
     ) -> Result<bool, DbError> {
         let _changing = self.changing.lock();
-        if self.ports.node.is_draining.load(Ordering::Acquire) {
+        if self.ports.node.role.is_draining.load(Ordering::Acquire) {
             return Ok(false);
         }
         self.reopen_locked(epoch, tenure, [db])
@@ -219,7 +218,7 @@ impl Roles {
         dbs: &[Arc<Db>],
     ) -> Vec<Result<bool, DbError>> {
         let _changing = (!dbs.is_empty()).then(|| self.changing.lock());
-        let is_draining = self.ports.node.is_draining.load(Ordering::Acquire);
+        let is_draining = self.ports.node.role.is_draining.load(Ordering::Acquire);
         parallel::map(dbs, |db| {
             Ok(!is_draining && self.reopen_locked(epoch, &tenure, [db])?)
         })
@@ -234,17 +233,17 @@ impl Roles {
         let node = &self.ports.node;
         let primary = node
             .is_primary()
-            .then(|| node.epoch.load(Ordering::Acquire));
+            .then(|| node.role.epoch.load(Ordering::Acquire));
         if !epochs::may_reopen(epoch, primary, tenure()) {
             return Ok(false);
         }
         for db in dbs {
             if is_undecided(node, db) {
                 // INV-ROLE-6: programs write it once a majority has its last commit, which `settle_doubts` sees to.
-                node.has_doubts.store(true, Ordering::Release);
+                node.role.has_doubts.store(true, Ordering::Release);
                 continue;
             }
-            db.promote()?;
+            db.grant_writes()?;
             self.watcher.written_at(&db.paths().relative);
         }
         Ok(true)
@@ -267,7 +266,7 @@ impl Roles {
         patience: Duration,
     ) -> anyhow::Result<()> {
         let node = &self.ports.node;
-        let goes_on = || node.is_primary() && node.epoch.load(Ordering::Acquire) == epoch;
+        let goes_on = || node.is_primary() && node.role.epoch.load(Ordering::Acquire) == epoch;
         let deadline = Instant::now() + patience;
         let mut hold = HOLD;
         let mut missing: Option<Arc<Db>> = None;
@@ -275,7 +274,7 @@ impl Roles {
             self.watcher.take_in(&self.ports.store);
             let mut open = self.ports.store.all();
             // The others are read-only until it is known whether a quorum has their last commit.
-            open.retain(|db| db.is_primary());
+            open.retain(|db| db.is_writable());
             if let Some(db) = &missing {
                 let _ = fence_each(std::slice::from_ref(db), hold, &goes_on);
             }
@@ -316,13 +315,13 @@ impl Roles {
         if node.is_primary() && self.turn() != turn {
             return Vec::new();
         }
-        let was_primary = node.is_primary.swap(false, Ordering::AcqRel);
+        let was_primary = node.role.is_primary.swap(false, Ordering::AcqRel);
         let deadline = Instant::now() + patience;
         let mut left: Vec<Arc<Db>> = self.ports.store.all();
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();
         loop {
             failed.clear();
-            left.retain(|db| match db.fence(FENCE_TRY) {
+            left.retain(|db| match db.revoke_writes(FENCE_TRY) {
                 Ok(()) => false,
                 Err(DbError::Locked { .. }) => true,
                 Err(error) => {
@@ -351,7 +350,7 @@ impl Roles {
             self.ports.change_role(|role| role.is_primary = false);
             node.invalidate_name(".primary".as_ref());
             tracing::info!(
-                epoch = node.epoch.load(Ordering::Acquire),
+                epoch = node.role.epoch.load(Ordering::Acquire),
                 "this node is no longer the primary"
             );
         }
@@ -385,7 +384,7 @@ impl Roles {
 /// Returns whether a database hides a commit that no majority is known to have.
 pub(super) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
     let gate = node.gate_of(db.name());
-    db.hidden_pos()
+    db.unconfirmed_pos()
         .zip(gate)
         .is_some_and(|(hidden, gate)| !gate.has(db, hidden))
 }
@@ -410,7 +409,7 @@ fn fence_each(
             if !goes_on() {
                 return Ok(());
             }
-            match db.fence(patience) {
+            match db.revoke_writes(patience) {
                 Ok(()) => {}
                 Err(error @ DbError::Locked { .. }) => {
                     left.push(db);

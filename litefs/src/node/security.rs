@@ -6,9 +6,9 @@ use std::sync::Arc;
 use consensus::View;
 use tokio::sync::watch;
 
+use crate::api::status::Protection;
 use crate::config::{ConfigError, Resolved, Role, SecretSource};
 use crate::db::NodeContext;
-use crate::http::status::Protection;
 use crate::net::Dialer;
 use crate::security::{Files, Identity, Security};
 

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ltx::{Checksum, Pos};
+
 use super::election::{Election, peer};
 use super::peers::Peers;
 use super::ports::Ports;
 use super::resolve::Resolver;
-use crate::config::{NodeUrl, Resolved, Role, show_durability};
-use crate::http::cluster::{Answering, Peer, show_id};
-use crate::http::status::{
+use crate::api::cluster::{Answering, Peer, show_id};
+use crate::api::status::{
     DbCopy, DbRow, DbStanding, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen, Status,
     StatusApi,
 };
-use crate::ltx::{Checksum, Pos};
+use crate::config::{NodeUrl, Resolved, Role, show_durability};
 use crate::replication::Sink;
 use crate::replication::replicas::{ReplicaStatus, Replicas};
 
@@ -98,7 +99,7 @@ impl StatusApi for Desk {
             is_witness: self.election.as_ref().is_some_and(|e| e.is_witness),
             epoch: match &view {
                 Some(view) => view.epoch.max(self.ports.newest_epoch()),
-                None if is_primary => node.epoch.load(Ordering::Acquire),
+                None if is_primary => node.role.epoch.load(Ordering::Acquire),
                 None => self.ports.followed_epoch.load(Ordering::Acquire),
             },
             lag_ms: lag.map(i64::unsigned_abs),
@@ -502,7 +503,7 @@ mod tests {
             lease: LeaseType::Raft,
             cluster_id: Some("LFSC1".to_owned()),
             node: named(n),
-            protection: crate::http::status::Protection::Tls,
+            protection: crate::api::status::Protection::Tls,
             version: "1".to_owned(),
             is_primary: false,
             candidate: true,

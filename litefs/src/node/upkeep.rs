@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::below::Below;
 use super::data_dir::DataDir;
+use crate::base::{DbName, chain};
 use crate::db::NodeContext;
-use crate::replication::DbName;
 use crate::replication::replicas::Replicas;
-use crate::store::{Store, chain};
+use crate::store::Store;
 
 /// How often logs are compacted and idle databases closed; as often as retention is enforced, if that is more often.
 const MAINTENANCE: Duration = Duration::from_secs(1);
@@ -66,9 +66,9 @@ pub(super) fn run(
     // SAFETY: changes the priority of this thread alone, by value. It can wait for programs, they should not for it.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, UPKEEP_NICE) };
     let mut last_persist = std::time::Instant::now();
-    let mut persisted: HashMap<DbName, crate::ltx::Pos> = HashMap::new();
+    let mut persisted: HashMap<DbName, ltx::Pos> = HashMap::new();
     let mut idle_since: HashMap<DbName, std::time::Instant> = HashMap::new();
-    let mut last_seen: HashMap<DbName, crate::ltx::Pos> = HashMap::new();
+    let mut last_seen: HashMap<DbName, ltx::Pos> = HashMap::new();
     let tick = pace.map_or(MAINTENANCE, |pace| pace.clamp(MIN_MAINTENANCE, MAINTENANCE));
     while stopped.recv_timeout(tick) == Err(RecvTimeoutError::Timeout) {
         attendance.note();
@@ -142,7 +142,7 @@ pub(super) fn run(
 /// Lets go of databases that were removed longer ago than history is kept.
 fn forget_removed(store: &Store, node: &NodeContext) {
     let age = node.log_options.retention_age;
-    if let Err(error) = store.retire(crate::clock::wall_ms(), age) {
+    if let Err(error) = store.retire(crate::base::clock::wall_ms(), age) {
         tracing::warn!(
             error = chain(&error),
             "cannot clean up removed databases, will try again"

@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 
-use crate::http::NodeError;
-use crate::replication::DbName;
-use crate::sqlite::header::{DB_HEADER_LEN, DbHeader};
+use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+
+use crate::api::NodeError;
+use crate::base::DbName;
 
 /// Writes an upload into `file`, and returns its header.
 pub(super) fn receive(

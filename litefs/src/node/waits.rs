@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ltx::Pos;
+
+use crate::api::MetricsText;
+use crate::base::DbName;
 use crate::db::{CommitGate, Db};
-use crate::http::MetricsText;
-use crate::ltx::Pos;
-use crate::replication::DbName;
 
 /// Upper bounds of the buckets, in milliseconds.
 const BOUNDS_MS: [f64; 13] = [

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::decide::witness::Floor;
 use super::election::Election;
 use super::ports::Ports;
-use crate::http::cluster::{FenceReply, Witnessed};
+use crate::api::cluster::{FenceReply, Witnessed};
 
 /// How often the primary is asked. An answer is written down only when the next one arrives, so
 /// a replica that lags by less than this can always take over.

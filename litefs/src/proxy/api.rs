@@ -19,15 +19,14 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::confirm::{self, Confirm, PositionsReply};
-use super::level::Consistency;
 use super::links::Link;
 use super::port::Primary;
 use super::positions::Positions;
 use super::token::{self, Token};
-use crate::config::GoDuration;
-use crate::http::NodeError;
-use crate::http::client::path_with_query;
-use crate::replication::{DatabaseFilter, DbName};
+use crate::api::NodeError;
+use crate::api::client::path_with_query;
+use crate::base::{DatabaseFilter, DbName};
+use crate::config::{Consistency, GoDuration};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -190,7 +189,7 @@ fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goa
         }
         (None, Some(text)) => match text
             .parse()
-            .map_err(|e: super::ConsistencyError| bad("consistency", e.to_string()))?
+            .map_err(|e: crate::config::ConsistencyError| bad("consistency", e.to_string()))?
         {
             Consistency::Session => Err(bad(
                 "consistency",

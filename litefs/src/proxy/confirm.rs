@@ -18,8 +18,8 @@ use super::moment::Moment;
 use super::port::{Primary, ProxyNode};
 use super::positions::Positions;
 use super::token::{self, Token};
-use crate::http::client::path_with_query;
-use crate::replication::{DatabaseFilter, DbName};
+use crate::api::client::path_with_query;
+use crate::base::{DatabaseFilter, DbName};
 
 /// Route of the node's port.
 const PATH: &str = "/v1/positions";

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::port::{Primary, ProxyNode, Waiting};
 use super::token::Standing;
-use crate::ltx::{Checksum, Pos, Txid};
-use crate::replication::{ChangeHub, Changes, DbName};
+use crate::base::{ChangeHub, Changes, DbName};
 
 pub(super) struct FakeNode {
     dbs: Mutex<BTreeMap<DbName, Standing>>,
@@ -37,7 +37,7 @@ impl FakeNode {
                 post_apply_checksum: Checksum::new(txid),
             },
             epoch,
-            timestamp_ms: crate::clock::wall_ms(),
+            timestamp_ms: crate::base::clock::wall_ms(),
         }
     }
 

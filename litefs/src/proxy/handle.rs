@@ -40,17 +40,15 @@ use super::confirm::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::inbound::Inbound;
-use super::level::Consistency;
 use super::links::{self, Link, SendError};
 use super::port::{Primary, ProxyNode};
 use super::positions::Positions;
-use super::rules::{self, Class, PathPattern};
+use super::rules::{self, Class};
 use super::token::Token;
 use super::{cookies, cors, grpc, sessions, upgrade};
-use crate::config;
-use crate::config::Redirect;
-use crate::mutants::{self, Mutant};
-use crate::replication::DbName;
+use crate::base::DbName;
+use crate::base::mutants::{self, Mutant};
+use crate::config::{self, Consistency, PathPattern, Redirect};
 
 /// How long a program that does not listen yet is waited for, and how often it is tried, as in LiteFS.
 const TARGET_PATIENCE: Duration = Duration::from_secs(30);

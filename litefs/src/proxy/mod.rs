@@ -29,7 +29,6 @@ mod handle;
 mod headers;
 mod health;
 mod inbound;
-mod level;
 mod links;
 mod moment;
 mod port;
@@ -50,21 +49,19 @@ use axum::Router;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
 
+use crate::api::Forwarded;
 use crate::config;
-use crate::http::Forwarded;
 use crate::net::Dialer;
 use answer::Refusal;
 use handle::Proxy;
 use links::Link;
-use parking_lot::Mutex;
 use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, wait_path};
-pub use level::{Consistency, ConsistencyError};
 pub use port::{InFlight, Primary, ProxyNode, Waiting};
-pub use rules::PathPattern;
 
 /// How often an idle connection to the primary is used, so that it is there when a write comes.
 const WARM: Duration = Duration::from_secs(3);

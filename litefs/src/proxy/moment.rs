@@ -26,7 +26,7 @@ impl Moment {
     /// primary keeps its epoch over a restart.
     pub(super) fn now(epoch: u64) -> Moment {
         static START: LazyLock<(i64, Instant)> =
-            LazyLock::new(|| (crate::clock::wall_ms(), Instant::now()));
+            LazyLock::new(|| (crate::base::clock::wall_ms(), Instant::now()));
         let (wall_ms, start) = *START;
         let since_1970 = Duration::from_millis(wall_ms.unsigned_abs()) + start.elapsed();
         Moment { epoch, nanos: 0 }.plus(since_1970)

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use super::token::Standing;
-use crate::replication::{Changes, DbName};
+use crate::base::{Changes, DbName};
 
 /// Where writes go, as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::moment::Moment;
 use super::port::ProxyNode;
 use super::token::{Seen, Standing, Token};
-use crate::replication::{DatabaseFilter, DbName};
+use crate::base::{DatabaseFilter, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is kept no longer.
 const RECENT: Duration = Duration::from_secs(300);
@@ -124,7 +124,8 @@ impl Positions {
         let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
         let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
         if found.len() > 1 {
-            let since = crate::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
+            let since =
+                crate::base::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
             found.retain(|(_, at)| at.timestamp_ms >= since);
         }
         let mut token = Token::default();
@@ -183,7 +184,7 @@ impl Positions {
     }
 }
 
-async fn pass_on(positions: Arc<Positions>, mut changes: crate::replication::Changes) {
+async fn pass_on(positions: Arc<Positions>, mut changes: crate::base::Changes) {
     loop {
         let is_over = changes.recv().await.is_none();
         positions.moves.send_modify(|n| *n += 1);

@@ -8,7 +8,7 @@ use hyper::header::{ACCEPT, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
 
 use super::headers;
-use super::rules::PathPattern;
+use crate::config::PathPattern;
 
 /// Returns whether a request belongs to a protocol that pairs `GET`s with `POST`s.
 pub(super) fn is_paired(path: &PathAndQuery, request: &HeaderMap) -> bool {

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::Consistency;
 use super::fake::FakeNode;
 use super::handle::Proxy;
 use super::links::Link;
@@ -16,8 +15,8 @@ use super::port::Primary;
 use super::positions::Positions;
 use super::server;
 use super::token::Token;
-use crate::config::{self, ListenAddr, Redirect};
-use crate::replication::DatabaseFilter;
+use crate::base::DatabaseFilter;
+use crate::config::{self, Consistency, ListenAddr, Redirect};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const CLIENTS: usize = 10;

@@ -13,9 +13,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use ltx::{Checksum, Pos, Txid};
+
 use super::moment::Moment;
-use crate::ltx::{Checksum, Pos, Txid};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Name of the header, both ways.
 pub const HEADER: &str = "litefs-position";

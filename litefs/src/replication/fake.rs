@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use ltx::{Checksum, Txid, page_checksum};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::*;
-use crate::ltx::page_checksum;
+use crate::base::ChangeHub;
+use crate::db::range::RangeMeta;
 
 pub(super) const PAGE: usize = 512;
 const PAGE_SIZE: u32 = 512;
@@ -34,7 +36,7 @@ fn checksum(pages: &Pages) -> Checksum {
     })
 }
 
-fn apply_to(pages: &mut Pages, record: &Record) {
+fn apply_to(pages: &mut Pages, record: &LtxRange) {
     for pair in record.ltx.chunks(4 + PAGE) {
         let pgno = u32::from_be_bytes(pair[..4].try_into().unwrap());
         let bytes = Bytes::copy_from_slice(&pair[4..]);
@@ -61,7 +63,7 @@ pub(super) struct FakeSource {
 struct SourceDb {
     pages: Pages,
     pos: Pos,
-    log: Vec<Record>,
+    log: Vec<LtxRange>,
     dropped_at: Option<Pos>,
 }
 
@@ -95,8 +97,8 @@ impl FakeSource {
         let last = writes.iter().map(|w| w.0).max().unwrap();
         let old = slot.pages.keys().last().map_or(0, |p| p.get());
         let txid = slot.pos.txid.next();
-        let mut record = Record {
-            meta: RecordMeta {
+        let mut record = LtxRange {
+            meta: RangeMeta {
                 epoch: self.epoch.load(Ordering::SeqCst),
                 min_txid: txid,
                 max_txid: txid,
@@ -133,13 +135,13 @@ impl FakeSource {
             ltx.put_u32(pgno.get());
             ltx.extend_from_slice(&page);
         }
-        let meta = RecordMeta {
+        let meta = RangeMeta {
             min_txid: first.min_txid,
             pre: first.pre,
             ..last
         };
         let ltx = ltx.freeze();
-        slot.log = vec![Record { meta, ltx }];
+        slot.log = vec![LtxRange { meta, ltx }];
     }
 
     /// Forgets the log: retention.
@@ -221,7 +223,7 @@ impl Source for SourcePort {
             return Ok(Fetch::NeedSnapshot { why });
         };
         let mut len = 0;
-        let fits = |r: &&Record| {
+        let fits = |r: &&LtxRange| {
             len += r.ltx.len();
             len == r.ltx.len() || len <= max
         };
@@ -644,7 +646,7 @@ struct FakeWriter {
     sink: Arc<FakeSink>,
     db: DbName,
     start: SnapshotStart,
-    records: Vec<Record>,
+    records: Vec<LtxRange>,
 }
 
 impl SnapshotWriter for FakeWriter {
@@ -660,7 +662,7 @@ impl SnapshotWriter for FakeWriter {
         Ok(())
     }
 
-    fn records(&mut self, records: Vec<Record>) -> Result<(), SinkError> {
+    fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
         self.records.extend(records);
         Ok(())
     }

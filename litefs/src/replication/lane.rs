@@ -14,18 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ltx::{Pgno, Pos};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::link::Link;
 use super::message::Message;
 use super::receive::ReceiveError;
-use super::send::chain;
-use super::{
-    Applied, Batch, DbName, Milestone, Record, Sink, SinkError, SnapshotStart, SnapshotWriter,
-    Wants,
-};
-use crate::ltx::{Pgno, Pos};
+use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
+use crate::base::{DbName, chain};
+use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
 /// Bytes of records handed to `apply` as one.
 const MAX_BATCH_LEN: u64 = 8 << 20;
@@ -49,10 +47,10 @@ pub(super) struct Item {
 #[derive(Debug)]
 pub(super) enum What {
     Opened,
-    Record {
+    LtxRange {
         sender_epoch: u64,
         wants: Wants,
-        record: Record,
+        record: LtxRange,
     },
     Ask,
     History(Vec<Milestone>),
@@ -92,7 +90,7 @@ enum Job {
     History(Vec<Milestone>),
     CopyBegin(SnapshotStart),
     CopyPages(Vec<(Pgno, Bytes)>),
-    CopyRecords(Vec<Record>),
+    CopyRecords(Vec<LtxRange>),
     CopyFinish(Pos),
     Drop {
         sender_epoch: u64,
@@ -148,7 +146,7 @@ impl Decider {
             What::Opened => Job::Opened,
             What::Unfinished => Job::Skip,
             What::Unknown => Job::Unknown,
-            What::Record {
+            What::LtxRange {
                 sender_epoch,
                 wants,
                 record,
@@ -225,7 +223,7 @@ impl Decider {
         queue: &mut VecDeque<Item>,
         epoch: u64,
         wanted: Wants,
-        first: Record,
+        first: LtxRange,
         mut cost: u64,
     ) -> Result<Option<(Job, u64, usize)>, ReceiveError> {
         // Records while pages are still coming: the sender has given the copy up.
@@ -236,7 +234,7 @@ impl Decider {
             generation,
             cost: more,
             what:
-                What::Record {
+                What::LtxRange {
                     sender_epoch,
                     wants,
                     record,
@@ -256,7 +254,7 @@ impl Decider {
             }
             cost += more;
             if let Some(Item {
-                what: What::Record { record, .. },
+                what: What::LtxRange { record, .. },
                 ..
             }) = queue.pop_front()
             {

@@ -1,6 +1,7 @@
+use ltx::{Checksum, Txid};
+
 use super::*;
-use crate::ltx::{Checksum, Txid};
-use crate::replication::RecordMeta;
+use crate::db::range::RangeMeta;
 
 fn pos(txid: u64) -> Pos {
     Pos {
@@ -13,11 +14,11 @@ fn record(generation: u32, min: u64, max: u64, len: usize) -> Item {
     Item {
         generation,
         cost: len as u64,
-        what: What::Record {
+        what: What::LtxRange {
             sender_epoch: 1,
             wants: Wants::default(),
-            record: Record {
-                meta: RecordMeta {
+            record: LtxRange {
+                meta: RangeMeta {
                     epoch: 1,
                     min_txid: Txid(min),
                     max_txid: Txid(max),

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::Sink;
 use super::message::Message;
 use super::receive::ReceiveError;
-use super::{Applied, Sink};
+use crate::db::range::Applied;
 
 /// Bytes of a database not yet done when a record or page batch begins; twice what our own sender allows.
 const MAX_UNFINISHED: u64 = 16 << 20;
@@ -242,7 +243,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ltx::{Checksum, Pos, Txid};
+    use ltx::{Checksum, Pos, Txid};
 
     #[test]
     fn a_mark_counts_once_all_before_it_is_done() {

@@ -4,12 +4,14 @@
 //! width, 8-byte lengths). Bulk payloads have fixed headers of their own; docs/formats/stream.md has every byte.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
 use wincode::config::DefaultConfig;
 use wincode::{SchemaRead, SchemaWrite};
 
+use super::Milestone;
 use super::frame::{Frame, FrameError, Kind, MAX_FRAME_LEN, WireBuf};
-use super::{Applied, DbName, DbPattern, Milestone, RecordMeta, SnapshotStart, Wants};
-use crate::ltx::{Checksum, PageSize, Pgno, Pos, Txid};
+use crate::base::{DbName, DbPattern};
+use crate::db::range::{Applied, MAX_MILESTONES, RangeMeta, SnapshotStart, Wants};
 
 /// Version of every control payload, and of the protocol.
 pub const VERSION: u8 = 1;
@@ -23,9 +25,6 @@ pub const MAX_RECORD_LEN: u32 = 1 << 30;
 pub const MAX_CHECKSUMS: u32 = 1 << 26;
 /// Positions, filter entries: most per frame.
 pub const ENTRIES_PER_FRAME: usize = 512;
-
-/// Positions in one `History`: most.
-pub const MAX_MILESTONES: usize = 4096;
 
 /// Most page data in one `Pages` frame, uncompressed.
 const MAX_PAGES_LEN: usize = MAX_FRAME_LEN / 2;
@@ -78,7 +77,7 @@ pub struct RecordStart {
     /// What the primary asks for with it.
     pub wants: Wants,
     /// What the record is.
-    pub meta: RecordMeta,
+    pub meta: RangeMeta,
     /// Length of the whole LTX file.
     pub ltx_len: u32,
     /// The file, or the beginning of it.
@@ -615,7 +614,7 @@ fn decode_bulk(frame: Frame) -> Result<Message, String> {
             let generation = head.get_u32_le();
             let page_size = page_size_in(head.get_u32_le())?.get();
             let sender_epoch = head.get_u64_le();
-            let meta = RecordMeta {
+            let meta = RangeMeta {
                 page_size,
                 epoch: head.get_u64_le(),
                 min_txid: Txid(head.get_u64_le()),

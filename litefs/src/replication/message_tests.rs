@@ -14,7 +14,7 @@ fn db(name: &str) -> DbName {
 
 /// One message of every kind, in the order of the numbers.
 fn one_of_each() -> Vec<Message> {
-    let meta = RecordMeta {
+    let meta = RangeMeta {
         epoch: 3,
         min_txid: Txid(5),
         max_txid: Txid(6),

@@ -17,18 +17,15 @@
 //!
 //! Format of the stream: docs/formats/stream.md.
 
-use std::fmt;
 use std::io;
-use std::str::FromStr;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use ltx::{Pgno, Pos};
 
-use crate::ltx::{Checksum, Pgno, Pos, Txid};
+use crate::base::{Changes, DatabaseFilter, DbName};
+use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
-pub mod changes;
 pub mod conn;
-pub mod filter;
 pub mod frame;
 mod lane;
 mod link;
@@ -43,106 +40,13 @@ mod fake;
 #[cfg(test)]
 mod stream_tests;
 
-pub use changes::{ChangeHub, Changes};
-pub use filter::{DatabaseFilter, DbPattern};
-
 pub use crate::db::log::Milestone;
-
-/// Longest database name in bytes.
-pub const MAX_DB_NAME_LEN: usize = 1024;
-
-/// Path of a database within the mount: `/`-separated, relative, without `.`, `..` or empty parts.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DbName(Arc<str>);
-
-impl DbName {
-    /// Returns the path as text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for DbName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-/// Text that cannot name a database.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} cannot name a database: want a relative path without empty, \".\" or \"..\" parts, at most {MAX_DB_NAME_LEN} bytes"
-)]
-pub struct DbNameError(String);
-
-impl FromStr for DbName {
-    type Err = DbNameError;
-
-    fn from_str(s: &str) -> Result<Self, Self::Err> {
-        let part_is_good = |p: &str| !p.is_empty() && p != "." && p != "..";
-        if s.len() > MAX_DB_NAME_LEN || s.contains('\0') || !s.split('/').all(part_is_good) {
-            return Err(DbNameError(s.chars().take(80).collect()));
-        }
-        Ok(DbName(s.into()))
-    }
-}
-
-/// What the log knows of one replicated range without reading its pages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecordMeta {
-    /// Tenure in which the range was committed.
-    pub epoch: u64,
-    /// First transaction contained.
-    pub min_txid: Txid,
-    /// Last transaction contained.
-    pub max_txid: Txid,
-    /// Checksum of the database before `min_txid`.
-    pub pre: Checksum,
-    /// Checksum of the database after `max_txid`.
-    pub post: Checksum,
-    /// Primary's wall clock at the commit, milliseconds since 1970.
-    pub timestamp_ms: i64,
-    /// Pages the database has afterwards; 0 means dropped.
-    pub commit: u32,
-    /// Bytes per page.
-    pub page_size: u32,
-}
-
-impl RecordMeta {
-    /// Returns the position a database must have for the range to be applied.
-    #[must_use]
-    pub fn pre_pos(&self) -> Pos {
-        Pos {
-            txid: self.min_txid.prev(),
-            post_apply_checksum: self.pre,
-        }
-    }
-
-    /// Returns the position of a database after the range.
-    #[must_use]
-    pub fn post_pos(&self) -> Pos {
-        Pos {
-            txid: self.max_txid,
-            post_apply_checksum: self.post,
-        }
-    }
-}
-
-/// One replicated range as stored in the log: what it is, and the bytes of an LTX version 3 file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
-    /// What the range is.
-    pub meta: RecordMeta,
-    /// The LTX file, header to trailer.
-    pub ltx: Bytes,
-}
 
 /// What the primary's log answers to "what comes after this position".
 #[derive(Debug)]
 pub enum Fetch {
     /// The next ranges, oldest first, at least one. The first may begin at or before the position asked for.
-    Records(Vec<Record>),
+    Records(Vec<LtxRange>),
     /// The position is the newest.
     UpToDate,
     /// The log cannot lead from the position to the newest: behind retention, ahead of us, or another
@@ -267,15 +171,6 @@ pub trait SnapshotReader: Send {
     fn finish(&mut self) -> Result<Pos, SourceError>;
 }
 
-/// What a primary asks for with records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Wants {
-    /// It waits until they are on disk: sync before the ack.
-    pub sync: bool,
-    /// No majority may have the last one yet: readers are not to see it before another follows, or [`Source::decided`] says so.
-    pub hides_last: bool,
-}
-
 /// Records of one database, in order, as they came from one primary.
 #[derive(Debug)]
 pub struct Batch {
@@ -286,16 +181,7 @@ pub struct Batch {
     pub wants: Wants,
     /// The ranges; each begins where the one before ended. The first may begin before the replica's
     /// position, if that is inside it: apply what follows, as the pages are whole pages.
-    pub records: Vec<Record>,
-}
-
-/// Where a replica's copy is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Applied {
-    /// Visible to readers here.
-    pub pos: Pos,
-    /// Survives power loss here. Ahead of `pos` by a commit that readers are not to see yet ([`Wants::hides_last`]).
-    pub durable: Pos,
+    pub records: Vec<LtxRange>,
 }
 
 /// Why a replica's store did not take something. Each kind has one fate in `receive`.
@@ -422,23 +308,6 @@ pub trait Sink: Send + Sync + 'static {
     fn disconnected(&self);
 }
 
-/// How a snapshot begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SnapshotStart {
-    /// Tenure of the primary that sends it.
-    pub sender_epoch: u64,
-    /// Position the copy starts from.
-    pub start: Pos,
-    /// Bytes per page.
-    pub page_size: u32,
-    /// Pages the database had at `start`.
-    pub page_count: u32,
-    /// First page that may follow.
-    pub next: Pgno,
-    /// Pages equal to those offered with [`Sink::page_checksums`] are left out.
-    pub is_difference: bool,
-}
-
 /// Takes a page copy. Nothing of it is visible to readers before `finish`.
 pub trait SnapshotWriter: Send {
     /// Writes pages, ascending; a page may come again, and then counts as it came last.
@@ -450,7 +319,7 @@ pub trait SnapshotWriter: Send {
     ///
     /// # Errors
     /// As [`SnapshotWriter::pages`].
-    fn records(&mut self, records: Vec<Record>) -> Result<(), SinkError>;
+    fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError>;
     /// Puts the copy in place, records applied, and checks the checksum: the copy is consistent as of
     /// `end` or, if the last record goes further, its end. Refuses, as [`Sink::apply`] does, if a higher epoch
     /// than the one the copy began with was seen meanwhile.
@@ -469,20 +338,4 @@ pub struct PrimaryInfo {
     pub hostname: String,
     /// Its tenure.
     pub epoch: u64,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_relative_paths() {
-        for good in ["a", "a.db", "x/y/z.db", "..a"] {
-            assert_eq!(good.parse::<DbName>().unwrap().as_str(), good);
-        }
-        let long = "x".repeat(MAX_DB_NAME_LEN + 1);
-        for bad in ["", "/a", "a/", "a//b", ".", "a/../b", "./a", "a\0b", &long] {
-            assert!(bad.parse::<DbName>().is_err(), "{bad:?}");
-        }
-    }
 }

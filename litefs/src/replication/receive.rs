@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use ltx::Pos;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,9 +23,9 @@ use super::frame::{FrameError, FrameReader, WireBuf};
 use super::lane::{After, Item, Lane, What};
 use super::link::{ConnShared, Link};
 use super::message::{ENTRIES_PER_FRAME, Hello, Message, RecordStart, Welcome};
-use super::send::chain;
-use super::{DatabaseFilter, DbName, PrimaryInfo, Record, Sink, SinkError};
-use crate::ltx::Pos;
+use super::{PrimaryInfo, Sink, SinkError};
+use crate::base::{DatabaseFilter, DbName, chain};
+use crate::db::range::LtxRange;
 
 /// Page checksums per frame.
 const SUMS_PER_FRAME: usize = 64 << 10;
@@ -34,7 +35,7 @@ const FIRST_RESERVE: usize = 1 << 20;
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
 
-/// Makes connections to a primary, up to the point where frames flow. `http::stream` has the real one.
+/// Makes connections to a primary, up to the point where frames flow. `api::stream` has the real one.
 pub trait Dial: Send + Sync + 'static {
     /// Connects to the node with this address.
     fn dial<'a>(&'a self, target: &'a str) -> Dialing<'a>;
@@ -636,10 +637,10 @@ impl Inbound {
         ltx: bytes::Bytes,
         cost: u64,
     ) -> Result<(), ReceiveError> {
-        let what = What::Record {
+        let what = What::LtxRange {
             sender_epoch: start.sender_epoch,
             wants: start.wants,
-            record: Record {
+            record: LtxRange {
                 meta: start.meta,
                 ltx,
             },
@@ -684,7 +685,7 @@ async fn write_answers(
 /// Acks what a store put on disk after it had answered.
 async fn ack_durable(
     sink: &dyn Sink,
-    changes: Option<super::Changes>,
+    changes: Option<crate::base::Changes>,
     by_name: &Mutex<HashMap<DbName, Arc<Link>>>,
 ) {
     let Some(mut changes) = changes else {

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Applied, DbName};
-use crate::history::History;
+use crate::base::DbName;
+use crate::base::history::History;
+use crate::db::range::Applied;
 
 /// Departed replicas remembered.
 const MAX_DEPARTED: usize = 256;
@@ -256,7 +257,7 @@ mod tests {
 
     #[test]
     fn same_process_replaces_other_process_is_refused_until_silent() {
-        let replicas = Replicas::new(Arc::new(crate::history::History::new(None, None)));
+        let replicas = Replicas::new(Arc::new(crate::base::history::History::new(None, None)));
         let now = Instant::now();
         let first = replicas.enter(7, 1, "a", SILENCE, now).unwrap();
         let err = replicas.enter(7, 2, "b", SILENCE, now).unwrap_err();
@@ -285,7 +286,7 @@ mod tests {
 
     #[test]
     fn acks_are_kept_per_database() {
-        let replicas = Replicas::new(Arc::new(crate::history::History::new(None, None)));
+        let replicas = Replicas::new(Arc::new(crate::base::history::History::new(None, None)));
         let db: DbName = "a".parse().unwrap();
         let place = replicas.enter(7, 1, "a", SILENCE, Instant::now()).unwrap();
         place.stalled(&db, "disk full".to_owned());

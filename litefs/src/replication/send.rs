@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -18,10 +19,8 @@ use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message, PagePacker, Welcome};
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams, SendSession, Turn};
-use super::{
-    Changes, DatabaseFilter, DbName, SnapshotReader, SnapshotRequest, Source, SourceError,
-};
-use crate::ltx::{PageSize, Pgno, Pos};
+use super::{SnapshotReader, SnapshotRequest, Source, SourceError};
+use crate::base::{Changes, DatabaseFilter, DbName, chain};
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in the socket.
 const INBOX_LEN: usize = 256;
@@ -668,34 +667,6 @@ fn valid_page_size(reader: &dyn SnapshotReader) -> Result<PageSize, SourceError>
     PageSize::new(reader.page_size())
         .ok_or_else(|| SourceError::Corrupt(format!("snapshot: page size {}", reader.page_size())))
 }
-
-/// Prints an error with everything that caused it, and what to do where that is known.
-pub(crate) fn chain(e: &dyn std::error::Error) -> String {
-    let mut text = e.to_string();
-    let mut is_full = false;
-    let mut cause = e.source();
-    while let Some(e) = cause {
-        text.push_str(": ");
-        text.push_str(&e.to_string());
-        is_full |= e
-            .downcast_ref::<std::io::Error>()
-            .is_some_and(|e| is_full_disk(e.kind()));
-        cause = e.source();
-    }
-    if is_full && !text.contains(FREE_SPACE) {
-        text.push_str("; ");
-        text.push_str(FREE_SPACE);
-    }
-    text
-}
-
-fn is_full_disk(kind: std::io::ErrorKind) -> bool {
-    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(kind, StorageFull | QuotaExceeded)
-}
-
-const FREE_SPACE: &str = "free space on the file system of data.dir, or raise the quota; litefs then continues by \
-     itself";
 
 #[cfg(test)]
 mod tests {

@@ -17,16 +17,13 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ltx::{PageSize, Pgno, Pos};
 
 use super::frame::{FrameError, Kind};
-use super::message::{
-    MAX_MILESTONES, MAX_RECORD_LEN, MAX_STREAMS, Message, PageBatch, RecordStart,
-};
-use super::{
-    Applied, DatabaseFilter, DbName, Fetch, Milestone, Record, SnapshotRequest, SnapshotStart,
-    Wants,
-};
-use crate::ltx::{PageSize, Pgno, Pos};
+use super::message::{MAX_RECORD_LEN, MAX_STREAMS, Message, PageBatch, RecordStart};
+use super::{Fetch, Milestone, SnapshotRequest};
+use crate::base::{DatabaseFilter, DbName};
+use crate::db::range::{Applied, LtxRange, MAX_MILESTONES, SnapshotStart, Wants};
 
 /// Bounds of one connection.
 #[derive(Debug, Clone)]
@@ -158,7 +155,7 @@ struct Db {
     is_queued: bool,
     is_settled: bool,
     is_paused: bool,
-    backlog: VecDeque<Record>,
+    backlog: VecDeque<LtxRange>,
     /// Bytes of the first of `backlog` already sent.
     offset: usize,
     wants: Wants,
@@ -518,7 +515,7 @@ impl SendSession {
         self.touch(stream);
     }
 
-    fn fetched_records(&mut self, stream: u16, records: Vec<Record>, wants: Wants) {
+    fn fetched_records(&mut self, stream: u16, records: Vec<LtxRange>, wants: Wants) {
         let db = self.at(stream);
         if let Err(why) = check_chain(db.peer, &records) {
             self.want_copy(stream, why);
@@ -877,7 +874,7 @@ fn unexpected(kind: Kind, why: String) -> FrameError {
 }
 
 /// Checks that records lead on from a position, so that what leaves here can be applied.
-fn check_chain(after: Pos, records: &[Record]) -> Result<(), String> {
+fn check_chain(after: Pos, records: &[LtxRange]) -> Result<(), String> {
     let Some(first) = records.first() else {
         return Err("the log gave no records".to_owned());
     };

@@ -1,6 +1,7 @@
+use ltx::{Checksum, Txid};
+
 use super::*;
-use crate::ltx::{Checksum, Txid};
-use crate::replication::RecordMeta;
+use crate::db::range::RangeMeta;
 
 const KIB: usize = 1 << 10;
 const SYNCED: Wants = Wants {
@@ -19,9 +20,9 @@ fn db(name: &str) -> DbName {
     name.parse().unwrap()
 }
 
-fn record(min: u64, max: u64, len: usize) -> Record {
-    Record {
-        meta: RecordMeta {
+fn record(min: u64, max: u64, len: usize) -> LtxRange {
+    LtxRange {
+        meta: RangeMeta {
             epoch: 1,
             min_txid: Txid(min),
             max_txid: Txid(max),
@@ -281,8 +282,8 @@ fn a_log_that_does_not_lead_on_becomes_a_copy() {
         vec![record(1, 1, 10)],
         vec![record(2, 2, 10), record(4, 4, 10)],
         vec![record(2, 2, 0)],
-        vec![Record {
-            meta: RecordMeta {
+        vec![LtxRange {
+            meta: RangeMeta {
                 pre: Checksum::new(77),
                 ..record(2, 2, 10).meta
             },

@@ -19,11 +19,11 @@ use super::replicas::Replicas;
 use super::send::{SendConfig, Sender};
 use super::session::Limits;
 use super::*;
-use crate::http::error::NodeError;
-use crate::http::events::Event;
-use crate::http::metrics::MetricsText;
-use crate::http::server::{Export, NodeApi, NodeInfo, Server};
-use crate::http::stream::HttpDial;
+use crate::api::error::NodeError;
+use crate::api::events::Event;
+use crate::api::metrics::MetricsText;
+use crate::api::server::{Export, NodeApi, NodeInfo, Server};
+use crate::api::stream::HttpDial;
 
 /// Nothing here should take long; a hang is a failure with a name.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -102,7 +102,7 @@ impl Primary {
 
     async fn with(config: SendConfig) -> Primary {
         let source = FakeSource::new(1);
-        let replicas = Replicas::new(Arc::new(crate::history::History::new(None, None)));
+        let replicas = Replicas::new(Arc::new(crate::base::history::History::new(None, None)));
         let config = SendConfig {
             hostname: "ams".to_owned(),
             ..config
@@ -547,7 +547,7 @@ async fn a_silent_primary_is_left() {
     let sink = Arc::new(SinkPort(FakeSink::new(2)));
     let receiver = Receiver::new(sink, Arc::new(HttpDial::default()), config);
     let ended = soon(receiver.follow(&url)).await.unwrap_err();
-    let why = super::send::chain(&ended);
+    let why = crate::base::chain(&ended);
     assert!(why.contains("nothing received"), "{why}");
 }
 
@@ -587,7 +587,7 @@ async fn a_replica_checks_the_primary_too() {
         *sink.cluster.lock() = Some("A".to_owned());
         sink.epoch.store(5, Ordering::SeqCst);
         let ended = soon(receiver(&sink).follow(&url)).await.unwrap_err();
-        let why = super::send::chain(&ended);
+        let why = crate::base::chain(&ended);
         assert!(why.contains(want), "{why}");
         assert!(sink.primary().is_none());
     }

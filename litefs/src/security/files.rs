@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Identity, Keys, Secrets, Security, SecurityError, Tokens};
-use crate::clock::wall_ms;
+use crate::base::clock::wall_ms;
 use crate::config::{self, ConfigError, SecretSource};
 
 /// How often the files are read.

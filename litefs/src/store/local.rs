@@ -4,7 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Store, is_database};
+use super::Store;
+use crate::base::files::is_database;
 
 /// Whose a file in the place of a database is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +67,7 @@ impl Store {
             .map_or(Some(false), |db| db.has_pages_now());
         if has_pages == Some(true)
             || self.why_broken(name).is_some()
-            || !is_database(&self.node.files.join(relative))
+            || !is_database(&self.node.dirs.files.join(relative))
         {
             return Owner::NotLocal;
         }
@@ -78,7 +79,7 @@ impl Store {
 
     /// Finds those that were there before this start.
     pub fn look_for_local(&self, dir: &Path) {
-        let Ok(entries) = std::fs::read_dir(self.node.files.join(dir)) else {
+        let Ok(entries) = std::fs::read_dir(self.node.dirs.files.join(dir)) else {
             return;
         };
         for entry in entries.filter_map(Result::ok) {

@@ -7,8 +7,8 @@
 //! <data>/removed               where databases ended of which nothing else is left (`removed`)
 //! ```
 
+pub mod diverged;
 mod local;
-pub mod lost;
 pub(crate) mod original;
 pub mod rekey;
 mod removed;
@@ -23,10 +23,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
+use crate::base::disk::crash_point;
+use crate::base::files::is_database;
+use crate::base::{DbName, chain};
 use crate::db::{Db, DbError, NodeContext, Trust};
-use crate::disk::crash_point;
-use crate::replication::DbName;
-use crate::sqlite::header::{DB_HEADER_LEN, DbHeader};
+
 #[doc(hidden)] // for litefs/fuzz
 pub use original::ltx_v1::read as read_ltx_v1;
 use removed::Removed;
@@ -34,7 +35,7 @@ pub use removed::steps as removed_steps;
 
 /// Names of what is done to make a new database known.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         MAKE_DIR = "store.make:dir",
         MAKE_NAME = "store.make:name",
         WRITE_NAME = "store.make:write",
@@ -74,7 +75,7 @@ impl Store {
     /// # Errors
     /// When the directories cannot be read. A database that cannot be opened is left alone with its error.
     pub fn open(node: Arc<NodeContext>, trust: Trust) -> Result<Store, DbError> {
-        let removed = Removed::open(node.disk.clone(), node.metas.with_file_name("removed"));
+        let removed = Removed::open(node.disk.clone(), node.dirs.metas.with_file_name("removed"));
         let store = Store {
             node,
             removed,
@@ -85,7 +86,7 @@ impl Store {
             unsettled: Mutex::default(),
             is_open: AtomicBool::new(false),
         };
-        let metas = &store.node.metas;
+        let metas = &store.node.dirs.metas;
         let found: Vec<(DbName, PathBuf)> = fs::read_dir(metas)
             .map_err(DbError::io("read directory", metas))?
             .filter_map(Result::ok)
@@ -169,7 +170,7 @@ impl Store {
 
     /// Finds databases among the files that nobody told us of.
     fn adopt_all(&self, dir: &Path) -> Result<(), DbError> {
-        let path = self.node.files.join(dir);
+        let path = self.node.dirs.files.join(dir);
         for entry in fs::read_dir(&path)
             .map_err(DbError::io("read directory", &path))?
             .filter_map(Result::ok)
@@ -252,7 +253,7 @@ impl Store {
             Err(error) if PASSING.contains(&error.errno()) => return Err(error),
             Err(_) => {}
         }
-        let kept = format!("quarantine/unopened-{}", crate::clock::wall_ms());
+        let kept = format!("quarantine/unopened-{}", crate::base::clock::wall_ms());
         let kept = meta.join(kept);
         let keep = || {
             fs::create_dir_all(&kept)?;
@@ -318,7 +319,7 @@ impl Store {
             true => Trust::Running,
             false => Trust::PageCache,
         };
-        let meta = make_meta(&self.node.metas, name)?;
+        let meta = make_meta(&self.node.dirs.metas, name)?;
         let open = || {
             if let Some(ended) = self.removed.before(name, self.node.is_primary()) {
                 Db::begin_after(&self.node, name, &meta, &ended)?;
@@ -345,13 +346,13 @@ impl Store {
         if let Some(db) = self.dbs.read().get(&name) {
             return Some(db.clone());
         }
-        if !is_database(&self.node.files.join(relative)) {
+        if !is_database(&self.node.dirs.files.join(relative)) {
             return None;
         }
         let found = self.get_or_create(&name);
         // A handoff may have begun: then it waits for this one too.
         let found = found.and_then(|db| match self.node.is_primary() {
-            true => db.promote().map(|()| db),
+            true => db.grant_writes().map(|()| db),
             false => Ok(db),
         });
         match found {
@@ -433,37 +434,5 @@ fn read_name(path: &Path) -> Result<DbName, String> {
         return Err("crc-32 mismatch".to_owned());
     }
     name.parse()
-        .map_err(|e: crate::replication::DbNameError| e.to_string())
-}
-
-/// Returns whether a file has the content of a SQLite database.
-#[must_use]
-pub fn is_database(path: &Path) -> bool {
-    let mut head = [0; DB_HEADER_LEN];
-    open_regular(path)
-        .and_then(|f| std::os::unix::fs::FileExt::read_exact_at(&f, &mut head, 0))
-        .is_ok_and(|()| DbHeader::parse(&head).is_some())
-}
-
-/// Opens an ordinary file for reading. Whatever else may be at the path, a pipe for one, is not waited for.
-///
-/// # Errors
-/// As `open`; `InvalidInput` for what is no ordinary file.
-pub fn open_regular(path: &Path) -> std::io::Result<fs::File> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let file = fs::OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW)
-        .open(path)?;
-    if file.metadata()?.is_file() {
-        Ok(file)
-    } else {
-        Err(std::io::ErrorKind::InvalidInput.into())
-    }
-}
-
-/// Puts an error and its causes in one line, with what to do where that is known.
-#[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
-    crate::replication::send::chain(error)
+        .map_err(|e: crate::base::DbNameError| e.to_string())
 }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use adoption::{adopt, awaits_adoption, data_root};
 pub(crate) use recovery::recover;
 
-use crate::ltx::{Checksum, Pos};
+use ltx::{Checksum, Pos};
 
 /// What the original calls a database's file, WAL, rollback journal and directory of LTX files.
 pub(crate) const DATABASE: &str = "database";

@@ -9,9 +9,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
+use crate::base::disk::{Disk, OpenMode};
+use crate::db::diverged;
 use crate::db::log::{rekey_segment, segment_key, steps};
-use crate::db::lost;
-use crate::disk::{Disk, OpenMode};
 use crate::encryption::{self, Key, KeyId, Keys};
 
 /// The copy that is being written, in the directory of its database.
@@ -71,7 +71,7 @@ impl Layout {
         let name = path.file_name()?.to_str()?;
         match name.trim_end_matches(|c: char| c == '.' || c.is_ascii_digit()) {
             name if name.ends_with(".seg") || name == "restart.tmp" => Some(Layout::Segment),
-            name if name.ends_with(".ltx") || name == lost::DATABASE => Some(Layout::Whole),
+            name if name.ends_with(".ltx") || name == diverged::DATABASE => Some(Layout::Whole),
             _ => None,
         }
     }
@@ -79,7 +79,7 @@ impl Layout {
     /// Returns the key that a file names, or `InvalidData` if its header is torn or damaged.
     pub(super) fn key(self, path: &Path) -> io::Result<Option<KeyId>> {
         let mut head = Vec::new();
-        super::open_regular(path)?
+        crate::base::files::open_regular(path)?
             .take(512)
             .read_to_end(&mut head)?;
         match self {

@@ -25,13 +25,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::base::DbName;
+use crate::base::disk::{Disk, OpenMode};
 use crate::db::Ended;
-use crate::disk::{Disk, OpenMode};
-use crate::replication::DbName;
 
 /// Names of what is done to forget a database.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         LOAD = "store.removed:load",
         NOTE = "store.removed:note",
         REWRITE = "store.removed:rewrite",
@@ -251,8 +251,8 @@ fn parse(text: &str) -> Option<(String, Ended)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::RealDisk;
-    use crate::ltx::{Checksum, Pos, Txid};
+    use crate::base::disk::RealDisk;
+    use ltx::{Checksum, Pos, Txid};
 
     fn ended(txid: u64) -> Ended {
         Ended {

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ltx::Txid;
+
 use super::Store;
 use super::removed::steps;
+use crate::base::DbName;
+use crate::base::disk::crash_point;
 use crate::db::{Db, DbError, Ended};
-use crate::disk::crash_point;
-use crate::ltx::Txid;
-use crate::replication::DbName;
 
 /// Extension of a directory that is about to go, whatever is in it.
 const RETIRED: &str = "removed";
@@ -38,7 +39,7 @@ impl Store {
         if !lines.is_empty() {
             self.note(&lines)?;
         }
-        let metas = &self.node.metas;
+        let metas = &self.node.dirs.metas;
         let taken: Vec<PathBuf> = old
             .iter()
             .filter_map(|(name, ended)| self.take_out(name, ended))
@@ -126,7 +127,7 @@ impl Store {
 
     /// INV-REMOVED-1
     fn note(&self, ended: &[(DbName, Ended)]) -> Result<(), DbError> {
-        let path = self.node.metas.with_file_name("removed");
+        let path = self.node.dirs.metas.with_file_name("removed");
         let noted = self.removed.note(ended);
         noted.map_err(DbError::io("write", &path))
     }

@@ -22,7 +22,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use crate::sqlite::wal_index::{HEADER_LEN, WalIndexHeader};
+use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
 
 /// The part of a database's header that changes: page size, versions, and the change counter.
 const CHANGED: Range<usize> = 16..28;

@@ -108,7 +108,7 @@ fn diverged_transactions_stay_usable_through_every_change_of_the_key() {
             &["export", id(&entry), "--ltx", "-o", out.to_str().unwrap()],
         );
         assert!(output.status.success(), "{output:?}");
-        litefs::ltx::verify(&files(&out).pop_first().unwrap().1).unwrap();
+        ltx::verify(&files(&out).pop_first().unwrap().1).unwrap();
         node.stop();
 
         let is_on = lines.first().is_some_and(|line| *line != "none");

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use litefs::ltx::{Checksum, PageSize, Pgno, page_checksum};
+use ltx::{Checksum, PageSize, Pgno, page_checksum};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+
 pub(crate) use testkit::cannot_mount;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use litefs::ltx::{
+use ltx::{
     Checksum, Decoder, Encoder, FileName, Header, HeaderFlags, PageSize, Pgno, Txid, compact,
     compact_untracked, page_checksum, verify,
 };

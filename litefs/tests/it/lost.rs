@@ -269,7 +269,7 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
     let mut count = 0;
     for file in std::fs::read_dir(&ltx).unwrap() {
         let bytes = std::fs::read(file.unwrap().path()).unwrap();
-        let header = litefs::ltx::verify(&bytes).unwrap().header;
+        let header = ltx::verify(&bytes).unwrap().header;
         count += header.max_txid.0 - header.min_txid.0 + 1;
     }
     assert_eq!(count, 7);

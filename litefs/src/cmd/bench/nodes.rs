@@ -11,10 +11,10 @@ use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
 use super::{is_interrupted, wait_until};
+use crate::api::client::{Client, path_with_query};
+use crate::api::cluster::{Overview, Peer};
+use crate::api::status::{NodeRole, Status};
 use crate::config::NodeUrl;
-use crate::http::client::{Client, path_with_query};
-use crate::http::cluster::{Overview, Peer};
-use crate::http::status::{NodeRole, Status};
 
 /// How long a node has to start, or the cluster to be whole again.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ impl Nodes {
             return false;
         };
         let vote = |role| matches!(role, NodeRole::Primary | NodeRole::Voter);
-        let is_level = |db: &crate::http::status::DbRow| {
+        let is_level = |db: &crate::api::status::DbRow| {
             db.copies.len() == count
                 && db
                     .copies
@@ -223,7 +223,7 @@ impl Node {
 
     fn ask<T: serde::de::DeserializeOwned>(
         &self,
-        ask: impl AsyncFnOnce(Client) -> Result<T, crate::http::client::ClientError>,
+        ask: impl AsyncFnOnce(Client) -> Result<T, crate::api::client::ClientError>,
     ) -> anyhow::Result<T> {
         let client = Client::with_dialer(self.url.clone(), &crate::net::Dialer::Plain);
         crate::cmd::block_on(async {

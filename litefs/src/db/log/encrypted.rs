@@ -12,7 +12,7 @@ use std::path::Path;
 use super::record::{self, Kind, MAX_LTX_LEN, RECORD_HEADER_LEN};
 use super::segment::{self, SEGMENT_HEADER_LEN, Scan};
 use super::{Error, Fault, Record, RecordMeta};
-use crate::disk::Disk;
+use crate::base::disk::Disk;
 use crate::encryption::{Key, KeyId, RECORD_OVERHEAD};
 
 /// Returns the bytes that a segment stores for an LTX file.

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use ltx::{Pos, Txid};
+
 use super::Fault;
-use crate::disk::Step;
-use crate::ltx::{Pos, Txid};
+use crate::base::disk::Step;
 
 /// An error of somebody else's that is passed on.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use ltx::Txid;
+
 use super::read::SegmentPart;
 use super::segment::{Entry, Segment};
-use super::{BoxError, Error, Finding, Log, Record, RecordMeta, Sealed, State};
-use super::{quarantine, steps};
-use crate::disk::OpenMode;
-use crate::ltx::Txid;
+use super::{BoxError, Error, Finding, Log, Record, RecordMeta, Sealed, State, quarantine, steps};
+use crate::base::disk::OpenMode;
 
 /// Makes one LTX file of several that follow each other.
 pub type Compact<'a, E> = dyn Fn(&[&[u8]]) -> Result<Vec<u8>, E> + 'a;
@@ -302,7 +302,7 @@ impl Log {
         }
     }
 
-    fn remove(&self, step: crate::disk::Step, path: &Path) -> Result<(), Error> {
+    fn remove(&self, step: crate::base::disk::Step, path: &Path) -> Result<(), Error> {
         match self.disk.remove_file(step, path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(step, path, e)),
             _ => Ok(()),

@@ -60,16 +60,16 @@ pub use open::{Finding, Opened};
 pub use read::{Milestone, NewestFirst, ReadAfter};
 pub use record::{Fault, Record, RecordMeta, WalCursor};
 
-use crate::disk::{Disk, OpenMode, Step};
+use crate::base::disk::{Disk, OpenMode, Step};
+use crate::base::mutants::{self, Mutant};
 use crate::encryption::Key;
-use crate::ltx::{Pos, Txid};
-use crate::mutants::{self, Mutant};
+use ltx::{Pos, Txid};
 use record::{Kind, MAX_LTX_LEN, RECORD_HEADER_LEN};
 use segment::{Entry, SEGMENT_HEADER_LEN, Segment};
 
 /// Names of the disk operations of the log.
 pub mod steps {
-    crate::disk::steps! {
+    crate::base::disk::steps! {
         OPEN_MKDIR = "log.open:mkdir",
         OPEN_LIST = "log.open:list",
         OPEN_FILE = "log.open:file",
@@ -118,16 +118,14 @@ pub type LtxMeta = fn(&[u8]) -> Result<RecordMeta, BoxError>;
 /// # Errors
 /// Bytes that are not one, or were damaged.
 pub fn ltx_meta(bytes: &[u8]) -> Result<RecordMeta, BoxError> {
-    let summary = crate::ltx::verify(bytes)?;
+    let summary = ltx::verify(bytes)?;
     let header = summary.header;
     let post = summary.trailer.post_apply_checksum.ok_or("no checksum")?;
     Ok(RecordMeta {
         epoch: 0,
         min_txid: header.min_txid,
         max_txid: header.max_txid,
-        pre_apply_checksum: header
-            .pre_apply_checksum
-            .unwrap_or(crate::ltx::Checksum::EMPTY),
+        pre_apply_checksum: header.pre_apply_checksum.unwrap_or(ltx::Checksum::EMPTY),
         post_apply_checksum: post,
         timestamp_ms: header.timestamp_ms,
         commit: header.commit,

@@ -3,11 +3,14 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use ltx::{Pos, Txid};
+
 use super::segment::{self, SEGMENT_HEADER_LEN, Scan, Segment};
-use super::{Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State};
-use super::{encrypted, quarantine, quarantine_path, steps};
-use crate::disk::{Disk, OpenMode, Step};
-use crate::ltx::{Pos, Txid};
+use super::{
+    Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State, encrypted, quarantine,
+    quarantine_path, steps,
+};
+use crate::base::disk::{Disk, OpenMode, Step};
 
 /// What was found when a log was opened.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ltx::{Pos, Txid};
 
 use super::record::{self, Prefix, RECORD_HEADER_LEN, RecordMeta};
 use super::segment::{Entry, Segment};
 use super::{Error, Fault, Log, Record, Sealed, State, encrypted, steps};
-use crate::disk::OpenMode;
+use crate::base::disk::OpenMode;
 use crate::encryption::Key;
-use crate::ltx::{Pos, Txid};
 
 /// What [`Log::read_after`] found.
 #[derive(Debug, Clone, PartialEq, Eq)]

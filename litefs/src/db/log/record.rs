@@ -3,8 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-
-use crate::ltx::{Checksum, PageSize, Pos, Txid};
+use ltx::{Checksum, PageSize, Pos, Txid};
 
 /// Length of a record before its LTX bytes.
 pub(super) const RECORD_HEADER_LEN: usize = 96;

@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use ltx::{PageSize, Pos, Txid};
+
 use super::record::{self, Kind, Prefix, RECORD_HEADER_LEN, RecordMeta, u32_at, u64_at};
 use super::{Fault, steps};
-use crate::disk::Disk;
+use crate::base::disk::Disk;
 use crate::encryption::{Key, KeyId};
-use crate::ltx::{PageSize, Pos, Txid};
 
 pub(super) const SEGMENT_HEADER_LEN: usize = 48;
 const MAGIC: [u8; 8] = *b"litefslg";

@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use ltx::{Pos, Txid};
+
 use super::mutation::mutated;
-use crate::ltx::{Pos, Txid};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Who has what, in one tenure.
 #[derive(Debug, Default)]
@@ -86,7 +87,7 @@ mod tests {
     fn pos(txid: u64) -> Pos {
         Pos {
             txid: Txid(txid),
-            post_apply_checksum: crate::ltx::Checksum::new(txid),
+            post_apply_checksum: ltx::Checksum::new(txid),
         }
     }
 
@@ -128,7 +129,7 @@ mod tests {
         acks.accepted(7, 3);
         acks.acked(7, 3, &db, pos(100));
         let other = Pos {
-            post_apply_checksum: crate::ltx::Checksum::new(9),
+            post_apply_checksum: ltx::Checksum::new(9),
             ..pos(100)
         };
         assert!(who_has(&mut acks, 3, other, None).is_empty());

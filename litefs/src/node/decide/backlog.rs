@@ -10,8 +10,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use ltx::{Pos, Txid};
+
 use super::mutation::mutated;
-use crate::ltx::{Pos, Txid};
 
 /// Those of one database in one tenure, oldest first. Times are since some moment, the same for all.
 #[derive(Debug, Default)]
@@ -80,7 +81,7 @@ mod tests {
     fn pos(txid: u64) -> Pos {
         Pos {
             txid: Txid(txid),
-            post_apply_checksum: crate::ltx::Checksum::new(txid),
+            post_apply_checksum: ltx::Checksum::new(txid),
         }
     }
 
@@ -131,7 +132,7 @@ mod tests {
             backlog.add(pos(n), at(0));
         }
         let other = Pos {
-            post_apply_checksum: crate::ltx::Checksum::new(9),
+            post_apply_checksum: ltx::Checksum::new(9),
             ..pos(2)
         };
         settle(&mut backlog, other);

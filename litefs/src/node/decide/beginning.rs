@@ -17,7 +17,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ltx::{Checksum, Pos};
+use ltx::{Checksum, Pos};
 
 /// A node that belongs to no cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,7 +197,7 @@ mod tests {
         // Node a is a deposed primary with a longer history.
         for (id, txid, committed_ms) in [("a", 9, 100), ("b", 7, 200)] {
             let pos = Pos {
-                txid: crate::ltx::Txid(txid),
+                txid: ltx::Txid(txid),
                 post_apply_checksum: Checksum::new(txid),
             };
             let node = all.get_mut(id).unwrap();

@@ -1,6 +1,6 @@
 //! Databases whose last commit is in doubt: programs write them again once a majority has it.
 
-use crate::ltx::Pos;
+use ltx::Pos;
 
 /// Notes that a database waits for a commit. What it waited for in an older tenure has been decided, and gives way.
 pub(crate) fn note<K>(
@@ -18,7 +18,7 @@ pub(crate) fn note<K>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ltx::Txid;
+    use ltx::Txid;
 
     /// A tenure that ended while it waited, and another of the same node, which began with a later commit in doubt: nobody could write
     /// any more. (litefs-jepsen, flap+kill-primary, seed 10006.)

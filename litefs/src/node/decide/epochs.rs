@@ -1,7 +1,7 @@
 //! Decides what a node may accept, start and continue in each epoch.
 
 use super::mutation::mutated;
-use crate::mutants::{self, Mutant};
+use crate::base::mutants::{self, Mutant};
 
 /// Returns whether something a primary of epoch `sent` sent may be taken where `seen` is the highest epoch known.
 pub(crate) fn may_take(sent: u64, seen: u64) -> bool {

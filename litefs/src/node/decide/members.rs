@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ltx::{Checksum, Pos};
+
 use super::takeover::Report;
-use crate::ltx::{Checksum, Pos};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Returns whether a node has on disk what the primary of an epoch had at some moment.
 ///
@@ -23,8 +24,8 @@ pub(crate) fn is_level(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ltx::Txid;
     use crate::node::decide::takeover::Standing;
+    use ltx::Txid;
 
     #[test]
     fn a_node_without_a_removed_database_lacks_nothing() {

@@ -15,9 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ltx::Pos;
+
 use super::mutation::mutated;
-use crate::ltx::Pos;
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +151,7 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ltx::{Checksum, Txid};
+    use ltx::{Checksum, Txid};
 
     fn standing(epoch: u64, txid: u64) -> Standing {
         Standing {

@@ -10,9 +10,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use ltx::{Checksum, Pos};
+
 use super::takeover::Report;
-use crate::ltx::{Checksum, Pos};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// Positions that the primary of an epoch had some seconds before a witness last saw it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,8 +79,8 @@ pub(crate) fn is_useful_beside(voter_count: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ltx::Txid;
     use crate::node::decide::takeover::Standing;
+    use ltx::Txid;
 
     #[test]
     fn a_takeover_needs_what_the_witness_noted_unless_a_later_primary_decided() {

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use consensus::{NodeId, View};
+use ltx::{Checksum, Pos};
 
 use super::{Election, FENCE_PATIENCE, POLL, peer};
-use crate::http::cluster::{Peer, show_id};
-use crate::ltx::{Checksum, Pos};
-use crate::replication::Applied;
+use crate::api::cluster::{Peer, show_id};
+use crate::db::range::Applied;
 
 /// How long a handoff may take to bring the other node level.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ impl Election {
         let node = self.ports.node.clone();
         let turn = self.roles.turn();
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
-        let epoch = node.epoch.load(Ordering::Acquire);
+        let epoch = node.role.epoch.load(Ordering::Acquire);
         // Who was primary or followed another a moment ago may be on its way here.
         let deadline = Instant::now() + FENCE_PATIENCE;
         let to = loop {
@@ -62,7 +62,7 @@ impl Election {
             .clone();
         let _stopped = self.roles.programs.stop_for_handoff().await;
         let began = Instant::now();
-        node.is_draining.store(true, Ordering::Release);
+        node.role.is_draining.store(true, Ordering::Release);
         let drained = self.drain(epoch, to).await;
         let handed = match drained {
             Ok(()) => {
@@ -72,7 +72,7 @@ impl Election {
             }
             Err(error) => Err(error),
         };
-        node.is_draining.store(false, Ordering::Release);
+        node.role.is_draining.store(false, Ordering::Release);
         if let Err(error) = handed {
             let this = self.clone();
             tokio::task::spawn_blocking(move || this.take_back(turn, epoch)).await?;

@@ -13,22 +13,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, Request, StatusCode};
+use ltx::Pos;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::halt::Locks;
-use crate::db::paths::with_suffix;
+use crate::api::client::path_with_queries;
+use crate::api::loans::{Loan, Taken};
+use crate::base::files::with_suffix;
+use crate::base::{DbName, chain};
 use crate::db::{Db, DbError, Loans};
-use crate::http::client::path_with_queries;
-use crate::http::loans::{Loan, Taken};
-use crate::ltx::Pos;
 use crate::net::Pool;
 use crate::node::decide::loans;
 use crate::node::roles::Roles;
-use crate::replication::DbName;
-use crate::store::chain;
 
 /// How long the primary may take for a request: it may wait for its programs first.
 const ANSWER: Duration = Duration::from_secs(4);
@@ -240,7 +239,7 @@ impl Borrower {
     fn borrow_alone(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
         let deadline = Instant::now() + ANSWER;
         while let Some(borrowed) = self.of(db) {
-            if db.is_primary() && !borrowed.is_over.load(Ordering::Acquire) {
+            if db.is_writable() && !borrowed.is_over.load(Ordering::Acquire) {
                 borrowed.is_kept.fetch_or(is_kept, Ordering::AcqRel);
                 return Ok(());
             }
@@ -305,7 +304,7 @@ impl Borrower {
         if ports.node.is_passed_through(&wal) {
             // What programs commit that have it open already is sent afterwards: should it come to nothing, it is kept.
             ports.data_dir.set_was_primary(true)?;
-            ports.node.was_primary.store(true, Ordering::Release);
+            ports.node.role.was_primary.store(true, Ordering::Release);
         }
         let _changing = self.roles.changing.lock();
         let is_closed = borrowed.is_closed.load(Ordering::Acquire);
@@ -421,7 +420,7 @@ impl Borrower {
             borrowed.is_closed.store(true, Ordering::Release);
             return true;
         }
-        match db.fence(FENCE_TRY) {
+        match db.revoke_writes(FENCE_TRY) {
             Ok(()) => {
                 borrowed.is_closed.store(true, Ordering::Release);
                 db.loan_ended();
@@ -489,7 +488,7 @@ impl Borrower {
             let next = match logged.is_empty() {
                 true => borrowed
                     .db
-                    .held()
+                    .forwarded_commit()
                     .filter(|(pos, _)| pos != &*sent)
                     .into_iter()
                     .collect(),
@@ -539,7 +538,7 @@ impl Borrower {
             let seen = self.roles.ports.seen_epoch.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
-            ensure!(db.accept_held(pos)?, "the database is elsewhere");
+            ensure!(db.accept_forwarded(pos)?, "the database is elsewhere");
             Ok(())
         })
         .inspect_err(|_| borrowed.end())
@@ -561,7 +560,7 @@ impl Loans for Borrower {
             if let Some((lender, _)) = self.roles.loans.get() {
                 lender.wait_for(db);
             }
-        } else if node.forwards_writes
+        } else if node.role.forwards_writes
             && let Err(error) = self.borrow(db, false)
         {
             let error = format!("{error:#}");
@@ -570,11 +569,11 @@ impl Loans for Borrower {
     }
 
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
-        let pos = db.held().map_or(db.pos(), |(pos, _)| pos);
+        let pos = db.forwarded_commit().map_or(db.pos(), |(pos, _)| pos);
         let done = self.commit_held(db, pos);
         if let Err(why) = &done {
             // Whether it took place is for the primary's stream to say.
-            db.refuse_held(before);
+            db.refuse_forwarded(before);
             tracing::error!(
                 db = %db.name(), %pos, why = format!("{why:#}"),
                 "the primary did not confirm this commit: the program gets an I/O error"

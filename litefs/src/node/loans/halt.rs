@@ -21,13 +21,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sqlite_format::locks::{HALT, LockKind, OfdLocks};
 
 use super::Borrower;
 use super::borrow::InUse;
+use crate::base::DbName;
+use crate::base::files::with_suffix;
 use crate::db::Db;
-use crate::db::paths::with_suffix;
-use crate::replication::DbName;
-use crate::sqlite::locks::{HALT, LockKind, OfdLocks};
 
 /// How often it is looked whether something has changed, while a program has the file open.
 const LOOK: Duration = Duration::from_millis(3);
@@ -339,14 +339,14 @@ impl HaltLock {
     /// Returns whether a program waits for the lock.
     fn is_waited_for(&self, borrower: &Borrower) -> bool {
         let node = &borrower.roles.ports.node;
-        if node.forwards_writes {
+        if node.role.forwards_writes {
             // Locks are served by us, and not by the kernel.
             let path = with_suffix(&self.db.paths().relative, "-lock");
             let byte = fuse::LockRange {
                 start: HALT.start,
                 end: HALT.start,
             };
-            let invalidator = node.invalidator.lock().clone();
+            let invalidator = node.mount.invalidator.lock().clone();
             let holders = invalidator.map(|inv| inv.lock_holders(&path, byte));
             return holders.is_some_and(|all| all.iter().any(|holder| holder.is_waiting));
         }

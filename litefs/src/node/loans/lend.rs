@@ -11,14 +11,14 @@ use tokio::runtime::Handle;
 
 use super::Tenure;
 use super::halt::Locks;
+use crate::api::NodeError;
+use crate::api::loans::{Loan, LoansApi, Taken};
+use crate::base::{DbName, chain};
 use crate::db::log::ltx_meta;
+use crate::db::range::{LtxRange, Wants};
 use crate::db::{Db, DbError, record_from_log};
-use crate::http::NodeError;
-use crate::http::loans::{Loan, LoansApi, Taken};
 use crate::node::decide::loans::{self, Answer, Lent};
 use crate::node::roles::{Roles, is_undecided};
-use crate::replication::{DbName, Record, Wants};
-use crate::store::chain;
 
 /// How long a request waits for whoever writes the database.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -108,7 +108,7 @@ impl Lender {
     /// Waits until a database is back that a program here wants to write, for a while.
     pub(super) fn wait_for(&self, db: &Db) {
         let deadline = Instant::now() + PATIENCE;
-        while !db.is_primary() && Instant::now() < deadline {
+        while !db.is_writable() && Instant::now() < deadline {
             if !self.lent.lock().contains_key(db.name()) {
                 return; // a commit is in doubt, or the tenure ends
             }
@@ -152,7 +152,7 @@ impl Lender {
                 return Ok(None);
             }
             Answer::Renew => {}
-            Answer::Lend if !db.is_primary() => return Ok(None), // a commit is in doubt
+            Answer::Lend if !db.is_writable() => return Ok(None), // a commit is in doubt
             Answer::Lend if self.locks().is_some_and(|locks| !locks.lend(db.name())) => {
                 return Ok(None);
             }
@@ -160,7 +160,7 @@ impl Lender {
                 Ok(()) => {}
                 Err(DbError::Locked { .. }) => return Ok(None),
                 Err(error) => {
-                    if let Err(error) = db.promote() {
+                    if let Err(error) = db.grant_writes() {
                         self.roles.leave_closed(db, &error);
                     }
                     return Err(NodeError::Io {
@@ -227,7 +227,7 @@ impl LoansApi for Lender {
     fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         let node = &self.roles.ports.node;
-        if !node.is_candidate && !node.shm_is_shared() {
+        if !node.role.is_candidate && !node.shm_is_shared() {
             return Err(NodeError::Conflict {
                 what: format!(
                     "{name} cannot be lent: a fixed primary needs passthrough to lend it"
@@ -242,7 +242,7 @@ impl LoansApi for Lender {
             match self.try_lend(&db, id) {
                 Ok(Some(loan)) => return Ok(loan),
                 Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL),
-                Ok(None) if db.is_primary() || self.is_lent(name) => {
+                Ok(None) if db.is_writable() || self.is_lent(name) => {
                     break NodeError::InUse(name.clone());
                 }
                 Ok(None) => {
@@ -293,7 +293,8 @@ impl LoansApi for Lender {
                 source: std::io::Error::from_raw_os_error(error.errno()),
             })?;
         let node = &self.roles.ports.node;
-        if !is_open && node.takes_writes() && node.epoch.load(Ordering::Acquire) == lent.epoch {
+        if !is_open && node.takes_writes() && node.role.epoch.load(Ordering::Acquire) == lent.epoch
+        {
             // The lease may come back in time: `watch` tries again.
             return Err(NodeError::NotReady(format!(
                 "the epoch in which {name} was lent may be over"
@@ -311,7 +312,7 @@ impl LoansApi for Lender {
         }
         drop(all);
         if is_undecided(node, &db) {
-            node.has_doubts.store(true, Ordering::Release); // nobody looked at it while it was lent
+            node.role.has_doubts.store(true, Ordering::Release); // nobody looked at it while it was lent
         }
         Ok(())
     }
@@ -341,11 +342,11 @@ impl LoansApi for Lender {
                 sync: !gate.is_some_and(|gate| gate.hides(name)),
                 hides_last: gate.is_some_and(|gate| gate.hides(name)),
             };
-            if db.hidden_pos() == Some(meta.pre_pos()) && is_undecided(&ports.node, &db) {
+            if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&ports.node, &db) {
                 let why = format!("no majority has the last transaction of {name} yet");
                 return Err(NodeError::NotReady(why));
             }
-            match db.apply_forwarded(&Record { meta, ltx }, epoch, wants) {
+            match db.apply_forwarded(&LtxRange { meta, ltx }, epoch, wants) {
                 Ok(pos) => pos,
                 Err(error @ (DbError::PosMismatch { .. } | DbError::Locked { .. })) => {
                     return Err(refused(chain(&error)));
@@ -387,7 +388,13 @@ fn over(name: &DbName) -> NodeError {
 
 impl std::fmt::Debug for Lender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let is_primary = self.roles.ports.node.is_primary.load(Ordering::Acquire);
+        let is_primary = self
+            .roles
+            .ports
+            .node
+            .role
+            .is_primary
+            .load(Ordering::Acquire);
         f.debug_struct("Lender")
             .field("is_primary", &is_primary)
             .finish_non_exhaustive()

@@ -1,7 +1,7 @@
 //! Write forwarding: a node that is not the primary borrows a database to write it.
 //!
 //! `lend` is the primary's side and `borrow` the replica's. `halt` turns a lock on `NAME-lock` into
-//! a loan. The invariants are in `db::loan`, and the user's view is in docs/write-forwarding.md.
+//! a loan. The invariants are in `db::write_access::loan`, and the user's view is in docs/write-forwarding.md.
 
 mod borrow;
 mod halt;

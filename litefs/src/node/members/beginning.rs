@@ -7,8 +7,8 @@ use anyhow::Context;
 use consensus::{Command, Durability};
 
 use super::Members;
-use crate::http::cluster::{NamedPeer, Overview, show_id};
-use crate::http::status::DbStanding;
+use crate::api::cluster::{NamedPeer, Overview, show_id};
+use crate::api::status::DbStanding;
 use crate::node::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
 use crate::node::ports::Ports;
 use crate::replication::Sink;

@@ -7,7 +7,7 @@ use super::client::Promise;
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
 use super::world::{Counts, Id, MACHINE, MS, Us, World};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// What came of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,17 +1,18 @@
-//! Programs that commit, and the answers that they get. The steps follow `volume`, `db::held` and
+//! Programs that commit, and the answers that they get. The steps follow `volume`, `db::quorum_commit::pending` and
 //! `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use ltx::{Pos, Txid};
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::{Durability, is_quorum};
 use super::store::{Disk, Tx};
 use super::world::{Id, MS, Us, What, World};
-use crate::ltx::{Pos, Txid};
+use crate::base::DbName;
 use crate::node::decide::epochs;
-use crate::replication::DbName;
 
 /// How long a program waits for a quorum.
 const PATIENCE: Us = 5_000 * MS;

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ltx::Pos;
+
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::is_quorum;
 use super::world::{Id, MACHINE, World};
-use crate::ltx::Pos;
+use crate::base::DbName;
 use crate::node::decide::members;
-use crate::replication::DbName;
 
 /// A change of the voters on its way.
 #[derive(Debug, Clone)]

@@ -1,12 +1,12 @@
 //! Programs that keep SQLite's lock between transactions, or replace a database in place.
 //!
-//! The steps follow `node::holders` and `db::stand_in`.
+//! The steps follow `node::holders` and `db::capture::stand_in`.
 
 use super::client::Promise;
 use super::mutants::{Mutant, is_on};
 use super::store::{Copy, Lock};
 use super::world::{Id, MS, Us, World};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// How long a program may keep a lock that the daemon wants.
 const PATIENCE: Us = 1_000 * MS;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plots::Moment;
 use super::world::{Id, Us, World};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 const HEARTBEAT: Us = 100_000;
 const LEASE: Us = 540_000;

@@ -1,14 +1,15 @@
 //! Changes of the role: the guard of the lease, revoking and granting writes, and handoffs. The
 //! steps follow `roles` and `election`.
 
+use ltx::Pos;
+
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::Transfer;
 use super::takeover::Answer;
 use super::world::{Id, MS, Us, What, World};
-use crate::ltx::Pos;
+use crate::base::DbName;
 use crate::node::decide::{doubts, epochs};
-use crate::replication::DbName;
 
 /// How long programs have to end their transactions for a handoff.
 const HANDOFF_PATIENCE: Us = 1_000 * MS;

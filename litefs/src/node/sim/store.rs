@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ltx::{Checksum, Pos, Txid};
+
 use super::world::Us;
-use crate::ltx::{Checksum, Pos, Txid};
-use crate::replication::DbName;
+use crate::base::DbName;
 
 /// One transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ltx::Pos;
+
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::store::{Copy, Tx, end_of};
 use super::world::{Id, MACHINE, MS, Us, What, World};
-use crate::db::lineage;
-use crate::ltx::Pos;
+use crate::base::DbName;
+use crate::db::diverged::lineage;
 use crate::node::decide::epochs;
 use crate::node::decide::history::{self, Lead};
-use crate::replication::DbName;
 
 /// How many transactions go at once.
 const BATCH: usize = 3;

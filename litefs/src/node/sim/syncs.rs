@@ -3,10 +3,11 @@
 //! On a fast disk a sync is part of the step that asks for it. On a slow disk it is an event of its
 //! own, and any fault can come between a write and its sync.
 
+use ltx::Pos;
+
 use super::mutants::{Mutant, is_on};
 use super::world::{Id, MS, Us, What, World};
-use crate::ltx::Pos;
-use crate::replication::DbName;
+use crate::base::DbName;
 
 impl World {
     /// Makes syncs take from 10 to 1,000 ms on one, some or all nodes. The other disks become fast.

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ltx::Pos;
+
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::is_quorum;
 use super::role::Then;
 use super::world::{Id, MS, Message, Us, What, World};
-use crate::ltx::Pos;
+use crate::base::DbName;
 use crate::node::decide::epochs;
 use crate::node::decide::takeover::{Arrival, Report, Round, Standing, arrived};
-use crate::replication::DbName;
 
 /// How long a node may take to answer the winner.
 const FENCE_PATIENCE: Us = 2_000 * MS;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use ltx::Pos;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -15,11 +16,10 @@ use super::role::{Demotion, Handoff};
 use super::store::Disk;
 use super::stream::{Conn, Frame};
 use super::takeover::{Answer, TakeOver};
-use crate::ltx::Pos;
+use crate::base::DbName;
 use crate::node::decide::acks::Acks;
 use crate::node::decide::backlog::Backlog;
 use crate::node::decide::takeover::Report;
-use crate::replication::DbName;
 
 /// A node: machine 3 is node 3, and node 103 once it has an empty disk.
 pub(crate) type Id = u64;

@@ -7,13 +7,13 @@ use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 
 use super::{Kind, Proxy};
+use crate::base::DbName;
 use crate::proxy::answer::Answer;
 use crate::proxy::headers::POSITION;
 use crate::proxy::inbound::Inbound;
 use crate::proxy::moment::Moment;
 use crate::proxy::token::{ISSUED_LEN, Token};
 use crate::proxy::{caching, cookies, upgrade};
-use crate::replication::DbName;
 
 impl Proxy {
     /// Gives the client the position with which this node answered (INV-PROXY-2).
@@ -25,7 +25,7 @@ impl Proxy {
         kind: Kind,
     ) -> Answer {
         let is_write = matches!(kind, Kind::Write);
-        let now_ms = crate::clock::wall_ms();
+        let now_ms = crate::base::clock::wall_ms();
         if !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms) {
             return upgrade::pass(inbound, answer, None);
         }

@@ -11,13 +11,15 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use ltx::Txid;
+
 use super::recovery::{last_ltx, recover};
 use super::{Error, if_found, is_original, list, quoted};
-use crate::db::{Db, owner};
-use crate::disk::{Disk, RealDisk};
-use crate::ltx::Txid;
-use crate::replication::DbName;
-use crate::store::{chain, make_meta};
+use crate::base::disk::{Disk, RealDisk};
+use crate::base::{DbName, chain};
+use crate::db::Db;
+use crate::db::files::owner;
+use crate::store::make_meta;
 
 const UPGRADED: &str = "upgraded";
 const UNFINISHED: &str = "upgraded.tmp";

@@ -13,12 +13,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use ltx::{FileName, Header, PageSize, Pgno, Pos, Txid};
+use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use sqlite_format::journal::{self, JournalError};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, WalReader};
+
 use super::{DATABASE, Error, JOURNAL, LTX, WAL, if_found, list, ltx_v1};
 use crate::db::page_checksums::PageChecksums;
-use crate::ltx::{FileName, Header, PageSize, Pgno, Pos, Txid};
-use crate::sqlite::header::{self, DB_HEADER_LEN, DbHeader};
-use crate::sqlite::journal::{self, JournalError};
-use crate::sqlite::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, WalReader};
 
 const SCAN_THREADS: usize = 2;
 

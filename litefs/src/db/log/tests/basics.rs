@@ -1,5 +1,5 @@
 use super::*;
-use crate::disk::Failure;
+use crate::base::disk::Failure;
 
 #[test]
 fn an_empty_log_begins_at_zero() {

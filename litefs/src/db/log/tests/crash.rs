@@ -1,5 +1,5 @@
 use super::*;
-use crate::disk::Failure;
+use crate::base::disk::Failure;
 
 /// What a run did, as far as it was told.
 #[derive(Debug, Default)]

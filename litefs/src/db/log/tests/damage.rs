@@ -1,6 +1,7 @@
-use super::*;
-use crate::disk::Failure;
 use std::fs;
+
+use super::*;
+use crate::base::disk::Failure;
 
 /// Three segments and a few sealed files before them.
 fn make(dir: &Path) -> Vec<Part> {

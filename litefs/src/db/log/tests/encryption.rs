@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use super::*;
-use crate::disk::Failure;
+use crate::base::disk::Failure;
 use crate::encryption::Keys;
 use crate::store::rekey::{self, Plan};
 

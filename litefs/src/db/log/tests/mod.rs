@@ -13,9 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ltx::{Checksum, PageSize};
+
 use super::*;
-use crate::disk::{FailingDisk, RealDisk};
-use crate::ltx::{Checksum, PageSize};
+use crate::base::disk::{FailingDisk, RealDisk};
 
 /// One record as it was appended.
 #[derive(Clone, PartialEq, Eq)]

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
+use crate::base::DbName;
 use crate::node::sim::client::{Committed, News, Opened, Promise};
 use crate::node::sim::raft::is_quorum;
 use crate::node::sim::world::{MS, Us, World};
-use crate::replication::DbName;
 
 #[derive(Default)]
 pub(super) struct Bounded {

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use ltx::Txid;
+
 use super::Invariant;
-use crate::ltx::Txid;
 use crate::node::sim::client::News;
 use crate::node::sim::world::{Id, Node, World};
 

@@ -1,0 +1,133 @@
+//! Databases on loan from the primary to another node, with LiteFS's names.
+//!
+//! | route | what |
+//! |---|---|
+//! | `POST /halt?name=DB&id=ID` | programs of the primary pause, those of the node that asks may write |
+//! | `POST /halt?name=DB&id=ID&renew=true` | for longer; 409 if the loan is over |
+//! | `DELETE /halt?name=DB&id=ID` | it is given back |
+//! | `POST /tx?name=DB&lockID=ID` | a transaction committed there, as an LTX file: the answer comes once it is as safe as one committed here |
+//!
+//! `ID` is of the borrower's choosing. 409 is final: the loan is over, or the transaction does not begin where the database is. After
+//! any other failure the same can be asked again, as often as needed.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{Query, State};
+use axum::routing::post;
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
+
+use super::error::NodeError;
+use super::server::blocking;
+use crate::base::DbName;
+
+/// Answer of `POST /halt`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Loan {
+    /// As it was asked for.
+    pub id: String,
+    /// Where the database is, as in its `-pos` file: the borrower has to come there first.
+    pub pos: String,
+    /// Tenure in which it is lent.
+    pub epoch: u64,
+    /// How long it is good unless it is renewed.
+    pub ttl_ms: u64,
+    /// Whether others wait for it: who does not need it gives it back.
+    #[serde(default)]
+    pub is_wanted: bool,
+}
+
+/// Answer of `POST /tx`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Taken {
+    /// As in [`Loan`].
+    #[serde(default)]
+    pub is_wanted: bool,
+}
+
+/// What the routes need of the node. Calls block.
+pub trait LoansApi: Send + Sync + 'static {
+    /// Lends a database.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `NotFound`, `InUse` while somebody else writes it.
+    fn lend(&self, db: &DbName, id: &str) -> Result<Loan, NodeError>;
+    /// Goes on lending it.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `Conflict` if the loan is over.
+    fn renew(&self, db: &DbName, id: &str) -> Result<Loan, NodeError>;
+    /// Takes it back; one that is over already is no error.
+    ///
+    /// # Errors
+    /// Disk.
+    fn take_back(&self, db: &DbName, id: &str) -> Result<(), NodeError>;
+    /// Takes a transaction.
+    ///
+    /// # Errors
+    /// `Conflict`: it is refused for good. Otherwise it is not known whether it takes place.
+    fn commit(&self, db: &DbName, id: &str, ltx: Bytes) -> Result<Taken, NodeError>;
+}
+
+type Node = Arc<dyn LoansApi>;
+
+/// Makes the routes.
+pub fn router(node: Node) -> Router {
+    Router::new()
+        .route("/halt", post(lend).delete(take_back))
+        .route("/tx", post(commit))
+        .with_state(node)
+}
+
+#[derive(Deserialize)]
+struct LoanQuery {
+    name: Option<String>,
+    #[serde(alias = "lockID")]
+    id: Option<String>,
+    #[serde(default)]
+    renew: bool,
+}
+
+impl LoanQuery {
+    fn read(self) -> Result<(DbName, String), NodeError> {
+        let given = |text: Option<String>, name| {
+            text.filter(|text| !text.is_empty())
+                .ok_or(NodeError::MissingParameter(name))
+        };
+        Ok((given(self.name, "name")?.parse()?, given(self.id, "id")?))
+    }
+}
+
+async fn lend(
+    State(node): State<Node>,
+    Query(query): Query<LoanQuery>,
+) -> Result<Json<Loan>, NodeError> {
+    let is_renewal = query.renew;
+    let (db, id) = query.read()?;
+    let lend = move || match is_renewal {
+        true => node.renew(&db, &id),
+        false => node.lend(&db, &id),
+    };
+    blocking(lend).await.map(Json)
+}
+
+async fn take_back(
+    State(node): State<Node>,
+    Query(query): Query<LoanQuery>,
+) -> Result<Json<serde_json::Value>, NodeError> {
+    let (db, id) = query.read()?;
+    blocking(move || node.take_back(&db, &id)).await?;
+    Ok(Json(serde_json::json!({})))
+}
+
+async fn commit(
+    State(node): State<Node>,
+    Query(query): Query<LoanQuery>,
+    ltx: Bytes,
+) -> Result<Json<Taken>, NodeError> {
+    let (db, id) = query.read()?;
+    blocking(move || node.commit(&db, &id, ltx)).await.map(Json)
+}

@@ -1,0 +1,18 @@
+//! Small parts that every other folder may use. They import no other folder.
+
+mod changes;
+pub mod clock;
+pub mod db_filter;
+mod db_name;
+pub mod disk;
+mod error_text;
+pub mod files;
+pub mod history;
+pub mod lag;
+pub(crate) mod mutants;
+pub(crate) mod parallel;
+
+pub use changes::{ChangeHub, Changes};
+pub use db_filter::{DatabaseFilter, DbPattern};
+pub use db_name::{DbName, DbNameError, MAX_DB_NAME_LEN};
+pub use error_text::chain;

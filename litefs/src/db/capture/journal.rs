@@ -1,0 +1,212 @@
+//! Turns a rollback-journal transaction into a range at its commit point, while SQLite holds its
+//! lock.
+//!
+//! The changed pages are those that the journal saved, and those past the old end of the file.
+//! SQLite reuses free-list leaves without saving them, but it saves the trunk that listed them. So
+//! capture also checks the leaves of every saved page that could be a trunk. A page counts as
+//! changed only if its checksum changed. Checking too many pages therefore only costs time, and a
+//! rolled-back transaction changes nothing.
+//!
+//! This holds for a journal that began where the last capture ended. Some earlier writes leave no
+//! trace: `journal_mode` MEMORY and OFF, or a journal that the kernel served. They are captured
+//! when a journal is created. A reused journal reveals them by its copy of page 1, whose counter
+//! every commit increments.
+
+use std::fs::File;
+
+use ltx::{Pgno, Txid, page_checksum};
+use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use sqlite_format::journal;
+
+use super::commit::Range;
+use super::full_scan::MAX_RANGE_LEN;
+use crate::base::disk::crash_point;
+use crate::base::files::read_full;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::{Db, DbError, Inner, Stamp, steps};
+
+impl Db {
+    /// Captures the transaction whose journal is about to be removed, truncated or zeroed.
+    ///
+    /// # Errors
+    /// Disk or log; the commit must then be refused.
+    pub fn capture_journal(&self) -> Result<(), DbError> {
+        let mut inner = self.lock();
+        if !self.is_writable() {
+            return Ok(());
+        }
+        if inner.in_doubt.is_some() {
+            // The end of what is in doubt itself, or of another transaction: a journal that is kept is opened without us.
+            return match self.is_rolled_back()? {
+                true => Ok(()),
+                false => self.check_not_in_doubt(&inner),
+            };
+        }
+        self.capture_journal_locked(&mut inner)
+    }
+
+    /// Returns the transaction with which the log begins, and how many bytes have to be copied at most by who does not have it.
+    #[must_use]
+    pub fn base_and_len(&self) -> (Txid, u64) {
+        let published = self.published();
+        let len = u64::from(published.page_count) * u64::from(published.page_size);
+        (self.log.base(), len)
+    }
+
+    /// Learns that a journal is gone. Of a commit that is larger than what the log holds, a power cut must not bring it back:
+    /// SQLite syncs the directory with `synchronous=EXTRA` alone, and nothing else here could tell that it took place.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn journal_removed(&self) -> Result<(), DbError> {
+        let end = self.log.end_pos();
+        if end.txid.0 == 0 || self.log.base() != end.txid {
+            return Ok(());
+        }
+        let dir = self.paths.main.parent().unwrap_or(&self.paths.main);
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(DbError::io("sync directory", dir))
+    }
+
+    /// Returns whether the database is as its journal has it.
+    fn is_rolled_back(&self) -> Result<bool, DbError> {
+        let (Ok(journal), Ok(main)) = (
+            File::open(&self.paths.journal),
+            File::open(&self.paths.main),
+        ) else {
+            return Ok(true);
+        };
+        let Ok(plan) = journal::playback(&journal) else {
+            return Ok(true); // nothing was written under its protection
+        };
+        let io = || DbError::io("read", &self.paths.main);
+        let len = u64::from(plan.page_count) * u64::from(plan.page_size.get());
+        if main.metadata().map_err(io())?.len() > len {
+            return Ok(false);
+        }
+        let mut pages = [vec![0; plan.page_size.len()], vec![0; plan.page_size.len()]];
+        for (pgno, offset) in plan.pages {
+            let [old, now] = &mut pages;
+            read_full(&journal, old, offset).map_err(DbError::io("read", &self.paths.journal))?;
+            let n = read_full(&main, now, plan.page_size.offset(pgno)).map_err(io())?;
+            now[n..].fill(0);
+            if old != now {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn capture_journal_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let journal = match File::open(&self.paths.journal) {
+            Ok(file) => file,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            Err(e) => return Err(DbError::io("open", &self.paths.journal)(e)),
+        };
+        let main = match File::open(&self.paths.main) {
+            Ok(file) => file,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
+        };
+        let mut journal_head = [0; journal::JOURNAL_HEADER_LEN];
+        let n = read_full(&journal, &mut journal_head, 0)
+            .map_err(DbError::io("read", &self.paths.journal))?;
+        let Ok(journal_header) = journal::JournalHeader::parse(&journal_head[..n]) else {
+            // No transaction in it: nothing was written to the database under its protection.
+            return Ok(());
+        };
+        let io = || DbError::io("read", &self.paths.main);
+        let mut head = [0; DB_HEADER_LEN];
+        let n = read_full(&main, &mut head, 0).map_err(io())?;
+        let stamp = Stamp::of(&main).map_err(io())?;
+        let Some(header) = (n == head.len()).then(|| DbHeader::parse(&head)).flatten() else {
+            return Ok(());
+        };
+        let page_count = header::page_count(&header, stamp.size);
+        if inner.page_size != Some(header.page_size) || journal_header.page_size != header.page_size
+        {
+            return self.capture_view(inner, false).map(drop);
+        }
+        let Ok(changed) = journal::changed_pages(&journal, page_count) else {
+            return Ok(());
+        };
+        let mut candidates = changed.journaled_or_new;
+        candidates.extend(changed.leaves);
+        candidates.extend((inner.page_count + 1..=page_count).filter_map(Pgno::new));
+        candidates.remove(&header.page_size.lock_pgno());
+        let mut page = vec![0; header.page_size.len()];
+        read_full(&main, &mut page, 0).map_err(io())?;
+        let before = page_checksum(Pgno::ONE, changed.old_first_page.as_ref().unwrap_or(&page));
+        let now = page_checksum(Pgno::ONE, &page);
+        let captured = inner.checksums.get(Pgno::ONE);
+        if captured != Some(before) && captured != Some(now) {
+            // A transaction before this one left no trace: no journal tells what it changed.
+            return self.capture_view(inner, false).map(drop);
+        }
+        if before == now {
+            // Every commit counts up in page 1, so this was rolled back; then leaves of the free list may keep new bytes.
+            candidates.extend(journal::freelist_leaves(&main).map_err(io())?);
+        }
+
+        let mut bytes = Vec::new();
+        let mut changed = Vec::new();
+        let mut too_large: Option<PageChecksums> = None;
+        for pgno in candidates {
+            let n = read_full(&main, &mut page, header.page_size.offset(pgno)).map_err(io())?;
+            page[n..].fill(0);
+            let sum = page_checksum(pgno, &page);
+            if inner.checksums.get(pgno) == Some(sum) {
+                continue;
+            }
+            if let Some(sums) = &mut too_large {
+                sums.set(pgno, sum);
+                continue;
+            }
+            changed.push(pgno);
+            bytes.extend_from_slice(&page);
+            if bytes.len() > MAX_RANGE_LEN {
+                // More than a range carries: the log begins anew at the state after it.
+                let mut sums = inner.checksums.clone();
+                sums.truncate(page_count);
+                for (pgno, page) in changed
+                    .iter()
+                    .zip(bytes.chunks_exact(header.page_size.len()))
+                {
+                    sums.set(*pgno, page_checksum(*pgno, page));
+                }
+                bytes = Vec::new();
+                too_large = Some(sums);
+            }
+        }
+        if let Some(sums) = too_large {
+            if self.is_borrowed() {
+                return Err(self.not_on_loan("is too large"));
+            }
+            self.restart_at(inner, sums, header.page_size, page_count, None)?;
+        } else if !changed.is_empty() || page_count != inner.page_count {
+            let pages = changed
+                .into_iter()
+                .zip(bytes.chunks_exact(header.page_size.len()))
+                .collect();
+            let range = Range {
+                page_size: header.page_size,
+                page_count,
+                tx_count: 1,
+                pages,
+                cursor: None,
+                is_held: self.is_borrowed(),
+            };
+            let counts_up = range.pages.first().is_some_and(|(p, _)| *p == Pgno::ONE);
+            crash_point(steps::CAPTURE_JOURNAL);
+            self.commit_range(inner, &range)?;
+            if !counts_up {
+                // `locking_mode=EXCLUSIVE` counts up only once, so the counter would not tell that the file is newer.
+                self.log.sync().map_err(self.log_error())?;
+            }
+            crash_point(steps::CAPTURE_JOURNAL_DONE);
+        }
+        inner.stamp = Some(stamp);
+        Ok(())
+    }
+}

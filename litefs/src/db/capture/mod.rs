@@ -1,0 +1,10 @@
+//! Turns what programs commit into ranges of the log.
+
+pub(super) mod commit;
+pub(super) mod full_scan;
+pub(super) mod journal;
+pub(super) mod live_index;
+pub(super) mod stand_in;
+pub(crate) mod super_journal;
+pub(super) mod wal;
+pub(super) mod wal_round;

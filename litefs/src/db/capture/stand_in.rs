@@ -1,0 +1,280 @@
+//! Files that have the name of a database but are not a whole database.
+//!
+//! INV-FILE-2: no part of such a file is sent to other nodes.
+//!
+//! | the file | effect on the database |
+//! |---|---|
+//! | is still being copied | none, until the copy ends |
+//! | is empty | dropped, unless the file is written within [`REPLACED_AFTER`] |
+//! | has fewer pages than its header says | other nodes keep their state; the log names the file |
+//! | is unreadable to SQLite: encrypted, compressed, a placeholder | dropped on other nodes after [`REPLACED_AFTER`]; the file stays |
+//!
+//! A copying program opens the file with `O_WRONLY`. SQLite never does, because it also reads
+//! pages.
+
+use std::time::{Duration, Instant};
+
+use ltx::Pgno;
+
+use crate::db::files::view::View;
+use crate::db::write_access::revoke::Try;
+use crate::db::{Db, DbError, Inner, Scanned, Stamp};
+
+/// How long a file may be empty, or none to SQLite, until the database counts as replaced.
+const REPLACED_AFTER: Duration = Duration::from_secs(3);
+/// How long a program may have an empty file open to write it before it writes.
+const EMPTY_FOR_A_WRITER: Duration = Duration::from_secs(60);
+
+/// What has the name of a database instead of a whole one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum StandIn {
+    /// A program has it open to write it alone.
+    Copying,
+    Empty,
+    /// Fewer pages than its header says.
+    Part,
+    /// No database to SQLite.
+    Foreign,
+}
+
+/// What has the name of a database.
+pub(in crate::db) enum Found {
+    /// No file.
+    Nothing,
+    Whole(View),
+    /// An encrypted database whose pages are those that were captured from its WAL.
+    AsCaptured,
+    StandIn(StandIn),
+}
+
+/// Since when something stands in for a database.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::db) struct Since {
+    what: StandIn,
+    at: Instant,
+    is_told: bool,
+}
+
+/// What is done about it.
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Wait,
+    /// Says that the file is not replicated.
+    Tell,
+    /// The database is dropped.
+    Drop,
+}
+
+fn next(what: StandIn, age: Duration, is_copying: bool) -> Next {
+    let patience = match what {
+        StandIn::Empty if is_copying => EMPTY_FOR_A_WRITER,
+        _ => REPLACED_AFTER,
+    };
+    match what {
+        _ if age < patience => Next::Wait,
+        StandIn::Copying => Next::Wait,
+        StandIn::Part => Next::Tell,
+        StandIn::Empty | StandIn::Foreign => Next::Drop,
+    }
+}
+
+impl Inner {
+    /// Notes since when something stands in for the database.
+    pub(in crate::db) fn note_stand_in(&mut self, what: StandIn) -> Since {
+        let since = match self.stand_in {
+            Some(since) if since.what == what => since,
+            _ => Since {
+                what,
+                at: Instant::now(),
+                is_told: false,
+            },
+        };
+        *self.stand_in.insert(since)
+    }
+}
+
+impl Db {
+    /// Returns whether a program has the database file open to write it and not to read it.
+    pub(in crate::db) fn is_being_copied(&self) -> bool {
+        let invalidator = self.node.mount.invalidator.lock().clone();
+        invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
+    }
+
+    /// Looks at what has the database's name, as SQLite reads it, with the WAL or without.
+    pub(in crate::db) fn find(&self, inner: &Inner, with_wal: bool) -> Result<Found, DbError> {
+        let len = match std::fs::metadata(&self.paths.main) {
+            Ok(m) => m.len(),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Found::Nothing),
+            Err(e) => return Err(DbError::io("look at", &self.paths.main)(e)),
+        };
+        if len == 0 {
+            return Ok(Found::StandIn(StandIn::Empty));
+        }
+        if self.is_being_copied() {
+            return Ok(Found::StandIn(StandIn::Copying));
+        }
+        let view = View::open(&self.paths, with_wal)?;
+        // The WAL may be that of the database which the file replaced, and would make one of the
+        // two.
+        let is_readable = |view: &View| !inner.is_replaced || view.has_header_in_file;
+        match view.filter(is_readable) {
+            Some(view) if view.is_whole() => Ok(Found::Whole(view)),
+            Some(_) => Ok(Found::StandIn(StandIn::Part)),
+            None if self.is_as_logged(inner)?.is_some() => Ok(Found::AsCaptured),
+            None => Ok(Found::StandIn(StandIn::Foreign)),
+        }
+    }
+
+    /// Learns what stands in for the database, whose file is `stamp`, and drops the database once
+    /// it counts as replaced.
+    pub(in crate::db) fn meet(
+        &self,
+        inner: &mut Inner,
+        what: StandIn,
+        stamp: Stamp,
+    ) -> Result<Scanned, DbError> {
+        if inner.page_count == 0 {
+            if matches!(what, StandIn::Copying | StandIn::Part) {
+                return Ok(Scanned::StandIn);
+            }
+            // An ordinary file: the next write to it is told of.
+            inner.stamp = Some(stamp);
+            self.forget_replaced(inner)?;
+            return Ok(Scanned::Clean);
+        }
+        let mut since = inner.note_stand_in(what);
+        let next = next(what, since.at.elapsed(), self.is_being_copied());
+        if next == Next::Tell && !since.is_told {
+            since.is_told = true;
+            tracing::error!(
+                db = %self.name, path = %self.paths.main.display(), bytes = stamp.size, pos = %inner.pos,
+                "the file has fewer pages than its header says, like an interrupted copy: it is \
+                 not replicated, and other nodes keep their database; copy it again"
+            );
+        }
+        inner.stand_in = Some(since);
+        if next != Next::Drop {
+            return Ok(Scanned::StandIn);
+        }
+        let pos = inner.pos;
+        self.commit_drop(inner)?;
+        if what == StandIn::Foreign {
+            tracing::warn!(
+                db = %self.name, path = %self.paths.main.display(), was = %pos,
+                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
+                 the database: other nodes drop the database; the file stays here and is not \
+                 replicated"
+            );
+        }
+        inner.stamp = Some(stamp);
+        inner.stand_in = None;
+        Ok(Scanned::Clean)
+    }
+
+    /// Returns whether a file has the name that is not replicated, and will not be by itself: none
+    /// to SQLite, or a part of a database.
+    #[must_use]
+    pub fn is_replaced_by_other(&self) -> bool {
+        let Some(inner) = self.inner.try_lock() else {
+            return false; // it is written just now
+        };
+        if inner.page_count > 0 {
+            let stand_in = inner.stand_in;
+            return stand_in.is_some_and(|since| since.what == StandIn::Part && since.is_told);
+        }
+        let was_replicated = self.log.end().is_some();
+        let len = std::fs::metadata(&self.paths.main).map_or(0, |m| m.len());
+        was_replicated && len > 0 && !crate::base::files::is_database(&self.paths.main)
+    }
+
+    /// Returns whether another file than a whole database has the name. No program is in a
+    /// transaction.
+    pub(in crate::db) fn is_to_be_replaced(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        if inner.page_count == 0 || self.has_hot_journal()? {
+            return Ok(false);
+        }
+        let Found::StandIn(what) = self.find(&inner, false)? else {
+            return Ok(false);
+        };
+        inner.note_stand_in(what);
+        if self.node.is_primary() && inner.in_doubt.is_none() {
+            // A handoff takes the locks again and again, which keeps the watcher from doing this.
+            let main = &self.paths.main;
+            let file = main.metadata().map_err(DbError::io("look at", main))?;
+            self.meet(&mut inner, what, Stamp::from(&file))?;
+        }
+        Ok(true)
+    }
+
+    /// Moves what stands in for the database out of the way of the new primary's, which this node
+    /// has to follow now: the cluster goes on with what was captured last. Returns whether the
+    /// database was kept from its fence by such a file.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn set_stand_in_aside(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        if !self.is_writable() || inner.page_count == 0 || inner.stand_in.is_none() {
+            return Ok(false);
+        }
+        let Found::StandIn(_) = self.find(&inner, true)? else {
+            return Ok(false);
+        };
+        self.move_files_aside()?;
+        self.have_nothing(&mut inner);
+        drop(inner);
+        // An empty file stays, and no program may fill it (INV-ROLE-4).
+        let fenced = self.fence_unborn(Instant::now())?;
+        Ok(matches!(fenced, Some(Try::Fenced)))
+    }
+
+    /// Learns that nothing is here of the database that the log is about: the primary sends it.
+    pub(in crate::db) fn have_nothing(&self, inner: &mut Inner) {
+        inner.hidden = None;
+        inner.stand_in = None;
+        inner.page_count = 0;
+        inner.page_size = None;
+        inner.checksums = crate::db::page_checksums::PageChecksums::new(ltx::PageSize::DEFAULT);
+        inner.pos.post_apply_checksum = inner.checksums.total();
+        let timestamp_ms = self.published.lock().timestamp_ms;
+        self.publish(inner, timestamp_ms);
+    }
+
+    /// Returns whether the first page in the file is the one that was captured last.
+    pub(in crate::db) fn has_captured_first_page(
+        &self,
+        inner: &Inner,
+        file: &std::fs::File,
+    ) -> bool {
+        let Some(page_size) = inner.page_size else {
+            return false;
+        };
+        let mut page = vec![0; page_size.len()];
+        crate::base::files::read_full(file, &mut page, 0).is_ok_and(|n| n == page.len())
+            && inner.checksums.get(Pgno::ONE) == Some(ltx::page_checksum(Pgno::ONE, &page))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_is_never_dropped_and_a_copy_under_way_is_waited_for() {
+        let (soon, later) = (REPLACED_AFTER / 2, REPLACED_AFTER * 2);
+        for (what, age, is_copying, wanted) in [
+            (StandIn::Empty, soon, false, Next::Wait),
+            (StandIn::Empty, later, false, Next::Drop),
+            (StandIn::Empty, later, true, Next::Wait),
+            (StandIn::Empty, 2 * EMPTY_FOR_A_WRITER, true, Next::Drop),
+            (StandIn::Foreign, soon, false, Next::Wait),
+            (StandIn::Foreign, later, false, Next::Drop),
+            (StandIn::Part, soon, false, Next::Wait),
+            (StandIn::Part, 100 * later, false, Next::Tell),
+            (StandIn::Copying, 100 * later, true, Next::Wait),
+        ] {
+            assert_eq!(next(what, age, is_copying), wanted, "{what:?} {age:?}");
+        }
+    }
+}

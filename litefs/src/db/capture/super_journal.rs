@@ -1,0 +1,138 @@
+//! Transactions over several databases in a rollback mode.
+//!
+//! ```text
+//! a.db-mj0A1B2C9FF   lists ─▶ a.db-journal, b.db-journal   each names it
+//! its removal is the commit; the journals are removed afterwards
+//! ```
+//! INV-SUPER-1: the removal of the super-journal is the last moment at which such a transaction can
+//! be refused. SQLite ignores errors from removing the journals.
+//!
+//! These files hold paths as the program sees them. The program may see the mount, or a part of it,
+//! at another path than litefs does.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use sqlite_format::journal;
+
+use crate::db::NodeContext;
+
+/// What became of a super-journal that a journal names.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) enum SuperJournal {
+    /// It is there; where in the mount, if it is in it.
+    There(Option<PathBuf>),
+    /// It is gone from the mount.
+    Gone,
+    /// Its directory, which is not in the mount, is without it.
+    NotSeen,
+    /// Its directory is not known here.
+    Unknown,
+}
+
+impl NodeContext {
+    /// Returns the journals, relative to the mount, that a super-journal lists and that name it.
+    #[must_use]
+    pub fn journals_of(&self, super_journal: &Path) -> Vec<PathBuf> {
+        let list = std::fs::read(self.dirs.files.join(super_journal)).unwrap_or_default();
+        let names_it = |path: &PathBuf| {
+            let file = File::open(self.dirs.files.join(path)).ok();
+            let named = file.and_then(|file| journal::super_journal(&file).ok()?);
+            named.is_some_and(|n| {
+                Path::new(OsStr::from_bytes(&n)).file_name() == super_journal.file_name()
+            })
+        };
+        let names = list.split(|b| *b == 0).filter(|name| !name.is_empty());
+        let found = names.filter_map(|name| {
+            let name = Path::new(OsStr::from_bytes(name));
+            self.places_of(name, super_journal)
+                .into_iter()
+                .find(names_it)
+        });
+        found.collect()
+    }
+
+    /// Looks for the super-journal that the journal of a database names.
+    pub(in crate::db) fn find_super_journal(&self, name: &[u8], db: &Path) -> SuperJournal {
+        let name = Path::new(OsStr::from_bytes(name));
+        let mut places = self.places_of(name, db).into_iter();
+        if let Some(there) = places.find(|path| self.dirs.files.join(path).exists()) {
+            return SuperJournal::There(Some(there));
+        }
+        match name.parent() {
+            _ if self.below_mount(name).is_some() => SuperJournal::Gone,
+            _ if name.exists() => SuperJournal::There(None),
+            Some(dir) if dir.is_dir() => SuperJournal::NotSeen,
+            _ => SuperJournal::Unknown,
+        }
+    }
+
+    /// Removes a super-journal that no journal names any more, as SQLite does after it rolled the last one back.
+    pub(in crate::db) fn end_super_journal(&self, path: &Path) {
+        if is_super_journal(path)
+            && self.journals_of(path).is_empty()
+            && std::fs::remove_file(self.dirs.files.join(path)).is_ok()
+        {
+            self.invalidate(|inv| inv.name(path));
+        }
+    }
+
+    /// Returns where in the mount a file may be that a program names, one whose other files are at `beside`; likely places first.
+    fn places_of(&self, name: &Path, beside: &Path) -> Vec<PathBuf> {
+        if let Some(relative) = self.below_mount(name) {
+            return vec![relative];
+        }
+        let parts: Vec<Component<'_>> = name.components().skip(1).collect();
+        let dirs = beside.ancestors().skip(1);
+        dirs.flat_map(|dir| {
+            (0..parts.len()).map(|i| dir.join(parts[i..].iter().collect::<PathBuf>()))
+        })
+        .collect()
+    }
+
+    fn below_mount(&self, name: &Path) -> Option<PathBuf> {
+        // SQLite resolves links.
+        let mut mounts = [&self.dirs.mount, &self.dirs.real_mount].into_iter();
+        mounts.find_map(|mount| name.strip_prefix(mount).ok().map(Path::to_owned))
+    }
+}
+
+/// Returns whether a name is that of a super-journal: SQLite adds `-mj`, six hexadecimal digits, a 9 and two more to the name of
+/// the main database. Only such a file, and only below the mount, is ever removed: anybody who writes a journal can name any.
+pub(crate) fn is_super_journal(path: &Path) -> bool {
+    let is_below = path
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)));
+    let name = path.file_name().and_then(|name| name.to_str());
+    let digits = name.and_then(|name| name.rsplit_once("-mj"));
+    digits.is_some_and(|(db, digits)| {
+        is_below
+            && !db.is_empty()
+            && digits.len() == 9
+            && digits.as_bytes()[6] == b'9'
+            && digits.bytes().all(|b| b.is_ascii_hexdigit())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn super_journals_are_told_by_their_digits() {
+        assert!(is_super_journal(Path::new("a/b.db-mj0A1B2C9FF")));
+        for other in [
+            "b.db-mj0A1B2C8FF",
+            "b.db-mj0A1B2C9F",
+            "-mj0A1B2C9FF",
+            "b.db-mjx",
+            "../b.db-mj0A1B2C9FF",
+            "/b.db-mj0A1B2C9FF",
+            "b.db",
+        ] {
+            assert!(!is_super_journal(Path::new(other)), "{other}");
+        }
+    }
+}

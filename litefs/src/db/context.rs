@@ -1,0 +1,252 @@
+//! What all databases of a node share: its directories, its role, its mount, and its callbacks.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use ltx::Pos;
+use parking_lot::Mutex;
+
+use super::capture::live_index::IndexReader;
+use super::{Db, Loans, OnPosition, diverged, log};
+use crate::base::disk::{Disk, RealDisk};
+use crate::base::history::History;
+use crate::base::{ChangeHub, DbName};
+use crate::survivors::Survivors;
+
+/// Decides when a commit may be acknowledged to its program.
+pub trait CommitGate: Send + Sync {
+    /// Returns whether commits of a database wait for other nodes. Does not block.
+    fn waits(&self, db: &DbName) -> bool;
+    /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
+    /// doubt.
+    fn wait(&self, db: &Db, pos: Pos) -> bool;
+    /// Returns whether a replica hides the last commit of a database until a majority has it.
+    fn hides(&self, db: &DbName) -> bool;
+    /// Returns whether a majority has `pos`, this primary's last position, on disk.
+    fn has(&self, db: &Db, pos: Pos) -> bool;
+}
+
+/// Is told of each new entry of diverged transactions.
+pub type OnDiverged = Box<dyn Fn(&diverged::Entry) + Send + Sync>;
+
+/// What all databases of a node share.
+pub struct NodeContext {
+    /// Identity of this node, in LTX headers.
+    pub node_id: u64,
+    /// Name of this node, in entries of diverged transactions.
+    pub hostname: String,
+    /// Where the files are.
+    pub dirs: NodeDirs,
+    /// Whether this node is the primary.
+    pub role: NodeRole,
+    /// The FUSE mount.
+    pub mount: MountState,
+    /// Calls from the databases into the layers above them.
+    pub hooks: Hooks,
+    /// File operations that a crash could interrupt.
+    pub disk: Arc<dyn Disk>,
+    /// Tells subscribers that a database has a new position.
+    pub hub: ChangeHub,
+    /// Whether a replica may need what the logs hold.
+    pub history: Arc<History>,
+    /// Settings of logs.
+    pub log_options: log::LogOptions,
+}
+
+/// The directories of a node.
+#[derive(Debug)]
+pub struct NodeDirs {
+    /// The directory that the mount shows.
+    pub files: PathBuf,
+    /// Holds a directory for each database, with its log and page checksums.
+    pub metas: PathBuf,
+    /// The mount point.
+    pub mount: PathBuf,
+    /// The mount point without symbolic links.
+    pub real_mount: PathBuf,
+}
+
+/// The role of a node. Requests of the mount read it without a lock.
+#[derive(Debug, Default)]
+pub struct NodeRole {
+    /// The node may become the primary, so programs may open a replica's databases for writing.
+    pub is_candidate: bool,
+    /// The node borrows a database as soon as a program wants to write it.
+    pub forwards_writes: bool,
+    /// The current epoch.
+    pub epoch: AtomicU64,
+    /// The node is the primary. Each database follows in its own time ([`Db::is_writable`]).
+    pub is_primary: AtomicBool,
+    /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
+    /// itself the primary until its readers see them.
+    pub is_settling: AtomicBool,
+    /// The primary is about to hand its role over, and begins nothing new.
+    pub is_draining: AtomicBool,
+    /// The node was the primary and has not caught up since. It may have diverged transactions.
+    pub was_primary: AtomicBool,
+    /// The node died as a replica and is starting as the primary. Only its logs are whole.
+    pub was_replica: AtomicBool,
+    /// Some database has a commit in doubt.
+    pub has_doubts: AtomicBool,
+    /// A database was found damaged, and the primary has not been told yet.
+    pub has_new_damage: AtomicBool,
+}
+
+/// The FUSE mount, as the databases use it.
+#[derive(Default)]
+pub struct MountState {
+    /// The kernel serves files straight from the backing directory.
+    pub passthrough: AtomicBool,
+    /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.
+    pub invalidator: Mutex<Option<fuse::Invalidator>>,
+    /// Ends the mount if this process is killed. A leaf lock.
+    pub guard: Mutex<Option<fuse::Guard>>,
+    /// The directory below the mount.
+    pub bare: OnceLock<fuse::BareDir>,
+    /// Threads of litefs whose requests the mount lets through. A leaf lock.
+    pub own_threads: Mutex<HashSet<u32>>,
+    /// Reads wal-indexes through the mount.
+    pub index_reader: IndexReader,
+    /// Programs that outlived a former daemon.
+    pub survivors: Survivors,
+}
+
+/// Calls from the databases into the layers above them. Each is set once, during the start.
+#[derive(Default)]
+pub struct Hooks {
+    /// Decides when a commit may be acknowledged.
+    pub gate: OnceLock<Arc<dyn CommitGate>>,
+    /// Borrows databases from the primary.
+    pub loans: OnceLock<Arc<dyn Loans>>,
+    /// Is told of diverged transactions.
+    pub on_diverged: OnceLock<OnDiverged>,
+    /// Is told of each new position.
+    pub on_position: OnceLock<OnPosition>,
+}
+
+impl std::fmt::Debug for NodeContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeContext")
+            .field("dirs", &self.dirs)
+            .finish_non_exhaustive()
+    }
+}
+
+impl NodeContext {
+    /// Makes the context of a replica that is no candidate and is not mounted.
+    #[must_use]
+    pub fn new(files: PathBuf, metas: PathBuf, mount: PathBuf) -> Self {
+        Self {
+            node_id: rand::random(),
+            hostname: String::new(),
+            dirs: NodeDirs {
+                files,
+                metas,
+                real_mount: mount.clone(),
+                mount,
+            },
+            role: NodeRole::default(),
+            mount: MountState::default(),
+            hooks: Hooks::default(),
+            disk: Arc::new(RealDisk),
+            hub: ChangeHub::new(),
+            history: Arc::new(History::new(None, None)),
+            log_options: log::LogOptions::new(log::ltx_meta),
+        }
+    }
+
+    /// Returns whether this node is the primary.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.role.is_primary.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this node tells others that it is the primary.
+    #[must_use]
+    pub fn is_known_as_primary(&self) -> bool {
+        self.is_primary() && !self.role.is_settling.load(Ordering::Acquire)
+    }
+
+    /// Returns who says when commits of a database may be acknowledged, if they wait.
+    #[must_use]
+    pub fn gate_of(&self, db: &DbName) -> Option<&dyn CommitGate> {
+        self.hooks
+            .gate
+            .get()
+            .map(AsRef::as_ref)
+            .filter(|gate| gate.waits(db))
+    }
+
+    /// Returns whether programs here may come to write a database that they cannot write now: they may then open it for
+    /// writing all the same.
+    #[must_use]
+    pub fn keeps_writers(&self) -> bool {
+        self.role.is_candidate || self.role.forwards_writes || self.is_primary()
+    }
+
+    /// Returns whether programs may make new databases here.
+    #[must_use]
+    pub fn takes_writes(&self) -> bool {
+        self.is_primary() && !self.role.is_draining.load(Ordering::Acquire)
+    }
+
+    /// Returns whether programs share a wal-index with us by its backing file, which passthrough makes so.
+    pub(crate) fn shm_is_shared(&self) -> bool {
+        self.mount.passthrough.load(Ordering::Acquire)
+    }
+
+    /// Does something in the mount that the volume lets through from no program's thread.
+    pub(crate) fn in_mount<T>(&self, call: impl FnOnce() -> T) -> T {
+        let tid = thread_id();
+        let is_outermost = self.mount.own_threads.lock().insert(tid);
+        let _end = OwnThread {
+            node: self,
+            tid: is_outermost.then_some(tid),
+        };
+        call()
+    }
+
+    /// Tells the kernel that what a name stands for has changed.
+    pub fn invalidate_name(&self, path: &std::path::Path) {
+        self.invalidate(|inv| inv.name(path));
+    }
+
+    /// Returns whether programs have a file open whose reads and writes the kernel serves by itself.
+    #[must_use]
+    pub fn is_passed_through(&self, path: &std::path::Path) -> bool {
+        let invalidator = self.mount.invalidator.lock().clone();
+        invalidator.is_some_and(|inv| inv.is_passed_through(path))
+    }
+
+    pub(super) fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
+        // The kernel may keep the caller waiting, for a directory in which a commit waits for other nodes.
+        let invalidator = self.mount.invalidator.lock().clone();
+        if let Some(inv) = invalidator {
+            call(&inv);
+        }
+    }
+}
+
+/// A thread of ours is let through until this is dropped.
+struct OwnThread<'a> {
+    node: &'a NodeContext,
+    tid: Option<u32>,
+}
+
+impl Drop for OwnThread<'_> {
+    fn drop(&mut self) {
+        if let Some(tid) = self.tid {
+            self.node.mount.own_threads.lock().remove(&tid);
+        }
+    }
+}
+
+/// Returns the kernel's number of this thread, as FUSE requests carry it.
+fn thread_id() -> u32 {
+    rustix::thread::gettid()
+        .as_raw_nonzero()
+        .get()
+        .cast_unsigned()
+}

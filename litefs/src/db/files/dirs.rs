@@ -1,0 +1,78 @@
+//! Directories that litefs creates for replicated databases. Each is removed with its last
+//! database.
+//!
+//! An extended attribute distinguishes them from directories that programs created, which stay. On
+//! a file system without extended attributes, all directories stay.
+
+use std::ffi::CStr;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::XattrFlags;
+
+use crate::db::{Db, DbError};
+
+const MADE: &CStr = c"user.litefs.made";
+
+fn is_made(dir: &Path) -> bool {
+    rustix::fs::lgetxattr(dir, MADE, &mut [0u8; 1]).is_ok()
+}
+
+/// Fails if the name of a database leads to a link, a pipe or a device.
+pub(in crate::db) fn refuse_special_files(files: &Path, relative: &Path) -> Result<(), DbError> {
+    match super::paths::special_file_on(files, relative) {
+        Some(path) => Err(DbError::SpecialFile { path }),
+        None => Ok(()),
+    }
+}
+
+impl Db {
+    /// The same for this database. Programs can take its names while it is removed.
+    pub(in crate::db) fn refuse_special_files(&self) -> Result<(), DbError> {
+        refuse_special_files(&self.node.dirs.files, &self.paths.relative)
+    }
+
+    /// Makes directories, and tells the kernel of each new one.
+    pub(in crate::db) fn make_dirs(&self, dir: &Path) -> Result<(), DbError> {
+        if dir.is_dir() {
+            return Ok(());
+        }
+        if let Some(parent) = dir.parent() {
+            self.make_dirs(parent)?;
+        }
+        match std::fs::create_dir(dir) {
+            Ok(()) => {
+                super::owner::as_parent(dir).map_err(DbError::io("change the owner of", dir))?;
+                if let Err(error) = rustix::fs::lsetxattr(dir, MADE, b"1", XattrFlags::empty()) {
+                    tracing::debug!(dir = %dir.display(), %error, "the directory will stay when its databases are gone");
+                }
+            }
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(e) => return Err(DbError::io("create directory", dir)(e)),
+        }
+        if let Ok(relative) = dir.strip_prefix(&self.node.dirs.files) {
+            self.node.invalidate(|inv| inv.name(relative));
+        }
+        Ok(())
+    }
+
+    /// Removes the directories above a database that is gone, as far as litefs made them and
+    /// nothing is left in them.
+    pub(in crate::db) fn remove_made_dirs(&self) {
+        let above = self.paths.main.ancestors().skip(1);
+        for dir in above.take_while(|dir| *dir != self.node.dirs.files && is_made(dir)) {
+            let Ok(relative) = dir.strip_prefix(&self.node.dirs.files) else {
+                return;
+            };
+            if !std::fs::read_dir(dir).is_ok_and(|mut all| all.next().is_none()) {
+                return;
+            }
+            self.node.invalidate(|inv| inv.forget_file(relative));
+            // A program may have put something there at this moment.
+            if std::fs::remove_dir(dir).is_err() {
+                return;
+            }
+            self.node.invalidate(|inv| inv.name(relative));
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The only way to open a database file in order to overwrite it.
+//!
+//! INV-FILE-1: bytes that were not captured are overwritten only after a copy of them is durable.
+//!
+//! A file counts as replaced by a program unless it starts with a SQLite header, the captured page,
+//! or zeros. Such a file is copied to `quarantine` first. Recovery and each change of the role
+//! check whether the pages of a database differ from the log.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+
+use crate::base::files::{read_full, with_suffix};
+use crate::db::{Db, DbError, Inner, steps};
+
+impl Db {
+    /// Opens the database file, which may be missing, to write over it; what is there and was not
+    /// captured is kept.
+    pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<File, DbError> {
+        let file = self.open_main()?;
+        if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
+            self.keep_copy_of_files()?;
+        }
+        Ok(file)
+    }
+
+    /// The same, to write back what a journal saved, as SQLite does whatever the file is.
+    pub(in crate::db) fn open_to_roll_back(&self) -> Result<File, DbError> {
+        let file = self.open_main()?;
+        let is_replicated = self.log.end().is_some_and(|end| end.commit > 0);
+        if is_replicated && !may_be_database(&file) {
+            self.keep_copy_of_files()?;
+        }
+        Ok(file)
+    }
+
+    fn open_main(&self) -> Result<File, DbError> {
+        let mut how = OpenOptions::new();
+        how.read(true).write(true).create(true).truncate(false);
+        how.custom_flags(libc::O_NOFOLLOW);
+        how.open(&self.paths.main)
+            .map_err(DbError::io("write", &self.paths.main))
+    }
+
+    /// Copies the database file and its WAL and journal to `quarantine`, durably.
+    pub(in crate::db) fn keep_copy_of_files(&self) -> Result<(), DbError> {
+        let p = &self.paths;
+        let stamp = crate::base::clock::wall_ms();
+        for (path, suffix) in [(&p.main, ""), (&p.journal, "-journal"), (&p.wal, "-wal")] {
+            if !fs::symlink_metadata(path).is_ok_and(|m| m.is_file() && m.len() > 0) {
+                continue;
+            }
+            let kept = self.place_aside(stamp, suffix)?;
+            copy(path, &kept).map_err(DbError::io("keep a copy of", path))?;
+            tracing::error!(
+                db = %self.name, file = %path.display(), kept = %kept.display(),
+                "the file has bytes that were never replicated, and is about to be overwritten: a \
+                 copy of it is kept; remove the copy once you do not need it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Moves the database file and its companions to `quarantine`. A program that has one open goes
+    /// on with it there.
+    pub(in crate::db) fn move_files_aside(&self) -> Result<(), DbError> {
+        let p = &self.paths;
+        let names = [
+            (&p.main, ""),
+            (&p.journal, "-journal"),
+            (&p.wal, "-wal"),
+            (&p.shm, "-shm"),
+        ];
+        // One for all: a WAL is found by its database's name.
+        let stamp = crate::base::clock::wall_ms();
+        for (path, suffix) in names {
+            let Ok(m) = fs::symlink_metadata(path) else {
+                continue;
+            };
+            if suffix.is_empty() && m.is_file() && m.len() == 0 {
+                continue;
+            }
+            let kept = self.place_aside(stamp, suffix)?;
+            let relative = with_suffix(&p.relative, suffix);
+            self.node.invalidate(|inv| inv.forget_file(&relative));
+            self.node
+                .disk
+                .rename(steps::APPLY_KEEP_ASIDE, path, &kept)
+                .map_err(DbError::io("rename", path))?;
+            self.node.invalidate(|inv| inv.name(&relative));
+            tracing::error!(
+                db = %self.name, file = %path.display(), kept = %kept.display(),
+                "a local file had the name of a replicated database or of a companion of it, and was moved away"
+            );
+        }
+        Ok(())
+    }
+
+    fn place_aside(&self, stamp: i64, suffix: &str) -> Result<PathBuf, DbError> {
+        let dir = self.paths.meta.join("quarantine");
+        fs::create_dir_all(&dir).map_err(DbError::io("create directory", &dir))?;
+        Ok(dir.join(format!("local-file-{stamp}{suffix}")))
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    File::open(to)?.sync_all()?;
+    File::open(to.parent().unwrap_or(to))?.sync_all()
+}
+
+/// Returns whether a file begins with zeros, as we leave one whose contents are being replaced.
+pub(in crate::db) fn is_blank(path: &Path) -> bool {
+    let mut head = [0; DB_HEADER_LEN];
+    let read = File::open(path).and_then(|file| read_full(&file, &mut head, 0));
+    read.is_ok() && head == [0; DB_HEADER_LEN]
+}
+
+/// The same as [`may_be_database`], also if there is no file.
+pub(in crate::db) fn may_be_database_at(path: &Path) -> bool {
+    File::open(path).map_or(true, |file| may_be_database(&file))
+}
+
+/// Returns whether a file is empty, a database, or one whose first page a power cut took: it has
+/// its length then, and zeros in place of the page.
+fn may_be_database(file: &File) -> bool {
+    let mut block = [0; 4096];
+    match read_full(file, &mut block, 0) {
+        Ok(n) => block == [0; 4096] || DbHeader::parse(&block[..n]).is_some(),
+        Err(_) => false,
+    }
+}
+
+#[cfg(test)]
+#[path = "overwrite_tests.rs"]
+mod tests;

@@ -1,0 +1,263 @@
+//! The database as SQLite's readers see it: the file, overlaid by the committed frames of its WAL.
+
+use std::collections::HashMap;
+use std::fs::File;
+
+use ltx::{PageSize, Pgno, page_checksum};
+use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use sqlite_format::page_sum;
+use sqlite_format::wal::{WAL_HEADER_LEN, WalCursor, WalEnd, WalHeader, WalReader, frame_offset};
+
+use crate::base::files::read_full;
+use crate::db::{DbError, DbPaths};
+
+/// A way to read pages. The files may change meanwhile: who reads compares checksums, or holds locks.
+#[derive(Debug)]
+pub(in crate::db) struct View {
+    pub(in crate::db) page_size: PageSize,
+    pub(in crate::db) page_count: u32,
+    pub(in crate::db) header: DbHeader,
+    main: File,
+    wal: Option<File>,
+    /// Page to its last committed frame.
+    frames: HashMap<Pgno, u32>,
+    /// Where the committed part of the WAL ends.
+    pub(in crate::db) wal_end: Option<(WalHeader, WalCursor)>,
+    /// Whether pages of the file have checksums, which those of the WAL lack.
+    has_page_sums: bool,
+    /// Whether the file itself begins as a database, and not its WAL alone.
+    pub(in crate::db) has_header_in_file: bool,
+}
+
+impl View {
+    /// Opens a database; nothing if it has no pages, or is none.
+    ///
+    /// With `with_wal` the frames' own checksums say what is committed.
+    pub(in crate::db) fn open(paths: &DbPaths, with_wal: bool) -> Result<Option<View>, DbError> {
+        View::open_as(paths, with_wal, None)
+    }
+
+    /// The same, of pages of a size that is known should the header say nothing: it may be encrypted.
+    pub(in crate::db) fn open_as(
+        paths: &DbPaths,
+        with_wal: bool,
+        page_size: Option<PageSize>,
+    ) -> Result<Option<View>, DbError> {
+        let main = match File::open(&paths.main) {
+            Ok(file) => file,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(e) => return Err(DbError::io("open", &paths.main)(e)),
+        };
+        let mut head = [0; DB_HEADER_LEN];
+        let io = || DbError::io("read", &paths.main);
+        let len = main.metadata().map_err(io())?.len();
+        let n = read_full(&main, &mut head, 0).map_err(io())?;
+        let in_file_header = (n == head.len()).then(|| DbHeader::parse(&head)).flatten();
+        let (wal, frames, wal_end, page_count_in_wal) = if with_wal {
+            read_wal(paths)?
+        } else {
+            (None, HashMap::new(), None, None)
+        };
+        let in_wal = || -> Result<Option<DbHeader>, DbError> {
+            // The first page may be in the WAL alone.
+            let (Some(wal), Some((wal_header, _)), Some(frame)) =
+                (&wal, &wal_end, frames.get(&Pgno::ONE))
+            else {
+                return Ok(None);
+            };
+            let mut head = [0; DB_HEADER_LEN];
+            let at = frame_offset(wal_header.page_size, *frame)
+                + sqlite_format::wal::WAL_FRAME_HEADER_LEN as u64;
+            read_full(wal, &mut head, at).map_err(DbError::io("read", &paths.wal))?;
+            Ok(DbHeader::parse(&head))
+        };
+        let found = match in_file_header {
+            Some(header) => Some(header),
+            None => in_wal()?,
+        };
+        let Some(header) = found.or(page_size.map(DbHeader::unreadable)) else {
+            return Ok(None);
+        };
+        let page_size = wal_end
+            .as_ref()
+            .map_or(header.page_size, |(h, _)| h.page_size);
+        // A header that promises more than the file has is damaged; the WAL's word can be true of pages that it has.
+        let in_file = u32::try_from(len.div_ceil(u64::from(page_size.get()))).unwrap_or(u32::MAX);
+        let page_count =
+            page_count_in_wal.unwrap_or_else(|| header::page_count(&header, len).min(in_file));
+        let has_page_sums = has_page_sums(&main);
+        Ok(Some(View {
+            has_page_sums,
+            page_size,
+            page_count,
+            header,
+            main,
+            wal,
+            frames,
+            wal_end,
+            has_header_in_file: in_file_header.is_some(),
+        }))
+    }
+
+    /// Returns whether the file has all pages that its header says, in full. Of a database with a
+    /// WAL that says more: the pages that the file lacks are in that.
+    pub(in crate::db) fn is_whole(&self) -> bool {
+        if self.wal_end.is_some_and(|(_, end)| end.frame_no > 0) {
+            return true;
+        }
+        let len = self.main.metadata().map_or(0, |m| m.len());
+        let said = self.header.page_count_in_header.unwrap_or(0);
+        u64::from(said) * u64::from(self.page_size.get()) <= len
+    }
+
+    /// Reads a page into `buf`, as a checkpoint writes it into the file; what is past the end of
+    /// the file is zeros.
+    pub(in crate::db) fn page(&self, pgno: Pgno, buf: &mut [u8]) -> std::io::Result<()> {
+        if let (Some(wal), Some(frame)) = (&self.wal, self.frames.get(&pgno)) {
+            let at = frame_offset(self.page_size, *frame)
+                + sqlite_format::wal::WAL_FRAME_HEADER_LEN as u64;
+            let n = read_full(wal, buf, at)?;
+            buf[n..].fill(0);
+            if self.has_page_sums {
+                page_sum::put(buf);
+            }
+            return Ok(());
+        }
+        self.page_in_file(pgno, buf)
+    }
+
+    /// Reads a page from the database file alone.
+    pub(in crate::db) fn page_in_file(&self, pgno: Pgno, buf: &mut [u8]) -> std::io::Result<()> {
+        let n = read_full(&self.main, buf, self.page_size.offset(pgno))?;
+        buf[n..].fill(0);
+        Ok(())
+    }
+
+    pub(in crate::db) fn main(&self) -> &File {
+        &self.main
+    }
+
+    /// Computes the checksum of every page. They are fewer than `page_count` where the file is cut off and no WAL
+    /// makes up for it.
+    pub(in crate::db) fn checksums(
+        &self,
+    ) -> std::io::Result<crate::db::page_checksums::PageChecksums> {
+        let (len, page_len) = (self.main.metadata()?.len(), u64::from(self.page_size.get()));
+        let in_file = match self.header.page_count_in_header {
+            Some(_) => len / page_len,
+            // By SQLite's rule a last, partial page counts then, and ends in zeros.
+            None => len.div_ceil(page_len),
+        };
+        let in_file = u32::try_from(in_file).map_or(self.page_count, |n| n.min(self.page_count));
+        let mut sums = crate::db::page_checksums::PageChecksums::scan(
+            &self.main,
+            self.page_size,
+            in_file,
+            SCAN_THREADS,
+        )?;
+        let mut buf = vec![0; self.page_size.len()];
+        if self.wal_end.is_some_and(|(_, end)| end.frame_no > 0) {
+            // A database that grew since its last checkpoint; what no frame carries is zeros.
+            for pgno in (in_file + 1..=self.page_count).filter_map(Pgno::new) {
+                self.page_in_file(pgno, &mut buf)?;
+                sums.set(pgno, page_checksum(pgno, &buf));
+            }
+        }
+        for pgno in self.frames.keys().filter(|p| p.get() <= self.page_count) {
+            self.page(*pgno, &mut buf)?;
+            sums.set(*pgno, page_checksum(*pgno, &buf));
+        }
+        Ok(sums)
+    }
+
+    /// Returns the pages that the WAL has newer than the file.
+    pub(in crate::db) fn wal_pages(&self) -> impl Iterator<Item = Pgno> + '_ {
+        self.frames.keys().copied()
+    }
+}
+
+impl crate::db::Db {
+    /// Reads the database header as of the last commit in the files. It takes no lock.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(crate) fn header_bytes(&self) -> Result<Option<Vec<u8>>, DbError> {
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(None);
+        };
+        let mut page = vec![0; view.page_size.len()];
+        view.page(Pgno::ONE, &mut page)
+            .map_err(DbError::io("read", &self.paths.main))?;
+        page.truncate(DB_HEADER_LEN);
+        Ok(DbHeader::parse(&page).map(|_| page))
+    }
+}
+
+/// Returns whether the pages of a database file have checksums of their own.
+pub(in crate::db) fn has_page_sums(main: &File) -> bool {
+    let mut head = [0; DB_HEADER_LEN];
+    let header = match read_full(main, &mut head, 0) {
+        Ok(n) if n == head.len() => DbHeader::parse(&head),
+        _ => None,
+    };
+    header.is_some_and(|header| {
+        let mut page = vec![0; header.page_size.len()];
+        header.reserved > 0
+            && read_full(main, &mut page, 0).is_ok_and(|n| n == page.len())
+            && page_sum::are_kept(&page)
+    })
+}
+
+const SCAN_THREADS: usize = 2;
+/// How much of a WAL is read at a time.
+const PIECE_LEN: usize = 8 << 20;
+
+type Wal = (
+    Option<File>,
+    HashMap<Pgno, u32>,
+    Option<(WalHeader, WalCursor)>,
+    Option<u32>,
+);
+
+/// Finds the committed frames of a WAL.
+fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
+    let none = (None, HashMap::new(), None, None);
+    let io = || DbError::io("read", &paths.wal);
+    let wal = match File::open(&paths.wal) {
+        Ok(file) => file,
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(none),
+        Err(e) => return Err(io()(e)),
+    };
+    let mut head = [0; WAL_HEADER_LEN];
+    if read_full(&wal, &mut head, 0).map_err(io())? < head.len() {
+        return Ok(none);
+    }
+    let Ok(header) = WalHeader::decode(&head) else {
+        return Ok(none);
+    };
+    let mut frames = HashMap::new();
+    let (mut end, mut page_count) = (header.start(), None);
+    // Frames whose commit has not come yet, and where they end.
+    let (mut pending, mut at) = (HashMap::new(), end);
+    let mut bytes = vec![0; PIECE_LEN];
+    loop {
+        let n = read_full(&wal, &mut bytes, at.offset(header.page_size)).map_err(io())?;
+        let mut reader = WalReader::new(header, at, &bytes[..n]);
+        while let Some(frame) = reader.next_frame() {
+            pending.insert(frame.header.pgno, frame.frame_no);
+            if frame.header.commit != 0 {
+                frames.extend(pending.drain());
+                (end, page_count) = (reader.cursor(), Some(frame.header.commit));
+            }
+        }
+        at = reader.cursor();
+        let goes_on = matches!(
+            reader.end(),
+            Some(WalEnd::Bytes | WalEnd::PartialFrame { .. })
+        );
+        if n < bytes.len() || !goes_on {
+            break; // what follows is of before the last reset
+        }
+    }
+    Ok((Some(wal), frames, Some((header, end)), page_count))
+}

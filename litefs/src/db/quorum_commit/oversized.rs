@@ -1,0 +1,294 @@
+//! WAL transactions that are too large to hold in memory, and usually too large for the log.
+//!
+//! ```text
+//! last write of the commit frame ─▶ log reset ─▶ WAL, synced ─▶ snapshots ─▶ quorum ─▶ reply
+//!                                                                  └─▶ not in time: undone
+//! ```
+//! Other nodes get such a transaction as a snapshot, which is read from the files. So the commit
+//! frame of a pending commit is in the WAL before other nodes have the transaction. Readers follow
+//! the wal-index and do not see it. Recovery does see it, and does not know its outcome.
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::FileExt;
+
+use ltx::{PageSize, Pgno, Pos, page_checksum};
+use sqlite_format::page_sum;
+use sqlite_format::wal::{
+    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset,
+};
+
+use super::pending::within;
+use crate::base::disk::crash_point;
+use crate::base::files::read_full;
+use crate::db::capture::full_scan::MAX_RANGE_LEN;
+use crate::db::capture::wal::{Commit, READ_LEN, Scan, Step};
+use crate::db::log::WalCursor;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::{Db, DbError, Inner, role_steps};
+
+/// Where a frame's header has its salts.
+const SALTS_OFFSET: u64 = 8;
+
+/// A commit that is in the WAL before others have it, and what was before it.
+#[derive(Debug)]
+pub(in crate::db) struct Ahead {
+    /// Where the database is with it.
+    pub(in crate::db) end: Pos,
+    /// At which byte of the WAL its commit frame is, and which salts that has.
+    commit_frame: u64,
+    salts: [u32; 2],
+    before: Pos,
+    checksums: PageChecksums,
+    page_size: PageSize,
+    page_count: u32,
+    cursor: Option<WalCursor>,
+}
+
+/// The frames of a WAL, with what a program is about to write there.
+pub(in crate::db) struct Frames<'a> {
+    pub(in crate::db) wal: &'a File,
+    /// From which byte on, and what.
+    pub(in crate::db) coming: (u64, &'a [u8]),
+}
+
+impl Frames<'_> {
+    /// Reads as much as there is, or will be.
+    pub(in crate::db) fn read(&self, buf: &mut [u8], at: u64) -> std::io::Result<usize> {
+        let there = read_full(self.wal, buf, at)?;
+        buf[there..].fill(0);
+        let (offset, data) = self.coming;
+        let begin = offset.max(at);
+        let end = (offset + data.len() as u64).min(at + buf.len() as u64);
+        if begin >= end {
+            return Ok(there);
+        }
+        let (into, until) = (within(begin - at), within(end - at));
+        buf[into..until].copy_from_slice(&data[within(begin - offset)..within(end - offset)]);
+        Ok(there.max(until))
+    }
+}
+
+impl Db {
+    /// Captures a transaction that is too large to be held in memory.
+    pub(in crate::db) fn read_large(
+        &self,
+        inner: &mut Inner,
+        wal: &File,
+        mut scan: Scan<'_>,
+    ) -> Result<Step, DbError> {
+        let coming = (0, &[][..]);
+        let frames = Frames { wal, coming };
+        self.scan_large(&frames, &mut scan, None)?;
+        match scan.commit {
+            Some(commit) => self.commit_large(inner, &frames, &scan, &commit),
+            None => Ok(Step::Done), // under way, or rolled back
+        }
+    }
+
+    /// Walks on piece by piece, up to the first commit or to a certain frame.
+    fn scan_large(
+        &self,
+        frames: &Frames<'_>,
+        scan: &mut Scan<'_>,
+        until: Option<u32>,
+    ) -> Result<(), DbError> {
+        let page_size = scan.header.page_size;
+        let frame_len = FRAME_HEADER_LEN + page_size.len();
+        let mut piece = vec![0; READ_LEN.next_multiple_of(frame_len)];
+        while until.is_some() || scan.commit.is_none() {
+            let seen = u32::try_from(scan.pgnos.len()).unwrap_or(u32::MAX);
+            let seen = scan.start.frame_no.saturating_add(seen);
+            let left = until
+                .or(scan.last)
+                .map_or(usize::MAX, |last| last.saturating_sub(seen) as usize);
+            let wanted = piece.len().min(left.saturating_mul(frame_len));
+            let n = frames
+                .read(&mut piece[..wanted], frame_offset(page_size, seen + 1))
+                .map_err(DbError::io("read", &self.paths.wal))?;
+            let whole = n - n % frame_len;
+            if !scan.take(&piece[..whole], frame_len) || whole < piece.len() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Of each page the last frame is looked up; if the pages are too many for a range as well, the log begins anew at the state after them.
+    fn commit_large(
+        &self,
+        inner: &mut Inner,
+        frames: &Frames<'_>,
+        scan: &Scan<'_>,
+        commit: &Commit,
+    ) -> Result<Step, DbError> {
+        let page_size = scan.header.page_size;
+        let latest: BTreeMap<Pgno, u32> = scan.pgnos[..commit.frame_count]
+            .iter()
+            .copied()
+            .zip(scan.start.frame_no + 1..)
+            .filter(|(p, _)| p.get() <= commit.page_count && *p != page_size.lock_pgno())
+            .collect();
+        let has_page_sums = self.has_page_sums(inner);
+        let read = |frame_no: u32, page: &mut [u8]| {
+            let at = frame_offset(page_size, frame_no) + FRAME_HEADER_LEN as u64;
+            (frames.read(page, at)).map_err(DbError::io("read", &self.paths.wal))?;
+            if has_page_sums {
+                page_sum::put(page);
+            }
+            Ok::<(), DbError>(())
+        };
+        if latest.len() * page_size.len() <= MAX_RANGE_LEN {
+            let mut bytes = vec![0; latest.len() * page_size.len()];
+            for (frame_no, page) in latest.values().zip(bytes.chunks_exact_mut(page_size.len())) {
+                read(*frame_no, page)?;
+            }
+            let pages = latest.keys().copied();
+            let pages = pages.zip(bytes.chunks_exact(page_size.len())).collect();
+            return self.commit_pages(inner, page_size, commit, pages);
+        }
+        let (mut sums, known) = if inner.page_size == Some(page_size) {
+            (inner.checksums.clone(), inner.page_count)
+        } else {
+            (PageChecksums::new(page_size), 0)
+        };
+        sums.truncate(commit.page_count);
+        let mut page = vec![0; page_size.len()];
+        let grown = (known + 1..=commit.page_count).filter_map(Pgno::new);
+        let grown = grown.filter(|p| *p != page_size.lock_pgno() && !latest.contains_key(p));
+        let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
+        for pgno in grown {
+            let n = read_full(&main, &mut page, page_size.offset(pgno))
+                .map_err(DbError::io("read", &self.paths.main))?;
+            page[n..].fill(0);
+            sums.set(pgno, page_checksum(pgno, &page));
+        }
+        for (pgno, frame_no) in &latest {
+            read(*frame_no, &mut page)?;
+            sums.set(*pgno, page_checksum(*pgno, &page));
+        }
+        let cursor = Some(commit.cursor);
+        self.restart_at(inner, sums, page_size, commit.page_count, cursor)?;
+        Ok(Step::More)
+    }
+
+    /// As [`hold_commit`](Db::hold_commit), of one that ends with frame `last`, which is completed by `data` at a byte of the WAL.
+    pub(in crate::db) fn hold_large(
+        &self,
+        inner: &mut Inner,
+        wal: &File,
+        mut scan: Scan<'_>,
+        last: u32,
+        (offset, data): (u64, &[u8]),
+    ) -> Result<Option<Pos>, DbError> {
+        if self.is_borrowed() {
+            return Err(self.not_on_loan("is too large"));
+        }
+        if !self.node.is_primary() {
+            return Err(DbError::Locked {
+                what: "this node is no longer the primary: the database",
+                path: self.paths.main.clone(),
+            });
+        }
+        let coming = (offset, data);
+        let frames = Frames { wal, coming };
+        self.scan_large(&frames, &mut scan, Some(last))?;
+        let Some(commit) = scan.commit.filter(|c| c.cursor.frame_no == last) else {
+            return Ok(None); // the checksums are written anew after this
+        };
+        if scan.ends_unsigned {
+            return Err(DbError::Corrupt {
+                what: format!(
+                    "a transaction of more than {} MiB in which a savepoint was rolled back cannot wait for other nodes with this version of \
+                     SQLite, which leaves it without checksums: commit it in parts",
+                    MAX_RANGE_LEN >> 20
+                ),
+                path: self.paths.wal.clone(),
+            });
+        }
+        let page_size = scan.header.page_size;
+        let ahead = Ahead {
+            end: inner.pos,
+            commit_frame: frame_offset(page_size, last),
+            salts: [commit.cursor.salt1, commit.cursor.salt2],
+            before: inner.pos,
+            checksums: inner.checksums.clone(),
+            page_size: inner.page_size.unwrap_or(page_size),
+            page_count: inner.page_count,
+            cursor: inner.cursor,
+        };
+        let before = inner.pos;
+        // The log is about to let go of what was acknowledged before, which the files may have without a sync.
+        self.sync_files()?;
+        self.commit_large(inner, &frames, &scan, &commit)?;
+        crash_point(role_steps::LARGE_LOGGED);
+        self.expect_to_be_shown(inner, commit.cursor, before);
+        let end = inner.pos;
+        inner.ahead = Some(Ahead { end, ..ahead });
+        // No log has it, by which it would be there after a power cut.
+        let written = (OpenOptions::new().write(true).open(&self.paths.wal))
+            .and_then(|wal| wal.write_all_at(data, offset))
+            .map_err(DbError::io("write", &self.paths.wal))
+            .and_then(|()| self.sync_files());
+        if let Err(error) = written {
+            self.doubt_unseen(inner);
+            return Err(error);
+        }
+        crash_point(role_steps::LARGE_WRITTEN);
+        Ok(Some(before))
+    }
+
+    /// Takes the last commit, which is in doubt, out of the WAL if it was there before others had it: its program rolls it back, or is gone.
+    /// If the log does not have it either, the database is what it was, which is a transaction of its own.
+    pub(in crate::db) fn take_back(&self, inner: &mut Inner) {
+        let ahead = inner.ahead.take();
+        let Some(ahead) = ahead.filter(|ahead| ahead.end == inner.pos) else {
+            return;
+        };
+        match self.invalidate_frame(&ahead) {
+            Ok(true) => {}
+            Ok(false) => {
+                // Another program has found it, and put it into the file.
+                inner.trouble = Some("the WAL of a commit in doubt was replaced".into());
+                return;
+            }
+            Err(error) => tracing::error!(
+                db = %self.name, %error,
+                "a refused commit stays in the WAL: it may reappear after a crash"
+            ),
+        }
+        if self.log.base() <= ahead.before.txid {
+            return;
+        }
+        crash_point(role_steps::LARGE_TAKEN_BACK);
+        let Ahead {
+            checksums,
+            page_size,
+            page_count,
+            cursor,
+            ..
+        } = ahead;
+        if let Err(error) = self.restart_at(inner, checksums, page_size, page_count, cursor) {
+            tracing::error!(db = %self.name, error = crate::base::chain(&error), "cannot undo a refused commit: all pages will be compared");
+            inner.trouble = Some("a commit was taken back".into());
+        }
+    }
+
+    /// Makes a commit frame one of another WAL, if it is there. The file keeps its length, which programs may have asked for.
+    fn invalidate_frame(&self, ahead: &Ahead) -> std::io::Result<bool> {
+        let at = ahead.commit_frame + SALTS_OFFSET;
+        let mut how = OpenOptions::new();
+        let wal = how.read(true).write(true).open(&self.paths.wal)?;
+        let (mut head, mut salts) = ([0; WAL_HEADER_LEN], [0; 8]);
+        wal.read_exact_at(&mut head, 0)?;
+        wal.read_exact_at(&mut salts, at)?;
+        let wanted = ahead.salts.map(u32::to_be_bytes).concat();
+        let of_wal = WalHeader::decode(&head).map(|header| [header.salts.0, header.salts.1]);
+        if salts[..] != wanted[..] || of_wal.ok() != Some(ahead.salts) {
+            return Ok(false);
+        }
+        wal.write_all_at(&salts.map(|byte| !byte), at)?;
+        wal.sync_data()?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,488 @@
+//! Pending commits: litefs holds the write that makes a commit valid until other nodes have it.
+//!
+//! ```text
+//! the write that completes a commit frame ─▶ logged, sent ─┬─▶ quorum: written to the WAL, reply
+//!                                                          └─▶ not in time: EIO, in doubt
+//! ```
+//! A frame counts once its header and page are there and the running checksum fits. SQLite
+//! (`walFrames`) writes a header, then its page. If it changed pages of the transaction in place,
+//! it rewrites the headers at the end, that of the commit last. Up to 3.50.1 it leaves a commit
+//! without checksums after a savepoint was rolled back. Such a commit counts if no frame before it
+//! has to be rewritten.
+//!
+//! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
+//! [`Db::revoke_writes`] makes it an unconfirmed commit (`hidden`), and the cluster decides about it.
+//! A node that ends before that keeps the commit at its next start.
+//!
+//! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
+//! can fail on a full disk. Its program can also end before the wal-index shows the commit. The
+//! next program would then overwrite it, or remove the WAL.
+//!
+//! INV-HELD-3: a commit is held once, at the write that completes it, whatever the file had there
+//! before. An earlier round of the WAL may have left the same page at the same place. So a header
+//! completes a frame only where SQLite rewrites headers. Otherwise litefs spoils the old page, and
+//! the write of the new page completes the frame.
+
+use std::fs::{File, Metadata};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use ltx::Pos;
+use sqlite_format::wal::{
+    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader,
+    WalHeader, frame_offset,
+};
+use sqlite_format::wal_index::WalIndexHeader;
+
+use super::oversized::Frames;
+use crate::base::files::read_full;
+use crate::db::capture::full_scan::MAX_RANGE_LEN;
+use crate::db::capture::live_index::LiveHeader;
+use crate::db::capture::wal::{Scan, is_unsigned, start_in};
+use crate::db::log::{ReadAfter, WalCursor};
+use crate::db::range::LtxRange;
+use crate::db::replica::apply::Merged;
+use crate::db::{Db, DbError, Inner, Unseen};
+
+/// Returns whether an open file is the one that has a name now.
+pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
+    let id = |m: Metadata| (m.dev(), m.ino());
+    file.metadata().map(id).ok() == path.metadata().map(id).ok()
+}
+
+impl Unseen {
+    /// Returns whether a wal-index shows this commit.
+    pub(in crate::db) fn is_shown_by(&self, index: &WalIndexHeader) -> bool {
+        // SQLite resets a WAL once all of it was shown, and then counts up in the first salt.
+        let resets = index.salts.0.wrapping_sub(self.salts.0);
+        (1..=MAX_RESETS).contains(&resets)
+            || index.mx_frame >= self.frame_no && (index.salts.0, index.salts.1) == self.salts
+    }
+}
+
+impl Db {
+    /// Looks at what a program is about to write to the WAL. If that completes a commit, logs the transaction and returns
+    /// where the database was before it: the bytes may be written once a quorum has what follows.
+    ///
+    /// # Errors
+    /// Disk, log; or one commit is in doubt. The write must then fail.
+    pub fn hold_commit(
+        &self,
+        wal: &File,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<Option<Pos>, DbError> {
+        // Of a database that was removed while its program had it open: nobody else reads what it writes.
+        let is_gone = || !is_same_file(wal, &self.paths.wal);
+        let mut inner = self.lock();
+        self.check_not_in_doubt(&inner)?;
+        if !self.is_writable() {
+            return Err(DbError::Locked {
+                what: "this node is no longer the primary: the database",
+                path: self.paths.main.clone(),
+            });
+        }
+        if self.is_in_place_of_unseen(&inner, wal, offset, data)? && !is_gone() {
+            self.doubt_unseen(&mut inner);
+            tracing::warn!(
+                db = %self.name,
+                "a program ended while its commit waited for others: the commit is in doubt, and the next transaction gets an I/O error"
+            );
+            self.check_not_in_doubt(&inner)?;
+        }
+        let Some(frame) = self.completed_by(wal, offset, data)? else {
+            return Ok(None);
+        };
+        if is_gone() {
+            return Ok(None);
+        }
+        if self.paths.main.metadata().map_or(0, |m| m.len()) == 0 {
+            // No SQLite writes a WAL before its database: files are copied in, one after the other.
+            return Ok(None);
+        }
+        self.begin_round(&mut inner, wal, &frame.header)?;
+        let before = inner.pos;
+        let mut start = start_in(&frame.header, inner.cursor);
+        if frame.no <= start.frame_no {
+            return Ok(None); // an old frame, written again
+        }
+        let page_size = frame.header.page_size;
+        let frame_len = FRAME_HEADER_LEN + page_size.len();
+        if let Some(page) = frame.comes_next {
+            spoil(wal, page).map_err(DbError::io("write", &self.paths.wal))?;
+            return Ok(None);
+        }
+        let coming = (offset, data);
+        let frames_there = Frames { wal, coming };
+        if (start.checksum1, start.checksum2) == UNSIGNED {
+            let sum = self.checksum_of_start(&frames_there, &frame.header, start.frame_no)?;
+            (start.checksum1, start.checksum2) = (sum.0, sum.1);
+        }
+        let len = (frame.no - start.frame_no) as usize * frame_len;
+        let mut scan = Scan::new(&frame.header, start, None);
+        scan.ends_unsigned = frame.is_unsigned;
+        if len > MAX_RANGE_LEN {
+            return self.hold_large(&mut inner, wal, scan, frame.no, (offset, data));
+        }
+        let mut frames = vec![0; len];
+        let at = frame_offset(page_size, start.frame_no + 1);
+        (frames_there.read(&mut frames, at)).map_err(DbError::io("read", &self.paths.wal))?;
+        scan.take(&frames, frame_len);
+        let Some(mut commit) = scan.commit.filter(|c| c.cursor.frame_no == frame.no) else {
+            return Ok(None); // the checksums are written anew after this
+        };
+        if self.is_borrowed() && commit.tx_count > 1 {
+            // Of programs whose writes the kernel serves: theirs are committed already.
+            let captured = inner.cursor;
+            self.capture_wal_locked(&mut inner)?;
+            if inner.cursor == captured {
+                return Err(self.not_on_loan("follows one that is not captured"));
+            }
+            drop(inner);
+            return self.hold_commit(wal, offset, data);
+        }
+        commit.is_held = self.is_borrowed();
+        self.commit_frames(
+            &mut inner,
+            &frames,
+            frame_len,
+            page_size,
+            &commit,
+            &scan.pgnos,
+        )?;
+        if !commit.is_held {
+            self.expect_to_be_shown(&mut inner, commit.cursor, before);
+        }
+        Ok(Some(before))
+    }
+
+    /// Notes that a program is about to show a commit to others.
+    pub(in crate::db) fn expect_to_be_shown(
+        &self,
+        inner: &mut Inner,
+        commit: WalCursor,
+        before: Pos,
+    ) {
+        let salts = (commit.salt1, commit.salt2);
+        // One in several steps begins where the first did.
+        let earlier = inner
+            .unseen
+            .filter(|earlier| earlier.salts == salts && !self.is_shown(*earlier));
+        inner.index_change = None;
+        inner.unseen = Some(Unseen {
+            frame_no: commit.frame_no,
+            salts,
+            before: earlier.map_or(before, |earlier| earlier.before),
+        });
+        match (earlier, &mut inner.ahead) {
+            (Some(_), Some(ahead)) => ahead.end = inner.pos,
+            _ => inner.ahead = None,
+        }
+    }
+
+    /// Returns whether a transaction that begins now sees a commit.
+    fn is_shown(&self, unseen: Unseen) -> bool {
+        match self.live_header() {
+            Ok(LiveHeader::Absent) => true,
+            Ok(LiveHeader::Valid(index)) => unseen.is_shown_by(&index),
+            Ok(LiveHeader::Invalid) | Err(_) => false,
+        }
+    }
+
+    /// Returns whether a write, whose program has SQLite's lock for it, takes the place of a commit that was never shown.
+    fn is_in_place_of_unseen(
+        &self,
+        inner: &Inner,
+        wal: &File,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<bool, DbError> {
+        let (Some(unseen), Some(page_size)) = (inner.unseen, inner.page_size) else {
+            return Ok(false);
+        };
+        if offset < WAL_HEADER_LEN as u64 {
+            // The WAL begins anew. Had the commit been shown, a checkpoint would have found that.
+            return Ok(self.trusts_index());
+        }
+        if offset >= frame_offset(page_size, unseen.frame_no + 1) {
+            return Ok(false);
+        }
+        let io = || DbError::io("read", &self.paths.wal);
+        let mut head = [0; WAL_HEADER_LEN];
+        let n = read_full(wal, &mut head, 0).map_err(io())?;
+        let is_same_wal = n == head.len()
+            && WalHeader::decode(&head).is_ok_and(|h| (h.salts.0, h.salts.1) == unseen.salts);
+        if !is_same_wal {
+            return Ok(false);
+        }
+        let mut there = vec![0; data.len()];
+        read_full(wal, &mut there, offset).map_err(io())?;
+        // Its own program may yet write the headers anew. Another one writes its pages, too.
+        Ok(data != there && !is_same_but_for_checksum(&there, data))
+    }
+
+    /// Leaves in doubt what was never shown, if there is something: nobody is about to show it.
+    pub(in crate::db) fn doubt_unseen(&self, inner: &mut Inner) {
+        if let Some(unseen) = inner.unseen.take() {
+            inner.in_doubt.get_or_insert(unseen.before);
+            self.take_back(inner);
+            self.node.role.has_doubts.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns the commit frame that a write makes whole, as far as that frame alone can tell.
+    fn completed_by(
+        &self,
+        wal: &File,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<Option<Completed>, DbError> {
+        let io = || DbError::io("read", &self.paths.wal);
+        let mut head = [0; WAL_HEADER_LEN];
+        if offset < WAL_HEADER_LEN as u64
+            || read_full(wal, &mut head, 0).map_err(io())? < head.len()
+        {
+            return Ok(None);
+        }
+        let Ok(header) = WalHeader::decode(&head) else {
+            return Ok(None);
+        };
+        let frame_len = (FRAME_HEADER_LEN + header.page_size.len()) as u64;
+        // A write may span frames; the last one it touches is the one that can be completed.
+        let end = offset + data.len() as u64;
+        let no = (end - 1 - WAL_HEADER_LEN as u64) / frame_len + 1;
+        let Ok(no) = u32::try_from(no) else {
+            return Ok(None);
+        };
+        let at = frame_offset(header.page_size, no);
+        let coming = (offset, data);
+        let frames = Frames { wal, coming };
+        let mut frame = vec![0; within(frame_len)];
+        if frames.read(&mut frame, at).map_err(io())? < frame.len() {
+            return Ok(None); // its page comes next
+        }
+        let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
+            return Ok(None);
+        };
+        let is_unsigned = is_unsigned(&head);
+        let reaches_end = end == at + frame_len;
+        if head.commit == 0 || !is_unsigned && head.salts != header.salts {
+            return Ok(None);
+        }
+        let mut completed = Completed {
+            no,
+            header,
+            is_unsigned,
+            comes_next: None,
+        };
+        if is_unsigned {
+            return Ok(reaches_end.then_some(completed));
+        }
+        let Some(before) = self.checksum_before(&frames, &header, no)? else {
+            return Ok(reaches_end.then_some(completed)); // by its place alone
+        };
+        let sum: WalChecksum = before
+            .update(header.order, &frame[..8])
+            .update(header.order, &frame[FRAME_HEADER_LEN..]);
+        if sum != head.checksum {
+            return Ok(None);
+        }
+        if offset == at && data.len() == FRAME_HEADER_LEN {
+            let mut there = [0; FRAME_HEADER_LEN];
+            read_full(wal, &mut there, at).map_err(io())?;
+            // Its page comes next, but where headers are written anew.
+            completed.comes_next = (!is_signed_by(&there, data)).then_some(end);
+        }
+        Ok(Some(completed))
+    }
+
+    /// Returns with what the checksum of a frame begins. Nothing if the frame before has none: only
+    /// its programs know then.
+    pub(in crate::db) fn checksum_before(
+        &self,
+        frames: &Frames<'_>,
+        wal: &WalHeader,
+        frame_no: u32,
+    ) -> Result<Option<WalChecksum>, DbError> {
+        if frame_no == 1 {
+            return Ok(Some(wal.checksum()));
+        }
+        let mut before = [0; FRAME_HEADER_LEN];
+        let at = frame_offset(wal.page_size, frame_no - 1);
+        (frames.read(&mut before, at)).map_err(DbError::io("read", &self.paths.wal))?;
+        let head = WalFrameHeader::decode(&before).filter(|head| !is_unsigned(head));
+        Ok(head.map(|head| head.checksum))
+    }
+
+    /// Returns with what the checksum begins after a commit that had none when it was captured.
+    fn checksum_of_start(
+        &self,
+        frames: &Frames<'_>,
+        wal: &WalHeader,
+        frame_no: u32,
+    ) -> Result<WalChecksum, DbError> {
+        if let Some(sum) = self.checksum_before(frames, wal, frame_no + 1)? {
+            return Ok(sum);
+        }
+        // The next frame has been made from it.
+        let mut frame = vec![0; FRAME_HEADER_LEN + wal.page_size.len()];
+        let at = frame_offset(wal.page_size, frame_no + 1);
+        (frames.read(&mut frame, at)).map_err(DbError::io("read", &self.paths.wal))?;
+        let head = frame.first_chunk().and_then(WalFrameHeader::decode);
+        Ok(head.map_or_else(WalChecksum::default, |head| {
+            head.checksum
+                .before(wal.order, &frame[FRAME_HEADER_LEN..])
+                .before(wal.order, &frame[..8])
+        }))
+    }
+
+    /// Learns that a transaction that is logged did not get its quorum in time. `before` is where the database was.
+    pub fn leave_in_doubt(&self, before: Pos) {
+        let mut inner = self.lock();
+        let cursor = inner.cursor;
+        let is_last = |unseen: &Unseen| {
+            cursor.is_some_and(|c| {
+                (c.frame_no, (c.salt1, c.salt2)) == (unseen.frame_no, unseen.salts)
+            })
+        };
+        // One in several steps began before the last of them.
+        let before = (inner.unseen.take().filter(is_last)).map_or(before, |unseen| unseen.before);
+        inner.in_doubt.get_or_insert(before);
+        self.take_back(&mut inner);
+        if let Err(error) = self.undo_in_file() {
+            tracing::error!(db = %self.name, error = crate::base::chain(&error), "undo a transaction in doubt; its program will");
+        }
+        self.node.role.has_doubts.store(true, Ordering::Release);
+    }
+
+    /// Notes that a commit is logged, and about to be written by its program. `before` is where the database was before it.
+    pub fn hold_until_written(&self, before: Pos) {
+        *self.unwritten.lock() = Some(before);
+    }
+
+    /// Learns that what was about to be written is.
+    pub fn was_written(&self) {
+        if self.written().is_some() && !self.is_index_open() {
+            // No wal-index has to show it: who opens the database next finds it by its frames.
+            let mut inner = self.lock();
+            (inner.unseen, inner.ahead) = (None, None);
+        }
+    }
+
+    /// Learns that what was about to be written is, or will not be. Returns where the database was before it, if that was a
+    /// commit.
+    pub fn written(&self) -> Option<Pos> {
+        self.unwritten.lock().take()
+    }
+
+    /// Returns whether programs here see the last transaction that is logged. Other nodes may show
+    /// one already that this node, its primary, holds until a quorum has it, or held when its
+    /// tenure ended. Does not wait for a capture: while there is one, it is not plain, and the
+    /// answer is no. Without passthrough it may use the mount.
+    #[must_use]
+    pub fn is_last_seen(&self) -> bool {
+        let unseen = {
+            let Some(inner) = self.inner.try_lock() else {
+                return false;
+            };
+            if inner.in_doubt.is_some() || inner.hidden.is_some() && self.node.is_primary() {
+                return false;
+            }
+            inner.unseen
+        };
+        // Its program shows it once the write has returned, and a sync where it asks for one.
+        unseen.is_none_or(|unseen| self.is_shown(unseen))
+    }
+
+    /// Returns whether a logged transaction waits for the cluster's word.
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        self.lock().in_doubt.is_some()
+    }
+
+    /// Tells the next start that the log is right, if a commit is in doubt. Without the WAL, that
+    /// start could take the files for newer, and undo a commit that other nodes show (INV-HELD-1).
+    pub(in crate::db) fn mark_if_in_doubt(&self) -> Result<(), DbError> {
+        let inner = self.lock();
+        inner.in_doubt.map_or(Ok(()), |_| self.begin_healing())
+    }
+
+    pub(in crate::db) fn check_not_in_doubt(&self, inner: &Inner) -> Result<(), DbError> {
+        match inner.in_doubt {
+            None => Ok(()),
+            Some(_) => Err(DbError::Locked {
+                what: "a commit is in doubt, because no quorum answered: the database",
+                path: self.paths.main.clone(),
+            }),
+        }
+    }
+
+    /// Reads back what is in doubt, for the files.
+    pub(in crate::db) fn doubtful(&self, inner: &Inner) -> Result<Option<Merged>, DbError> {
+        let Some(before) = inner.in_doubt else {
+            return Ok(None);
+        };
+        let (mut records, mut after) = (Vec::new(), before.txid);
+        // One read ends where a segment does.
+        while after < inner.pos.txid {
+            let read = self.log.read_after(after, MAX_RANGE_LEN);
+            let ReadAfter::Records(more) = read.map_err(self.log_error())? else {
+                return Ok(None);
+            };
+            let Some(last) = more.last() else {
+                return Ok(None);
+            };
+            after = last.meta.max_txid;
+            records.extend(more.into_iter().map(|r| LtxRange {
+                meta: crate::db::record_from_log(&r.meta),
+                ltx: r.ltx,
+            }));
+        }
+        Merged::of(self, &records)
+    }
+}
+
+/// A distance within a buffer.
+pub(in crate::db) fn within(distance: u64) -> usize {
+    usize::try_from(distance).unwrap_or(usize::MAX)
+}
+
+/// Returns whether a write is the header of the same page as before, with a checksum of its own.
+fn is_same_but_for_checksum(there: &[u8], data: &[u8]) -> bool {
+    let head = |bytes: &[u8]| bytes.first_chunk().and_then(WalFrameHeader::decode);
+    data.len() == FRAME_HEADER_LEN
+        && (head(there).zip(head(data)))
+            .is_some_and(|(old, new)| (old.pgno, old.commit) == (new.pgno, new.commit))
+}
+
+/// Returns whether a write gives a frame its checksum that was written without one.
+fn is_signed_by(there: &[u8], data: &[u8]) -> bool {
+    let old = there.first_chunk().and_then(WalFrameHeader::decode);
+    old.is_some_and(|old| is_unsigned(&old)) && is_same_but_for_checksum(there, data)
+}
+
+/// Changes a byte of a page that an earlier round of the WAL left behind, and that is about to be
+/// written.
+fn spoil(wal: &File, at: u64) -> std::io::Result<()> {
+    let mut byte = [0];
+    wal.read_exact_at(&mut byte, at)?;
+    wal.write_all_at(&[!byte[0]], at)
+}
+
+/// A commit frame that is whole.
+struct Completed {
+    no: u32,
+    header: WalHeader,
+    /// It has no checksum, and may get one yet.
+    is_unsigned: bool,
+    /// It is whole by the page that an earlier round of the WAL left there. Its program writes the
+    /// page next, from this byte on.
+    comes_next: Option<u64>,
+}
+
+/// A WAL that was removed begins with random salts, and so does the first one of a database.
+const MAX_RESETS: u32 = 1 << 12;
+
+/// The checksum of a frame that has none.
+pub(in crate::db) const UNSIGNED: (u32, u32) = (0, 0);

@@ -1,0 +1,414 @@
+//! The unconfirmed commit: a replica logs it, and hides it until a majority has it (adr/0012).
+//!
+//! ```text
+//! record ─▶ log, synced ─▶ ack ─▶ primary counts ─▶ next record, or `Decided` ─▶ files, readers
+//!                                              └─▶ another history: the log drops the commit
+//! ```
+//! Invariants:
+//! - INV-HIDE-1: no part of an unconfirmed commit is in the files. Readers, page checksums and the
+//!   position show the state before it. Only the log is ahead.
+//! - INV-HIDE-2: the commit becomes visible once a majority of the voters has it on disk. The
+//!   primary confirms this explicitly, or by sending the next record. A node that becomes the
+//!   primary hides the commit until it can confirm it itself.
+//! - INV-HIDE-3: a node includes its unconfirmed commit when it acknowledges, and when it reports
+//!   to the winner of an election.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ltx::{Checksum, Pgno, Pos, page_checksum};
+
+use crate::db::diverged::{Losing, Reason};
+use crate::db::log::{Older, RecordMeta};
+use crate::db::page_checksums::PageChecksums;
+use crate::db::range::LtxRange;
+use crate::db::replica::apply::Merged;
+use crate::db::replica::wal_writer::ReplicaWal;
+use crate::db::{Db, DbError, Inner};
+
+/// How long after a start programs wait for a database whose last commit is hidden, before they see it without that.
+const PATIENCE_AT_START: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(2);
+
+/// A commit that is logged and that readers do not see.
+#[derive(Debug)]
+pub(in crate::db) struct Hidden {
+    /// Where the database is with it.
+    pub(in crate::db) end: Pos,
+    timestamp_ms: i64,
+    merged: Merged,
+    sums: Vec<(Pgno, Checksum)>,
+}
+
+impl Hidden {
+    pub(in crate::db) fn new(end: Pos, timestamp_ms: i64, merged: Merged) -> Hidden {
+        Hidden {
+            end,
+            timestamp_ms,
+            sums: merged.sums(),
+            merged,
+        }
+    }
+}
+
+impl Db {
+    /// Returns where the database is with a commit that readers do not see yet, if there is one.
+    #[must_use]
+    pub fn unconfirmed_pos(&self) -> Option<Pos> {
+        self.published().hidden
+    }
+
+    /// Returns where the database is with all that it has, also what readers do not see yet.
+    #[must_use]
+    pub fn logged_pos(&self) -> Pos {
+        let published = self.published();
+        published.hidden.unwrap_or(published.pos)
+    }
+
+    /// Makes room for records: shows what is hidden if they follow it, and lets go of it if they take its place.
+    pub(in crate::db) fn meet_hidden(
+        &self,
+        inner: &mut Inner,
+        records: &[LtxRange],
+        sender_epoch: u64,
+        hides_last: bool,
+    ) -> Result<(), DbError> {
+        let (Some(hidden), Some(first), Some(last)) = (
+            inner.hidden.as_ref().map(|hidden| hidden.end),
+            records.first().map(|record| &record.meta),
+            records.last().map(|record| record.meta.post_pos()),
+        ) else {
+            return Ok(());
+        };
+        if last == hidden && hides_last {
+            return Ok(()); // it is sent again
+        }
+        let is_among = records.iter().any(|r| r.meta.post_pos() == hidden);
+        if is_among || first.pre_pos() == hidden {
+            return self.show_hidden(inner);
+        }
+        let is_spanned = |r: &LtxRange| {
+            (r.meta.min_txid..r.meta.max_txid).contains(&hidden.txid)
+                && r.meta.max_txid > r.meta.min_txid
+        };
+        if records.iter().any(is_spanned) {
+            // Whether it is in there only a page copy can tell.
+            return Err(DbError::PosMismatch {
+                have: inner.pos,
+                want: first.pre_pos(),
+            });
+        }
+        match first.pre_pos() == inner.pos {
+            true => self.let_go_of_hidden(inner, Some((sender_epoch, last))),
+            false => Ok(()), // they do not fit, which is found next
+        }
+    }
+
+    /// Logs a record that follows the position, and leaves readers where they are. What cannot be hidden is applied: another page
+    /// size, for one, or a database that is removed.
+    pub(in crate::db) fn hide(
+        &self,
+        inner: &mut Inner,
+        record: &LtxRange,
+        sender_epoch: u64,
+        sync: bool,
+    ) -> Result<Pos, DbError> {
+        let (end, begin) = (record.meta.post_pos(), record.meta.pre_pos());
+        let is_hidden = inner.hidden.as_ref().is_some_and(|h| h.end == end);
+        if !is_hidden {
+            let logged = self.log.end_pos();
+            let is_other_size = inner.page_count > 0
+                && inner.page_size.map(ltx::PageSize::get) != Some(record.meta.page_size);
+            if begin != inner.pos
+                || record.meta.commit == 0
+                || inner.trouble.is_some()
+                || is_other_size
+                || ![inner.pos, end].contains(&logged)
+            {
+                let record = std::slice::from_ref(record);
+                return self.apply_locked(inner, record, sender_epoch, sync);
+            }
+            let Some(merged) = Merged::of(self, std::slice::from_ref(record))? else {
+                return Ok(inner.pos);
+            };
+            let hidden = Hidden::new(end, record.meta.timestamp_ms, merged);
+            let total = (inner.checksums).total_after(hidden.merged.page_count, &hidden.sums);
+            if total != end.post_apply_checksum {
+                let (have, want) = (inner.pos, begin);
+                return Err(DbError::PosMismatch { have, want });
+            }
+            self.note_hiding(true)?;
+            if logged != end {
+                self.append_records(std::slice::from_ref(record))?;
+            }
+            inner.hidden = Some(hidden);
+            self.note_hidden(inner);
+        }
+        if sync {
+            self.log.sync().map_err(self.log_error())?;
+            *self.durable.lock() = end;
+        }
+        Ok(inner.pos)
+    }
+
+    /// Lets readers see what is hidden: a majority has it.
+    ///
+    /// # Errors
+    /// Disk; it is hidden still, and the same can be tried again.
+    pub(in crate::db) fn show_hidden(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some(hidden) = inner.hidden.take() else {
+            return Ok(());
+        };
+        if self.log.end_pos() != hidden.end {
+            self.note_hidden(inner); // the log lost it
+            return Ok(());
+        }
+        let sums = hidden.sums.clone();
+        let shown = self.install(inner, &hidden.merged, sums, hidden.end, hidden.timestamp_ms);
+        if shown.is_err() {
+            // On a full disk: it stays as it was, and is tried again.
+            inner.hidden = Some(hidden);
+        }
+        shown
+    }
+
+    /// Hears whether a commit took place, from the primary of a tenure if this node is not that: if it is hidden here, it is shown, or
+    /// let go of.
+    ///
+    /// # Errors
+    /// Disk, log.
+    pub fn decided(
+        &self,
+        hidden: Pos,
+        took_place: bool,
+        winner: Option<u64>,
+    ) -> Result<(), DbError> {
+        let mut inner = self.lock();
+        if inner.hidden.as_ref().map(|hidden| hidden.end) != Some(hidden) {
+            return Ok(()); // something followed it, or took its place
+        }
+        match took_place {
+            true => self.show_hidden(&mut inner),
+            false => {
+                let here = inner.pos;
+                self.let_go_of_hidden(&mut inner, winner.map(|epoch| (epoch, here)))
+            }
+        }
+    }
+
+    /// The primary's history goes on without it: the log begins anew where readers are. What this node may have committed itself is
+    /// kept.
+    fn let_go_of_hidden(
+        &self,
+        inner: &mut Inner,
+        winner: Option<(u64, Pos)>,
+    ) -> Result<(), DbError> {
+        let Some(last) = inner.hidden.as_ref().map(|hidden| hidden.end) else {
+            return Ok(());
+        };
+        let older = match self.node.role.was_primary.load(Ordering::Acquire) {
+            true => self.keep_lost(&Losing {
+                reason: Reason::Replaced,
+                last,
+                fork: Some(inner.pos),
+                winner,
+                note: None,
+            })?,
+            false => Older::Remove,
+        };
+        // What the log gives up is in them alone.
+        self.sync_files()?;
+        let meta = RecordMeta {
+            // That tenure had what readers see: the commit followed it there.
+            epoch: self.log.end().map_or(0, |end| end.epoch),
+            ..self.meta_here(inner)
+        };
+        self.log.restart(&meta, older).map_err(self.log_error())?;
+        *self.durable.lock() = inner.pos;
+        inner.hidden = None;
+        self.note_hidden(inner);
+        tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
+        Ok(())
+    }
+
+    /// Hides what is in doubt from readers, who go by a WAL that is ours now.
+    pub(in crate::db) fn hide_in_doubt(
+        &self,
+        inner: &mut Inner,
+        wal: &ReplicaWal,
+        doubtful: Option<Merged>,
+    ) -> Result<(), DbError> {
+        let (Some(merged), Some(before)) = (doubtful, inner.in_doubt) else {
+            return Ok(());
+        };
+        let page_count = wal.page_count();
+        let past_the_end = merged.page_count.saturating_add(1)..=page_count;
+        let changed = merged.pages.keys().copied();
+        let lock_pgno = merged.page_size.lock_pgno();
+        let touched: std::collections::BTreeSet<Pgno> = changed
+            .chain(past_the_end.filter_map(Pgno::new))
+            .filter(|pgno| pgno.get() <= page_count && *pgno != lock_pgno)
+            .collect();
+        let mut sums = inner.checksums.clone();
+        sums.truncate(page_count);
+        wal.read_seen(&self.paths, &touched, |pgno, page| {
+            sums.set(pgno, page_checksum(pgno, page));
+        })?;
+        let end = inner.pos;
+        if sums.total() == end.post_apply_checksum {
+            return Ok(()); // its program wrote it after all, which was let do so by a majority
+        }
+        // Should this node start as a primary: not the files are right.
+        self.begin_healing()?;
+        let timestamp_ms = self.published().timestamp_ms;
+        inner.checksums = sums;
+        inner.page_count = page_count;
+        inner.pos = Pos {
+            // SQLite saves no page that was free, so one may be as the commit left it. It is right again with the commit, or by the
+            // difference that a primary without it sends.
+            post_apply_checksum: inner.checksums.total(),
+            ..before
+        };
+        inner.hidden = Some(Hidden::new(end, timestamp_ms, merged));
+        self.publish(inner, timestamp_ms);
+        Ok(())
+    }
+
+    /// Hides the first transaction of a database. Of the file, which is empty, the locks are held by which nobody fills it (INV-ROLE-4).
+    /// One that is larger than what the log holds is in the files alone, which its program has rolled back. A primary records it as dropped,
+    /// unless a majority has it; who is none any more forgets it, and leaves it to the others. Returns whether the database is fenced: if
+    /// not, it is as it was.
+    pub(in crate::db) fn hide_first(&self, reserved: File) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        let Some(before) = inner.in_doubt else {
+            return Ok(false);
+        };
+        let Some(merged) = self.doubtful(&inner)? else {
+            if self.node.is_primary() {
+                let gate = self.node.gate_of(&self.name);
+                if gate.is_some_and(|gate| gate.has(self, inner.pos)) {
+                    return Ok(false);
+                }
+                self.commit_drop(&mut inner)?;
+            } else {
+                (inner.pos, inner.page_count, inner.page_size) = (before, 0, None);
+                inner.checksums = PageChecksums::new(ltx::PageSize::DEFAULT);
+                let meta = self.meta_here(&inner);
+                self.log
+                    .restart(&meta, Older::Remove)
+                    .map_err(self.log_error())?;
+                *self.durable.lock() = Pos::ZERO;
+                self.publish(&inner, meta.timestamp_ms);
+            }
+            self.fence_empty(&mut inner, Some(reserved));
+            return Ok(true);
+        };
+        self.begin_healing()?;
+        let timestamp_ms = self.published().timestamp_ms;
+        let end = std::mem::replace(&mut inner.pos, before);
+        inner.page_count = 0;
+        inner.page_size = None;
+        inner.checksums = PageChecksums::new(merged.page_size);
+        inner.hidden = Some(Hidden::new(end, timestamp_ms, merged));
+        self.fence_empty(&mut inner, Some(reserved));
+        self.publish(&inner, timestamp_ms);
+        Ok(true)
+    }
+
+    /// Notes on disk whether this database hides its last commit: a start must not show it.
+    pub(in crate::db) fn note_hiding(&self, is_on: bool) -> Result<(), DbError> {
+        if self.is_hiding_noted.load(Ordering::Acquire) == is_on {
+            return Ok(());
+        }
+        let mark = self.hiding_mark();
+        let noted = match is_on {
+            true => File::create(&mark).and_then(|_| File::open(&self.paths.meta)?.sync_all()),
+            false => match std::fs::remove_file(&mark) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+                _ => Ok(()),
+            },
+        };
+        noted.map_err(DbError::io("write", &mark))?;
+        self.is_hiding_noted.store(is_on, Ordering::Release);
+        Ok(())
+    }
+
+    pub(in crate::db) fn hiding_mark(&self) -> std::path::PathBuf {
+        self.paths.meta.join("hides-last")
+    }
+
+    /// Hides the last record of the log at a start, if it was hidden, or may have been: a power cut leaves no trace of that. `inner` is
+    /// as of before it. Returns whether it does.
+    pub(in crate::db) fn hide_again(
+        &self,
+        inner: &mut Inner,
+        record: &crate::db::log::Record,
+    ) -> Result<bool, DbError> {
+        if self.is_writable() || !self.is_hiding_noted.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let meta = &record.meta;
+        let is_other_size = inner.page_count > 0 && inner.page_size != Some(meta.page_size);
+        if meta.pre_apply_pos() != inner.pos || meta.commit == 0 || is_other_size {
+            return Ok(false);
+        }
+        let record = LtxRange {
+            meta: crate::db::record_from_log(meta),
+            ltx: record.ltx.clone(),
+        };
+        let Some(merged) = Merged::of(self, &[record])? else {
+            return Ok(false);
+        };
+        inner.hidden = Some(Hidden::new(meta.pos(), meta.timestamp_ms, merged));
+        Ok(true)
+    }
+
+    /// Returns whether the files have what a start took for hidden: readers saw it, so it stays.
+    pub(in crate::db) fn was_shown(&self, inner: &mut Inner, actual: &PageChecksums) -> bool {
+        let Some(hidden) = &inner.hidden else {
+            return false;
+        };
+        let was_shown = actual.total() == hidden.end.post_apply_checksum
+            && actual.page_count() == hidden.merged.page_count;
+        was_shown && self.give_up_hiding(inner)
+    }
+
+    /// Takes what is hidden for what the files have, or will have once they are healed. Returns whether there was something.
+    pub(in crate::db) fn give_up_hiding(&self, inner: &mut Inner) -> bool {
+        let Some(hidden) = inner.hidden.take() else {
+            return false;
+        };
+        if inner.page_size != Some(hidden.merged.page_size) {
+            inner.checksums = PageChecksums::new(hidden.merged.page_size);
+        }
+        inner.checksums.truncate(hidden.merged.page_count);
+        for (pgno, sum) in hidden.sums {
+            inner.checksums.set(pgno, sum);
+        }
+        inner.page_size = Some(hidden.merged.page_size);
+        inner.page_count = hidden.merged.page_count;
+        inner.pos = hidden.end;
+        true
+    }
+
+    /// Waits, in the first seconds of a node, for the primary to say whether what is hidden took place: programs may have seen it before
+    /// the node lost its power.
+    pub(in crate::db) fn wait_for_hidden(&self) {
+        let Some((since, hidden)) = self.hidden_at_start.get() else {
+            return;
+        };
+        while self.unconfirmed_pos() == Some(*hidden) && since.elapsed() < PATIENCE_AT_START {
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Makes known whether something is hidden.
+    pub(in crate::db) fn note_hidden(&self, inner: &Inner) {
+        self.published.lock().hidden = inner.hidden.as_ref().map(|hidden| hidden.end);
+        if self.node.is_primary() {
+            // Its replicas take it from the log.
+            self.node.hub.publish(&self.name);
+        }
+    }
+}

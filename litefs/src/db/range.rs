@@ -1,0 +1,92 @@
+//! Ranges of transactions, in the form in which nodes exchange them.
+
+use bytes::Bytes;
+use ltx::{Checksum, Pgno, Pos, Txid};
+
+/// What the log knows of one replicated range without reading its pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RangeMeta {
+    /// Tenure in which the range was committed.
+    pub epoch: u64,
+    /// First transaction contained.
+    pub min_txid: Txid,
+    /// Last transaction contained.
+    pub max_txid: Txid,
+    /// Checksum of the database before `min_txid`.
+    pub pre: Checksum,
+    /// Checksum of the database after `max_txid`.
+    pub post: Checksum,
+    /// Primary's wall clock at the commit, milliseconds since 1970.
+    pub timestamp_ms: i64,
+    /// Pages the database has afterwards; 0 means dropped.
+    pub commit: u32,
+    /// Bytes per page.
+    pub page_size: u32,
+}
+
+impl RangeMeta {
+    /// Returns the position a database must have for the range to be applied.
+    #[must_use]
+    pub fn pre_pos(&self) -> Pos {
+        Pos {
+            txid: self.min_txid.prev(),
+            post_apply_checksum: self.pre,
+        }
+    }
+
+    /// Returns the position of a database after the range.
+    #[must_use]
+    pub fn post_pos(&self) -> Pos {
+        Pos {
+            txid: self.max_txid,
+            post_apply_checksum: self.post,
+        }
+    }
+}
+
+/// One replicated range as stored in the log: what it is, and the bytes of an LTX version 3 file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LtxRange {
+    /// What the range is.
+    pub meta: RangeMeta,
+    /// The LTX file, header to trailer.
+    pub ltx: Bytes,
+}
+
+/// What a primary asks for with records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Wants {
+    /// It waits until they are on disk: sync before the ack.
+    pub sync: bool,
+    /// No majority may have the last one yet: readers are not to see it before another follows, or the primary says so.
+    pub hides_last: bool,
+}
+
+/// Where a replica's copy is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Applied {
+    /// Visible to readers here.
+    pub pos: Pos,
+    /// Survives power loss here. Ahead of `pos` by a commit that readers are not to see yet ([`Wants::hides_last`]).
+    pub durable: Pos,
+}
+
+/// How a snapshot begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotStart {
+    /// Tenure of the primary that sends it.
+    pub sender_epoch: u64,
+    /// Position the copy starts from.
+    pub start: Pos,
+    /// Bytes per page.
+    pub page_size: u32,
+    /// Pages the database had at `start`.
+    pub page_count: u32,
+    /// First page that may follow.
+    pub next: Pgno,
+    /// Pages equal to those offered by the replica are left out.
+    pub is_difference: bool,
+}
+
+/// Positions in one `History`: most.
+pub const MAX_MILESTONES: usize = 4096;

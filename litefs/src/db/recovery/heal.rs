@@ -1,0 +1,241 @@
+//! Restores pages that the files of a database lost, from the log.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use ltx::{Decoder, PageSize, Pgno};
+
+use crate::base::disk::crash_point;
+use crate::db::capture::full_scan::cursor_of;
+use crate::db::files::view::View;
+use crate::db::log::WalCursor;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::{Db, DbError, Inner, Stamp, steps};
+
+impl Db {
+    /// Returns the checksums of a file whose header cannot be read, and where its WAL ends, if it
+    /// has the pages that the log says: it is encrypted.
+    pub(in crate::db) fn is_as_logged(
+        &self,
+        inner: &Inner,
+    ) -> Result<Option<(PageChecksums, Option<WalCursor>)>, DbError> {
+        let Some(view) = View::open_as(&self.paths, true, inner.page_size)? else {
+            return Ok(None);
+        };
+        let sums = view
+            .checksums()
+            .map_err(DbError::io("read", &self.paths.main))?;
+        let is_same =
+            sums.total() == inner.pos.post_apply_checksum && sums.page_count() == inner.page_count;
+        Ok(is_same.then(|| (sums, cursor_of(&view))))
+    }
+
+    /// The file is gone, or no database any more: makes it again if the log has all pages. Else what is gone is dropped.
+    pub(in crate::db) fn rebuild_from_log(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let is_there = std::fs::metadata(&self.paths.main).is_ok_and(|m| m.len() > 0);
+        if is_there && let Some((sums, cursor)) = self.is_as_logged(inner)? {
+            (inner.checksums, inner.cursor) = (sums, cursor);
+            return self.forget_replaced(inner);
+        }
+        if is_there && inner.is_replaced {
+            // By a program, as the mark says: nothing of the database was lost by accident.
+            let pos = inner.pos;
+            self.commit_drop(inner)?;
+            tracing::warn!(
+                db = %self.name, path = %self.paths.main.display(), was = %pos,
+                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
+                 the database: other nodes drop the database; the file stays here and is not \
+                 replicated"
+            );
+            return self.log.sync().map(drop).map_err(self.log_error());
+        }
+        let nothing = PageChecksums::new(inner.page_size.unwrap_or(PageSize::DEFAULT));
+        if self.heal_from_log(inner, &nothing)? {
+            return Ok(());
+        }
+        if is_there {
+            return Err(DbError::Corrupt {
+                what: "it is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot be replicated (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its place, and start the node again"
+                    .into(),
+                path: self.paths.main.clone(),
+            });
+        }
+        tracing::error!(db = %self.name, pos = %inner.pos, path = %self.paths.main.display(), "database file is gone, recorded as dropped");
+        self.commit_drop(inner)
+    }
+
+    /// The file has fewer pages than its header says: brings back what was captured last, if the
+    /// log has all of that. Else the file stays as it is, and is not replicated until it is whole;
+    /// other nodes keep what they have.
+    pub(in crate::db) fn recover_part(
+        &self,
+        inner: &mut Inner,
+        actual: &PageChecksums,
+    ) -> Result<(), DbError> {
+        if inner.page_count == 0 || self.heal_from_log(inner, actual)? {
+            return Ok(());
+        }
+        let what = "it has fewer pages than its header says, like an interrupted copy, and the log does not have the missing ones: put a whole database in its place";
+        if inner.checksums.total() != inner.pos.post_apply_checksum {
+            return Err(DbError::Corrupt {
+                what: format!("{what}, and start the node again"),
+                path: self.paths.main.clone(),
+            });
+        }
+        tracing::error!(db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, "{what}; until then it is not replicated");
+        self.write_mark(inner)?;
+        inner.is_replaced = true;
+        Ok(())
+    }
+
+    /// Returns the newest version of a page that the log has, if it can be read.
+    pub(in crate::db) fn newest_in_log(
+        &self,
+        inner: &Inner,
+        wanted: Pgno,
+    ) -> Result<Option<Vec<u8>>, DbError> {
+        for record in self.log.newest_first() {
+            let Ok(record) = record else { return Ok(None) };
+            let mut decoder = match Decoder::new(&record.ltx) {
+                Ok(d) if Some(d.header().page_size) == inner.page_size => d,
+                _ => return Ok(None),
+            };
+            let mut page = vec![0; decoder.header().page_size.len()];
+            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+                if pgno == wanted {
+                    return Ok(Some(page));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes back pages that the log has and the files lost. Returns whether that explains every difference.
+    pub(in crate::db) fn heal_from_log(
+        &self,
+        inner: &mut Inner,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        let Some(page_size) = inner.page_size else {
+            return Ok(false);
+        };
+        if actual.page_size() != page_size {
+            return Ok(false);
+        }
+        let Some(expected) = self.expected_pages(inner, page_size, actual)? else {
+            return Ok(false);
+        };
+        let mut missing: std::collections::BTreeMap<Pgno, Option<Vec<u8>>> = expected
+            .differing_pages(actual)
+            .filter(|p| p.get() <= inner.page_count)
+            .map(|p| (p, None))
+            .collect();
+        let mut left = missing.len();
+        for record in self.log.newest_first() {
+            if left == 0 {
+                break;
+            }
+            let Ok(record) = record else { return Ok(false) };
+            let mut decoder = match Decoder::new(&record.ltx) {
+                Ok(d) if d.header().page_size == page_size => d,
+                _ => return Ok(false),
+            };
+            let mut page = vec![0; page_size.len()];
+            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+                if let Some(slot @ None) = missing.get_mut(&pgno)
+                    && expected.get(pgno) == Some(ltx::page_checksum(pgno, &page))
+                {
+                    *slot = Some(page.clone());
+                    left -= 1;
+                }
+            }
+        }
+        if left > 0 {
+            return Ok(false);
+        }
+        if inner.is_replaced {
+            self.keep_copy_of_files()?;
+        }
+        // Before the WAL is folded into it.
+        let main = self.open_to_overwrite(inner)?;
+        self.begin_healing()?;
+        self.fold_wal_into_file(inner)?;
+        let io = || DbError::io("write", &self.paths.main);
+        for (pgno, page) in missing.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
+            crash_point(steps::HEAL_PAGE);
+            main.write_all_at(page, page_size.offset(*pgno))
+                .map_err(io())?;
+        }
+        crash_point(steps::HEAL_CUT);
+        main.set_len(u64::from(inner.page_count) * u64::from(page_size.get()))
+            .map_err(io())?;
+        main.sync_data().map_err(io())?;
+        self.end_healing()?;
+        tracing::warn!(db = %self.name, pages = missing.len(), pos = %inner.pos, "pages lost by the files were written back from the log");
+        inner.checksums = expected;
+        inner.cursor = None;
+        inner.stamp = Stamp::of(&main).ok();
+        Ok(true)
+    }
+
+    /// Returns the checksums of all pages at the log's end, if they are known or can be told: what changed since the log began is in
+    /// it, and the files have the rest. Those of a page copy are synced before anything that follows it is acknowledged.
+    pub(in crate::db) fn expected_pages(
+        &self,
+        inner: &Inner,
+        page_size: PageSize,
+        actual: &PageChecksums,
+    ) -> Result<Option<PageChecksums>, DbError> {
+        let total = inner.pos.post_apply_checksum;
+        if inner.checksums.total() == total {
+            return Ok(Some(inner.checksums.clone()));
+        }
+        let mut expected = actual.clone();
+        expected.truncate(inner.page_count);
+        let mut seen = std::collections::BTreeSet::new();
+        for record in self.log.newest_first() {
+            let Ok(record) = record else { return Ok(None) };
+            let mut decoder = match Decoder::new(&record.ltx) {
+                Ok(d) if d.header().page_size == page_size => d,
+                _ => return Ok(None),
+            };
+            let mut page = vec![0; page_size.len()];
+            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+                if pgno.get() <= inner.page_count && seen.insert(pgno) {
+                    expected.set(pgno, ltx::page_checksum(pgno, &page));
+                }
+            }
+        }
+        Ok((expected.total() == total).then_some(expected))
+    }
+
+    /// There while pages are written back: until it is gone, the files are neither an old state nor the log's.
+    pub(in crate::db) fn healing_mark(&self) -> PathBuf {
+        self.paths.meta.join("healing")
+    }
+
+    pub(in crate::db) fn begin_healing(&self) -> Result<(), DbError> {
+        let mark = self.healing_mark();
+        crate::base::parallel::create_marker(&mark).map_err(DbError::io("write", &mark))
+    }
+
+    /// The WAL that was folded is gone for good before the mark is.
+    pub(in crate::db) fn end_healing(&self) -> Result<(), DbError> {
+        let files = self.paths.main.parent().unwrap_or(&self.paths.main);
+        File::open(files)
+            .and_then(|dir| dir.sync_all())
+            .map_err(DbError::io("sync", files))?;
+        self.remove_healing_mark()
+    }
+
+    /// Removes the mark durably. The database's files and their directory are synced.
+    pub(in crate::db) fn remove_healing_mark(&self) -> Result<(), DbError> {
+        let mark = self.healing_mark();
+        let removed = match std::fs::remove_file(&mark) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
+            _ => File::open(&self.paths.meta).and_then(|dir| dir.sync_all()),
+        };
+        removed.map_err(DbError::io("remove", &mark))
+    }
+}

@@ -1,0 +1,118 @@
+//! Undoes transactions of a rollback mode from their journals, as SQLite would.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use sqlite_format::journal;
+
+use crate::base::disk::crash_point;
+use crate::db::capture::super_journal::SuperJournal;
+use crate::db::{Db, DbError, steps};
+
+/// What became of a journal found at the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum Rollback {
+    /// There was none, or it meant nothing.
+    None,
+    /// It was played back.
+    Done,
+    /// It was played back, and so are those of other databases that the same transaction wrote.
+    OfSeveral,
+    /// Whether it means something is SQLite's to say.
+    Left,
+}
+
+impl Db {
+    /// Undoes a transaction that was under way when its program died, as SQLite would.
+    pub(in crate::db) fn roll_back_journal(&self) -> Result<Rollback, DbError> {
+        let Ok(file) = File::open(&self.paths.journal) else {
+            return Ok(Rollback::None);
+        };
+        if !self.paths.main.exists() {
+            return Ok(Rollback::None); // to SQLite it means nothing then
+        }
+        let mut head = [0; 1];
+        if file.read_at(&mut head, 0).unwrap_or(0) == 0 || !journal::is_hot_header(&head) {
+            return Ok(Rollback::None);
+        }
+        let mut super_journal = None;
+        if let Ok(Some(name)) = journal::super_journal(&file) {
+            // A transaction of several databases is committed when the file that they share is gone.
+            match self.node.find_super_journal(&name, &self.paths.relative) {
+                SuperJournal::There(path) => super_journal = Some(path),
+                SuperJournal::Gone => {
+                    // SQLite would remove it, if this node did not keep it from writing: every reader would wait.
+                    self.remove_journal()?;
+                    return Ok(Rollback::None);
+                }
+                SuperJournal::NotSeen => return Ok(Rollback::None),
+                SuperJournal::Unknown => {
+                    tracing::warn!(db = %self.name, super_journal = %String::from_utf8_lossy(&name), "a transaction of several databases was under way, and litefs cannot locate its super-journal: SQLite recovers it at the next open");
+                    return Ok(Rollback::Left);
+                }
+            }
+        }
+        let plan = match journal::playback(&file) {
+            Ok(plan) => plan,
+            Err(error) => {
+                tracing::warn!(db = %self.name, %error, "journal cannot be rolled back here, left to sqlite");
+                return Ok(Rollback::None);
+            }
+        };
+        self.play_back(&file, plan)?;
+        crash_point(steps::ROLL_BACK_REMOVE);
+        self.remove_journal()?;
+        tracing::info!(db = %self.name, "rolled back an interrupted transaction");
+        let Some(super_journal) = super_journal else {
+            return Ok(Rollback::Done);
+        };
+        if let Some(path) = super_journal {
+            self.node.end_super_journal(&path);
+        }
+        Ok(Rollback::OfSeveral)
+    }
+
+    /// Brings the file to where it was before a transaction, whose program is in the middle of it and will do the same: until then a
+    /// reader could see it, to whom a journal is not hot as long as somebody holds RESERVED.
+    pub(in crate::db) fn undo_in_file(&self) -> Result<(), DbError> {
+        if std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0) {
+            return Ok(()); // a journal beside a WAL is of no transaction under way
+        }
+        let Ok(journal) = File::open(&self.paths.journal) else {
+            return Ok(());
+        };
+        match journal::playback(&journal) {
+            Ok(plan) => self.play_back(&journal, plan),
+            Err(_) => Ok(()), // nothing was written under its protection
+        }
+    }
+
+    /// Writes back what a journal saved.
+    fn play_back(&self, journal: &File, plan: journal::Playback) -> Result<(), DbError> {
+        let io = || DbError::io("write", &self.paths.main);
+        let main = self.open_to_roll_back()?;
+        crash_point(steps::ROLL_BACK_CUT);
+        main.set_len(u64::from(plan.page_count) * u64::from(plan.page_size.get()))
+            .map_err(io())?;
+        let mut page = vec![0; plan.page_size.len()];
+        for (pgno, offset) in plan.pages {
+            journal
+                .read_exact_at(&mut page, offset)
+                .map_err(DbError::io("read", &self.paths.journal))?;
+            crash_point(steps::ROLL_BACK_PAGE);
+            main.write_all_at(&page, plan.page_size.offset(pgno))
+                .map_err(io())?;
+        }
+        main.sync_data().map_err(io())
+    }
+
+    /// Removes the journal also from the mount: as long as the kernel has the name, it is hot to SQLite, and every reader waits.
+    fn remove_journal(&self) -> Result<(), DbError> {
+        let relative = crate::base::files::with_suffix(&self.paths.relative, "-journal");
+        self.node.invalidate(|inv| inv.forget_file(&relative));
+        std::fs::remove_file(&self.paths.journal)
+            .map_err(DbError::io("remove", &self.paths.journal))?;
+        self.node.invalidate(|inv| inv.name(&relative));
+        Ok(())
+    }
+}

@@ -1,0 +1,805 @@
+//! Applies ranges on a replica.
+//!
+//! A replica checks a range, logs it, and only then writes its pages (INV-DB-5). If a program has
+//! the database open, the range becomes one WAL commit. Otherwise the pages go straight into the
+//! file, and opens wait meanwhile.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
+
+use super::pages::Pages;
+use super::wal_writer::ReplicaWal;
+use crate::base::disk::crash_point;
+use crate::db::diverged::{Losing, Reason};
+use crate::db::log::{Older, ReadAfter, RecordMeta};
+use crate::db::page_checksums::PageChecksums;
+use crate::db::range::{Applied, LtxRange, Wants};
+use crate::db::{Db, DbError, Inner, steps};
+
+/// What some records say, put together: the last version of each page.
+#[derive(Debug)]
+pub(in crate::db) struct Merged {
+    pub(in crate::db) page_size: PageSize,
+    pub(in crate::db) page_count: u32,
+    pub(in crate::db) pages: BTreeMap<Pgno, Vec<u8>>,
+}
+
+impl Merged {
+    /// Decodes records, oldest first.
+    pub(in crate::db) fn of(db: &Db, records: &[LtxRange]) -> Result<Option<Merged>, DbError> {
+        let mut merged: Option<Merged> = None;
+        for record in records {
+            let mut decoder = Decoder::new(&record.ltx).map_err(db.ltx_error())?;
+            let header = decoder.header().clone();
+            let m = merged.get_or_insert_with(|| Merged {
+                page_size: header.page_size,
+                page_count: 0,
+                pages: BTreeMap::new(),
+            });
+            if header.commit == 0 || header.page_size != m.page_size {
+                m.pages.clear();
+                m.page_size = header.page_size;
+            }
+            let mut buf = vec![0; header.page_size.len()];
+            while let Some(pgno) = decoder.next_page(&mut buf).map_err(db.ltx_error())? {
+                m.pages.insert(pgno, buf.clone());
+            }
+            decoder.finish().map_err(db.ltx_error())?;
+            m.page_count = header.commit;
+            if let Some(past) = Pgno::new(header.commit.saturating_add(1)) {
+                m.pages.split_off(&past);
+            }
+        }
+        Ok(merged)
+    }
+
+    pub(in crate::db) fn sums(&self) -> Vec<(Pgno, Checksum)> {
+        self.pages
+            .iter()
+            .map(|(pgno, data)| (*pgno, page_checksum(*pgno, data)))
+            .collect()
+    }
+}
+
+impl Db {
+    /// Applies records, each beginning where the one before ended; the first may begin before our position. Returns where readers are.
+    ///
+    /// # Errors
+    /// `PosMismatch`, `Ltx` and `Log` leave the database as it was.
+    pub fn apply(
+        &self,
+        records: &[LtxRange],
+        sender_epoch: u64,
+        wants: Wants,
+    ) -> Result<Pos, DbError> {
+        let mut inner = self.lock();
+        if self.is_writable() && self.is_borrowed() {
+            return self.hear_own(&mut inner, records, wants.sync);
+        }
+        self.check_is_replica()?;
+        self.meet_hidden(&mut inner, records, sender_epoch, wants.hides_last)?;
+        match records.split_last() {
+            Some((last, before)) if wants.hides_last => {
+                if !before.is_empty() {
+                    // Synced together with the last.
+                    self.apply_locked(&mut inner, before, sender_epoch, false)?;
+                }
+                self.hide(&mut inner, last, sender_epoch, wants.sync)
+            }
+            _ => {
+                self.note_hiding(false)?;
+                self.apply_locked(&mut inner, records, sender_epoch, wants.sync)
+            }
+        }
+    }
+
+    pub(in crate::db) fn apply_locked(
+        &self,
+        inner: &mut Inner,
+        records: &[LtxRange],
+        sender_epoch: u64,
+        sync: bool,
+    ) -> Result<Pos, DbError> {
+        self.check_is_replica()?;
+        let end = self.log.end_pos();
+        if inner.trouble.is_some() && !records.iter().any(|r| r.meta.post_pos() == end) {
+            // Not what was half written, again, but what another primary has: it follows from nothing that is here.
+            self.look_at_half_written(inner);
+        }
+        let known = inner.pos;
+        let first_new = records
+            .iter()
+            .position(|r| r.meta.max_txid > known.txid)
+            .unwrap_or(records.len());
+        if let Some(same) = records[..first_new]
+            .iter()
+            .find(|r| r.meta.max_txid == known.txid)
+            && same.meta.post != known.post_apply_checksum
+        {
+            return Err(DbError::PosMismatch {
+                have: known,
+                want: same.meta.pre_pos(),
+            });
+        }
+        let records = &records[first_new..];
+        let (Some(first), Some(last)) = (records.first(), records.last()) else {
+            return Ok(known);
+        };
+        let overlaps = first.meta.min_txid <= known.txid;
+        if !overlaps && first.meta.pre_pos() != known {
+            return Err(DbError::PosMismatch {
+                have: known,
+                want: first.meta.pre_pos(),
+            });
+        }
+        if overlaps && !self.is_surely_within(first.meta.epoch, sender_epoch) {
+            // Its pages may hide that ours were others: a page copy says where the two histories part.
+            return Err(DbError::PosMismatch {
+                have: known,
+                want: first.meta.pre_pos(),
+            });
+        }
+        let Some(merged) = Merged::of(self, records)? else {
+            return Ok(known);
+        };
+        if merged.page_count > 0
+            && inner.page_count > 0
+            && inner.page_size != Some(merged.page_size)
+        {
+            return Err(DbError::PosMismatch {
+                have: known,
+                want: first.meta.pre_pos(),
+            });
+        }
+        let sums = merged.sums();
+        let target = Pos {
+            txid: last.meta.max_txid,
+            post_apply_checksum: last.meta.post,
+        };
+        if inner.checksums.total_after(merged.page_count, &sums) != target.post_apply_checksum {
+            // The pages are not those of our lineage: a difference will tell.
+            return Err(DbError::PosMismatch {
+                have: known,
+                want: first.meta.pre_pos(),
+            });
+        }
+        let begins_anew = self.log_records(inner, records, overlaps, &merged)?;
+        if sync {
+            self.log.sync().map_err(self.log_error())?;
+        }
+        self.install(inner, &merged, sums, target, last.meta.timestamp_ms)?;
+        if begins_anew {
+            self.sync_files()?; // the log has none of these pages
+        }
+        if sync {
+            *self.durable.lock() = target;
+        }
+        Ok(target)
+    }
+
+    /// Returns whether a range that begins before our position goes on from it: where the tenure is the one in which we
+    /// got here, or the range was committed in, because a tenure has one history (INV-LOST-2). `committed` is zero if
+    /// that is not known.
+    fn is_surely_within(&self, committed: u64, sender_epoch: u64) -> bool {
+        use std::sync::atomic::Ordering;
+        let ours = self.log.end().map_or(0, |end| end.epoch);
+        let is_one_tenure = sender_epoch <= ours || committed == ours;
+        is_one_tenure && !self.node.role.was_primary.load(Ordering::Acquire)
+    }
+
+    /// Refuses what others wrote while programs here may write, or once it is closed.
+    pub(in crate::db) fn check_is_replica(&self) -> Result<(), DbError> {
+        self.check_is_open()?;
+        match self.is_writable() {
+            true => Err(DbError::Locked {
+                what: "a program's write transaction has not ended: the database",
+                path: self.paths.main.clone(),
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses what comes after [`close_for_unmount`](Db::close_for_unmount); decided under the lock.
+    fn check_is_open(&self) -> Result<(), DbError> {
+        use std::sync::atomic::Ordering;
+        match self.is_closed.load(Ordering::Acquire) {
+            true => Err(DbError::Locked {
+                what: "this node is stopping: the database",
+                path: self.paths.main.clone(),
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// Makes what was applied durable, for it to be acknowledged as such.
+    ///
+    /// # Errors
+    /// Disk, log.
+    pub fn sync_applied(&self) -> Result<(), DbError> {
+        let inner = self.lock();
+        let is_replica = !self.is_writable() || self.is_borrowed();
+        let end = inner.hidden.as_ref().map_or(inner.pos, |h| h.end);
+        if is_replica && self.log.end_pos() == end && inner.trouble.is_none() {
+            self.sync_log()?;
+            *self.durable.lock() = end;
+        }
+        Ok(())
+    }
+
+    /// Makes files durable of which the log has not all: it began anew with what is in them.
+    pub(in crate::db) fn sync_files(&self) -> Result<(), DbError> {
+        let paths = [&*self.paths.main, &self.paths.wal].into_iter();
+        let mut files = Vec::new();
+        for path in paths.chain(self.paths.main.parent()) {
+            match File::open(path) {
+                Ok(file) => files.push((file, path)),
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => return Err(DbError::io("open", path)(error)),
+            }
+        }
+        crate::base::parallel::try_each(&files, |(file, path)| {
+            let synced = if path.is_dir() {
+                file.sync_all()
+            } else {
+                file.sync_data()
+            };
+            synced.map_err(DbError::io("sync", path))
+        })
+    }
+
+    /// Returns where the copy here is.
+    pub fn applied(&self) -> Applied {
+        Applied {
+            pos: self.pos(),
+            durable: *self.durable.lock(),
+        }
+    }
+
+    /// Removes the database because the primary dropped it at `at`.
+    ///
+    /// # Errors
+    /// Disk, log.
+    pub fn apply_drop(&self, at: Pos, sender_epoch: u64) -> Result<(), DbError> {
+        let mut inner = self.lock();
+        self.check_is_replica()?;
+        if inner.pos == at {
+            return Ok(());
+        }
+        let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
+        let meta = RecordMeta {
+            // Not that of what it ends: who takes over goes by it (INV-TAKEOVER-2), and an older copy must not win.
+            epoch: sender_epoch,
+            min_txid: at.txid,
+            max_txid: at.txid,
+            pre_apply_checksum: inner.pos.post_apply_checksum,
+            post_apply_checksum: at.post_apply_checksum,
+            timestamp_ms: crate::base::clock::wall_ms(),
+            commit: 0,
+            page_size,
+            wal: None,
+        };
+        let was_primary = &self.node.role.was_primary;
+        let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
+        let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
+            let older = self.keep_lost(&Losing {
+                reason: Reason::Dropped,
+                last: inner.pos,
+                fork: None,
+                winner: Some((sender_epoch, at)),
+                note: None,
+            })?;
+            self.begin_giving_way(at)?;
+            older
+        } else {
+            Older::Remove
+        };
+        self.log.restart(&meta, older).map_err(self.log_error())?;
+        inner.hidden = None;
+        *self.durable.lock() = Pos::ZERO;
+        let merged = Merged {
+            page_size,
+            page_count: 0,
+            pages: BTreeMap::new(),
+        };
+        self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
+        // The log begins anew with it, on disk; or a power cut brings the file back.
+        self.sync_files()?;
+        self.log.close_files();
+        *self.durable.lock() = at;
+        Ok(())
+    }
+
+    /// Returns whether the log begins anew, after what the records have.
+    fn log_records(
+        &self,
+        inner: &mut Inner,
+        records: &[LtxRange],
+        overlaps: bool,
+        merged: &Merged,
+    ) -> Result<bool, DbError> {
+        // An earlier try may have got as far as the log, or a part of the way.
+        let end = self.log.end_pos();
+        let logged = records.iter().position(|r| r.meta.post_pos() == end);
+        if let Some(logged) = logged {
+            return self.append_records(&records[logged + 1..]).map(|()| false);
+        }
+        let is_continued = end == inner.pos;
+        if !is_continued || overlaps {
+            // One range from where we are: as the log wants it, and just as true.
+            let (Some(first), Some(last)) = (records.first(), records.last()) else {
+                return Ok(false);
+            };
+            let meta = RecordMeta {
+                epoch: self.epoch_of(first.meta.epoch.max(last.meta.epoch)),
+                min_txid: inner.pos.txid.next(),
+                max_txid: last.meta.max_txid,
+                pre_apply_checksum: inner.pos.post_apply_checksum,
+                post_apply_checksum: last.meta.post,
+                timestamp_ms: last.meta.timestamp_ms,
+                commit: merged.page_count,
+                page_size: merged.page_size,
+                wal: None,
+            };
+            let pages: Vec<(Pgno, &[u8])> = merged
+                .pages
+                .iter()
+                .map(|(p, d)| (*p, d.as_slice()))
+                .collect();
+            let ltx = self.encode(std::mem::take(&mut inner.encoded), &meta, &pages)?;
+            let appended = if is_continued {
+                self.log.append(&meta, &ltx)
+            } else {
+                let base = RecordMeta {
+                    min_txid: meta.max_txid,
+                    ..meta
+                };
+                *self.durable.lock() = Pos::ZERO;
+                self.log.restart(&base, Older::Quarantine)
+            };
+            inner.encoded = ltx;
+            return appended.map_err(self.log_error()).map(|()| !is_continued);
+        }
+        self.append_records(records).map(|()| false)
+    }
+
+    pub(in crate::db) fn append_records(&self, records: &[LtxRange]) -> Result<(), DbError> {
+        for record in records {
+            let mut meta = to_log(&record.meta)?;
+            // A copy of pages is of the tenure that sent it, which may be later than that of what follows.
+            let end = self.log.end().map_or(0, |end| end.epoch);
+            meta.epoch = self.epoch_of(meta.epoch).max(end);
+            self.log
+                .append(&meta, &record.ltx)
+                .map_err(self.log_error())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the epoch under which a record goes into the log here. The sender does not know that of a record which
+    /// it has compacted, and sends zero; it is not lower than that of what came before.
+    fn epoch_of(&self, sent: u64) -> u64 {
+        match sent {
+            0 => self.log.end().map_or(0, |end| end.epoch),
+            known => known,
+        }
+    }
+
+    /// Writes pages where readers find them, and moves the position.
+    pub(in crate::db) fn install(
+        &self,
+        inner: &mut Inner,
+        merged: &Merged,
+        sums: Vec<(Pgno, Checksum)>,
+        target: Pos,
+        timestamp_ms: i64,
+    ) -> Result<(), DbError> {
+        crash_point(steps::APPLY_LOGGED);
+        self.show_pages(inner, merged, target)?;
+        crash_point(steps::APPLY_WRITTEN);
+        if inner.page_size != Some(merged.page_size) {
+            inner.checksums = PageChecksums::new(merged.page_size);
+        }
+        inner.checksums.truncate(merged.page_count);
+        for (pgno, sum) in sums {
+            inner.checksums.set(pgno, sum);
+        }
+        inner.page_size = (merged.page_count > 0).then_some(merged.page_size);
+        inner.page_count = merged.page_count;
+        inner.pos = target;
+        self.publish(inner, timestamp_ms);
+        Ok(())
+    }
+
+    /// Brings into the files what a replica's log has and an error kept from them, on a full disk for one. A page copy of an older
+    /// tenure than one that this node has `seen` is left: the cluster went on without it.
+    ///
+    /// # Errors
+    /// Disk, log; or `Corrupt` if the log alone does not lead there: the primary sends the difference.
+    pub fn finish_logged(&self, seen: u64) -> Result<(), DbError> {
+        self.check_for_foreign_writes()?;
+        let mut inner = self.lock();
+        let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
+        if !self.is_writable() && inner.hidden.is_none() && is_current {
+            self.finish_difference(&mut inner)?;
+        }
+        self.finish_locked(&mut inner)
+    }
+
+    pub(in crate::db) fn finish_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
+        if inner.hidden.is_some() {
+            return Ok(()); // all but that is in the files
+        }
+        while !self.is_writable() && inner.pos.txid < self.log.end_pos().txid {
+            let read = self
+                .log
+                .read_after(inner.pos.txid, crate::db::capture::commit::KEEP_BUFFER);
+            let ReadAfter::Records(records) = read.map_err(self.log_error())? else {
+                break;
+            };
+            let Some(last) = records.last().map(|r| r.meta) else {
+                break;
+            };
+            let records: Vec<LtxRange> = (records.into_iter())
+                .map(|r| LtxRange {
+                    meta: crate::db::record_from_log(&r.meta),
+                    ltx: r.ltx,
+                })
+                .collect();
+            let Some(merged) = Merged::of(self, &records)? else {
+                break;
+            };
+            let sums = merged.sums();
+            let total = inner.checksums.total_after(merged.page_count, &sums);
+            if total != last.post_apply_checksum {
+                break;
+            }
+            self.install(inner, &merged, sums, last.pos(), last.timestamp_ms)?;
+            tracing::info!(db = %self.name, pos = %inner.pos, "the files have caught up with the log");
+        }
+        let end = self.log.end_pos();
+        match &inner.trouble {
+            _ if self.is_writable() => Ok(()),
+            None if inner.pos.txid >= end.txid => Ok(()),
+            why => Err(DbError::Corrupt {
+                what: format!(
+                    "at {}, and its log at {end}: {}",
+                    inner.pos,
+                    why.as_deref().unwrap_or("unfinished")
+                ),
+                path: self.paths.main.clone(),
+            }),
+        }
+    }
+
+    /// Writes the pages that lead to `target` where readers find them. Readers may see them before
+    /// the position is published, so `target` is announced first.
+    pub(in crate::db) fn show_pages(
+        &self,
+        inner: &mut Inner,
+        pages: &dyn Pages,
+        target: Pos,
+    ) -> Result<(), DbError> {
+        self.published.lock().arriving = Some(target);
+        self.write_pages(inner, pages)
+            .inspect_err(|_| self.published.lock().arriving = None)
+    }
+
+    fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+        if pages.page_count() > 0 && inner.replica_wal.is_some() {
+            return self.install_in_wal(inner, pages);
+        }
+        if inner.page_count == 0 {
+            self.refuse_special_files()?;
+        }
+        let written = if pages.page_count() == 0 {
+            self.remove_files(inner)
+        } else {
+            self.install_in_file(inner, pages)
+        };
+        inner.trouble = written.as_ref().err().map(ToString::to_string);
+        written
+    }
+
+    fn install_in_wal(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+        let Some(wal) = &mut inner.replica_wal else {
+            return Ok(());
+        };
+        if pages.pgnos().next().is_none() {
+            return Ok(());
+        }
+        wal.append(&self.paths, pages)?;
+        if wal.wants_checkpoint() {
+            // What was applied is in the WAL, and readers see it.
+            if let Err(error) = wal.checkpoint(&self.paths) {
+                tracing::warn!(db = %self.name, error = crate::base::chain(&error), "cannot checkpoint, will try again");
+            }
+        }
+        Ok(())
+    }
+
+    fn install_in_file(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+        // Nobody can open it meanwhile: an open that finds no WAL of ours waits for the lock of `inner`.
+        if inner.page_count == 0 {
+            return match self.fill_reserved(inner, pages)? {
+                true => Ok(()),
+                false => self.create_file(pages),
+            };
+        }
+        let file = self.open_to_overwrite(inner)?;
+        write_file(&file, pages).map_err(DbError::io("write", &self.paths.main))?;
+        self.node
+            .invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
+        Ok(())
+    }
+
+    /// A file that was written in part is not what the checksums say: a difference must be one from what is there.
+    pub(in crate::db) fn look_at_half_written(&self, inner: &mut Inner) {
+        if inner.trouble.is_none() || self.is_writable() || inner.replica_wal.is_some() {
+            return;
+        }
+        if let Ok(Some(view)) = crate::db::files::view::View::open(&self.paths, false)
+            && inner.page_size == Some(view.page_size)
+            && let Ok(actual) = view.checksums()
+        {
+            inner.page_count = actual.page_count();
+            inner.pos.post_apply_checksum = actual.total();
+            inner.checksums = actual;
+            let timestamp_ms = self.published.lock().timestamp_ms;
+            self.publish(inner, timestamp_ms);
+        }
+    }
+
+    /// Makes the file of a database new to this node, and the directories above it.
+    fn create_file(&self, pages: &dyn Pages) -> Result<(), DbError> {
+        let tmp = self.paths.meta.join("new.db");
+        let io = || DbError::io("write", &tmp);
+        let file = File::create(&tmp).map_err(io())?;
+        write_file(&file, pages).map_err(io())?;
+        self.put_in_place(&tmp)
+    }
+
+    /// Renames a finished file to the database's name; whatever was there is forgotten or kept aside.
+    pub(in crate::db) fn put_in_place(&self, tmp: &std::path::Path) -> Result<(), DbError> {
+        self.refuse_special_files()?;
+        let main = &self.paths.main;
+        if let Some(dir) = main.parent() {
+            self.make_dirs(dir)?;
+        }
+        self.keep_aside_strangers()?;
+        self.node
+            .invalidate(|inv| inv.forget_file(&self.paths.relative));
+        crate::db::files::owner::as_in_its_place(tmp, main)
+            .map_err(DbError::io("change the owner of", tmp))?;
+        self.node
+            .disk
+            .rename(steps::APPLY_CREATE, tmp, main)
+            .map_err(DbError::io("rename", main))?;
+        self.node.invalidate(|inv| inv.name(&self.paths.relative));
+        Ok(())
+    }
+
+    /// Moves away files of this node's own that have the names of a replicated database and its companions, which SQLite
+    /// would take for parts of it. An empty one may stay in the database's place.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn keep_aside_strangers(&self) -> Result<(), DbError> {
+        if self.lock_free_page_count() > 0 {
+            return Ok(()); // they are ours
+        }
+        self.move_files_aside()
+    }
+
+    fn lock_free_page_count(&self) -> u32 {
+        self.published.lock().page_count
+    }
+
+    /// Removes all files of a dropped database.
+    pub(in crate::db) fn remove_files(&self, inner: &mut Inner) -> Result<(), DbError> {
+        self.abandon_readers(inner)?;
+        let p = &self.paths;
+        self.remove_companions(
+            steps::APPLY_REMOVE,
+            &[(&p.journal, "-journal"), (&p.main, "")],
+        )?;
+        self.remove_made_dirs();
+        Ok(())
+    }
+
+    /// Lets a program open a replica's database: serves it through a WAL of ours from now on.
+    ///
+    /// Uses the mount unless the database is already so served: call it from a thread of its own then.
+    ///
+    /// # Errors
+    /// Disk, or a lock that somebody holds.
+    pub fn open_for_readers(&self) -> Result<(), DbError> {
+        if self.open_if_ready() {
+            return Ok(());
+        }
+        self.wait_for_hidden();
+        // Lock order: inner, then gate.
+        let mut inner = self.lock();
+        if self.open_if_ready() {
+            return Ok(());
+        }
+        if self.is_writable() {
+            // It was promoted while this open was on its way.
+            self.gate.lock().handle_count += 1;
+            return Ok(());
+        }
+        self.check_is_open()?;
+        if let Some(what) = &inner.trouble {
+            // Half of a transaction is in the file.
+            return Err(DbError::Corrupt {
+                what: format!("unfinished: {what}"),
+                path: self.paths.main.clone(),
+            });
+        }
+        if let (Some(page_size), None) = (inner.page_size, &inner.replica_wal) {
+            self.open_to_overwrite(&inner)?; // which checkpoints do from now on
+            let wal = self.node.in_mount(|| {
+                ReplicaWal::prepare(&self.node, &self.paths, page_size, inner.page_count)
+            });
+            inner.replica_wal = Some(wal?);
+        }
+        let mut gate = self.gate.lock();
+        gate.is_prepared = inner.replica_wal.is_some();
+        gate.handle_count += 1;
+        Ok(())
+    }
+
+    /// Counts a reader in if that needs no preparation.
+    pub fn open_if_ready(&self) -> bool {
+        let mut gate = self.gate.lock();
+        if gate.is_prepared {
+            gate.handle_count += 1;
+            return true;
+        }
+        false
+    }
+
+    /// Learns that a program closed the database.
+    pub fn closed_by_reader(&self) {
+        let mut gate = self.gate.lock();
+        gate.handle_count = gate.handle_count.saturating_sub(1);
+    }
+
+    /// Copies a replica's commits into its database file, as far as readers allow. Tools that copy
+    /// that file alone then get them too.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn checkpoint_idle(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.inner.try_lock() else {
+            return Ok(());
+        };
+        let Some(wal) = inner.replica_wal.as_mut().filter(|wal| !wal.is_in_file()) else {
+            return Ok(());
+        };
+        let copied = wal.checkpoint(&self.paths);
+        inner.synced = None;
+        copied.map(drop)
+    }
+
+    /// Ends the serving through a WAL when nobody has the database open. Returns whether it is ended.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn release_readers(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        if self.handles_in_mount() > 0 {
+            return Ok(false);
+        }
+        {
+            let mut gate = self.gate.lock();
+            if gate.handle_count > 0 {
+                return Ok(false);
+            }
+            gate.is_prepared = false;
+            gate.reserved = None;
+        }
+        let Some(wal) = &mut inner.replica_wal else {
+            return Ok(true);
+        };
+        if !wal.checkpoint(&self.paths)? {
+            self.gate.lock().is_prepared = true;
+            return Ok(false);
+        }
+        inner.replica_wal = None;
+        inner.synced = None;
+        let p = &self.paths;
+        self.remove_companions(steps::RELEASE_REMOVE, &[(&p.shm, "-shm"), (&p.wal, "-wal")])?;
+        self.node.invalidate(|inv| inv.data(&p.relative, 0, 0));
+        Ok(true)
+    }
+
+    /// Ends the serving through a WAL for good: who has the database open keeps the files as they are, and the next open
+    /// begins anew.
+    pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
+        inner.replica_wal = None;
+        self.gate.lock().is_prepared = false;
+        let p = &self.paths;
+        self.remove_companions(steps::APPLY_REMOVE, &[(&p.shm, "-shm"), (&p.wal, "-wal")])
+    }
+
+    /// Removes files of ours, if they are there.
+    fn remove_companions(
+        &self,
+        step: crate::base::disk::Step,
+        files: &[(&std::path::PathBuf, &str)],
+    ) -> Result<(), DbError> {
+        for (path, suffix) in files {
+            let relative = crate::base::files::with_suffix(&self.paths.relative, suffix);
+            self.node.invalidate(|inv| inv.forget_file(&relative));
+            crash_point(step);
+            match std::fs::remove_file(path) {
+                Ok(()) => {}
+                Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
+                Err(e) => return Err(DbError::io("remove", path)(e)),
+            }
+            self.node.invalidate(|inv| inv.name(&relative));
+        }
+        Ok(())
+    }
+
+    /// Returns whether programs read this database through a WAL of ours, or have the empty file open that it is to be.
+    #[must_use]
+    pub fn serves_readers(&self) -> bool {
+        let gate = self.gate.lock();
+        gate.is_prepared || gate.reserved.is_some()
+    }
+}
+
+pub(in crate::db) fn write_file(file: &File, pages: &dyn Pages) -> std::io::Result<()> {
+    // Neighbours go in one write.
+    let mut run: Vec<u8> = Vec::new();
+    let mut run_start = 0;
+    for pgno in pages.pgnos() {
+        let at = pages.page_size().offset(pgno);
+        if run_start + run.len() as u64 != at || run.len() > 1 << 20 {
+            crash_point(steps::APPLY_FILE);
+            file.write_all_at(&run, run_start)?;
+            run.clear();
+            run_start = at;
+        }
+        pages.read(pgno, &mut run)?;
+    }
+    crash_point(steps::APPLY_FILE);
+    file.write_all_at(&run, run_start)?;
+    crash_point(steps::APPLY_FILE_CUT);
+    file.set_len(u64::from(pages.page_count()) * u64::from(pages.page_size().get()))
+}
+
+pub(in crate::db) fn to_log(meta: &crate::db::range::RangeMeta) -> Result<RecordMeta, DbError> {
+    let page_size = PageSize::new(meta.page_size).ok_or_else(|| DbError::Corrupt {
+        what: format!("page size {}", meta.page_size),
+        path: "record".into(),
+    })?;
+    Ok(RecordMeta {
+        epoch: meta.epoch,
+        min_txid: meta.min_txid,
+        max_txid: meta.max_txid,
+        pre_apply_checksum: meta.pre,
+        post_apply_checksum: meta.post,
+        timestamp_ms: meta.timestamp_ms,
+        commit: meta.commit,
+        page_size,
+        wal: None,
+    })
+}
+
+pub(crate) fn from_log(meta: &RecordMeta) -> crate::db::range::RangeMeta {
+    crate::db::range::RangeMeta {
+        epoch: meta.epoch,
+        min_txid: meta.min_txid,
+        max_txid: meta.max_txid,
+        pre: meta.pre_apply_checksum,
+        post: meta.post_apply_checksum,
+        timestamp_ms: meta.timestamp_ms,
+        commit: meta.commit,
+        page_size: meta.page_size.get(),
+    }
+}

@@ -1,0 +1,6 @@
+//! Applies ranges on a replica, and serves its readers.
+
+pub(super) mod apply;
+pub(super) mod pages;
+pub(super) mod shm;
+pub(super) mod wal_writer;

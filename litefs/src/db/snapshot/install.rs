@@ -1,0 +1,324 @@
+//! Installs a snapshot. Once the log is reset to its position, the installation must finish.
+//!
+//! INV-COPY-1: the snapshot is durable, and a marker holds its position, from before the log drops
+//! the old state until the files have the snapshot.
+//!
+//! The sender may be gone, and half a snapshot over the old state is not a valid state. So recovery
+//! finishes an interrupted installation. After a full disk, a node also finishes it before it
+//! reports its position or becomes the primary. Until then another primary sees the node as outside
+//! its history, and sends its own state. Otherwise the node could count as caught up, and install
+//! the old snapshot later.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+
+use crate::db::log::RecordMeta;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::replica::pages::InFile;
+use crate::db::{Db, DbError, Inner};
+
+/// Which pages of a database a difference has, in a file of its own.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) struct Difference {
+    page_size: PageSize,
+    /// Pages that the database has afterwards.
+    page_count: u32,
+    /// First and last of each run, ascending.
+    runs: Vec<(u32, u32)>,
+}
+
+impl Difference {
+    pub(in crate::db) fn new(
+        page_size: PageSize,
+        page_count: u32,
+        pages: impl Iterator<Item = Pgno>,
+    ) -> Difference {
+        let mut runs: Vec<(u32, u32)> = Vec::new();
+        for pgno in pages.map(Pgno::get).filter(|pgno| *pgno <= page_count) {
+            match runs.last_mut() {
+                Some((_, last)) if *last + 1 == pgno => *last = pgno,
+                _ => runs.push((pgno, pgno)),
+            }
+        }
+        Difference {
+            page_size,
+            page_count,
+            runs,
+        }
+    }
+
+    fn pages(&self) -> impl Iterator<Item = Pgno> + '_ {
+        let runs = self.runs.iter().flat_map(|(first, last)| *first..=*last);
+        runs.filter_map(Pgno::new)
+    }
+}
+
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.page_size.get(), self.page_count)?;
+        let mut runs = self.runs.iter();
+        runs.try_for_each(|(first, last)| write!(f, " {first}-{last}"))
+    }
+}
+
+impl std::str::FromStr for Difference {
+    type Err = ();
+    fn from_str(text: &str) -> Result<Difference, ()> {
+        let mut words = text.split(' ');
+        let mut number = || words.next().and_then(|word| word.parse().ok());
+        let page_size = number().and_then(PageSize::new).ok_or(())?;
+        let page_count = number().ok_or(())?;
+        let run = |word: &str| {
+            let (first, last) = word.split_once('-')?;
+            Some((first.parse().ok()?, last.parse().ok()?))
+        };
+        let runs = words.map(run).collect::<Option<_>>().ok_or(())?;
+        Ok(Difference {
+            page_size,
+            page_count,
+            runs,
+        })
+    }
+}
+
+impl Db {
+    pub(in crate::db) fn copy_path(&self) -> std::path::PathBuf {
+        self.paths.meta.join("copy.db")
+    }
+
+    /// There while a copy takes the place of what is here: the copy is durable then. The mark says where it leads, and of a difference
+    /// which pages it has.
+    pub(in crate::db) fn replacing_mark(&self) -> std::path::PathBuf {
+        self.paths.meta.join("replacing")
+    }
+
+    pub(in crate::db) fn begin_replacing(
+        &self,
+        target: Pos,
+        difference: Option<&Difference>,
+    ) -> Result<(), DbError> {
+        let mark = self.replacing_mark();
+        let difference = difference.map(|d| format!("\n{d}")).unwrap_or_default();
+        std::fs::write(&mark, format!("{target}{difference}"))
+            .and_then(|()| File::open(&mark)?.sync_all())
+            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
+            .map_err(DbError::io("write", &mark))
+    }
+
+    pub(in crate::db) fn end_replacing(&self) -> Result<(), DbError> {
+        let mark = self.replacing_mark();
+        // Before another copy can have the name that the mark is about.
+        std::fs::remove_file(&mark)
+            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
+            .map_err(DbError::io("remove", &mark))
+    }
+
+    /// Ends a replacement that was interrupted, before anything of the database is looked at.
+    pub(in crate::db) fn finish_replacing(&self, inner: &Inner) -> Result<(), DbError> {
+        let Some((target, difference)) = self.replacing() else {
+            return Ok(());
+        };
+        let copy = self.copy_path();
+        // The log tells whether it was decided.
+        if target == self.log.end_pos().to_string() && copy.exists() {
+            if let Some(difference) = difference {
+                let is_whole = self.put_over(inner, &copy, &difference)?;
+                if is_whole {
+                    tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted delta snapshot");
+                    self.end_replacing()?;
+                    let _ = std::fs::remove_file(&copy);
+                }
+                return Ok(());
+            }
+            for path in [&self.paths.shm, &self.paths.wal] {
+                match std::fs::remove_file(path) {
+                    Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                        return Err(DbError::io("remove", path)(e));
+                    }
+                    _ => {}
+                }
+            }
+            let main = &self.paths.main;
+            if main.exists() && !crate::db::files::overwrite::is_blank(main) {
+                self.open_to_overwrite(inner)?;
+            }
+            crate::db::files::owner::as_in_its_place(&copy, main)
+                .map_err(DbError::io("change the owner of", &copy))?;
+            self.node
+                .disk
+                .rename(crate::db::steps::REPLACE_AGAIN, &copy, main)
+                .map_err(DbError::io("rename", main))?;
+            tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted snapshot");
+        }
+        self.end_replacing()
+    }
+
+    /// Reads the mark.
+    fn replacing(&self) -> Option<(String, Option<Difference>)> {
+        let text = std::fs::read_to_string(self.replacing_mark()).ok()?;
+        let (target, difference) = match text.split_once('\n') {
+            Some((target, difference)) => (target, Some(difference.parse().ok()?)),
+            None => (text.as_str(), None),
+        };
+        Some((target.to_owned(), difference))
+    }
+
+    /// Writes a difference into the file, whatever part of it is there; nobody has the database open. Returns whether there was room: if
+    /// not, nothing has changed.
+    fn put_over(
+        &self,
+        inner: &Inner,
+        copy: &Path,
+        difference: &Difference,
+    ) -> Result<bool, DbError> {
+        // Frames of before must not be put on top of it.
+        self.fold_wal_into_file(inner)?;
+        let copy_file = File::open(copy).map_err(DbError::io("open", copy))?;
+        let main = &self.paths.main;
+        let io = || DbError::io("write", main);
+        let file = self.open_to_overwrite(inner)?;
+        let size = difference.page_size;
+        let len = u64::from(difference.page_count) * u64::from(size.get());
+        if file.metadata().map_err(io())?.len() < len
+            && let Err(error) = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)
+            && error != Errno::OPNOTSUPP
+        {
+            tracing::error!(db = %self.name, path = %main.display(), %error, "there is no room for the pages that the primary sent; the database is as it was");
+            return Ok(false);
+        }
+        let mut page = vec![0; size.len()];
+        for pgno in difference.pages() {
+            copy_file
+                .read_exact_at(&mut page, size.offset(pgno))
+                .map_err(DbError::io("read", copy))?;
+            file.write_all_at(&page, size.offset(pgno)).map_err(io())?;
+        }
+        file.set_len(len).map_err(io())?;
+        file.sync_data().map_err(io())?;
+        Ok(true)
+    }
+
+    /// Returns whether a page copy has been decided for, and is not in the files yet.
+    fn is_replacing(&self, pos: Pos) -> bool {
+        let end = self.log.end_pos();
+        let is_behind = !self.is_writable() && pos.txid < end.txid;
+        is_behind && (self.replacing()).is_some_and(|(target, _)| target == end.to_string())
+    }
+
+    /// Returns where this copy is to a primary that it begins to follow.
+    #[must_use]
+    pub fn pos_to_follow_from(&self) -> Pos {
+        let pos = self.pos();
+        // A busy database is taking pages, and their checksums show damage too.
+        let inner = self
+            .inner
+            .try_lock_for(std::time::Duration::from_millis(100));
+        let is_damaged = inner.is_some_and(|inner| inner.is_damaged());
+        match self.is_replacing(pos) || is_damaged {
+            true => Pos {
+                post_apply_checksum: Checksum::new(!pos.post_apply_checksum.get()),
+                ..pos
+            },
+            false => pos,
+        }
+    }
+
+    /// Ends a replacement of which only the end could not be noted, before programs write the database.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(in crate::db) fn forget_replacing(&self) -> Result<(), DbError> {
+        if !self.replacing_mark().exists() {
+            return Ok(());
+        }
+        self.sync_files()?;
+        self.end_replacing()
+    }
+
+    /// Tries again to put a difference in place that the log has led to already, if there is one: a full disk kept it from the files.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(in crate::db) fn finish_difference(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some((target, Some(difference))) = self.replacing() else {
+            return Ok(());
+        };
+        let Some(end) = self.log.end().filter(|end| {
+            end.pos().to_string() == target && end.pos() != inner.pos && inner.page_count > 0
+        }) else {
+            return Ok(());
+        };
+        let path = self.copy_path();
+        let file = File::open(&path).map_err(DbError::io("open", &path))?;
+        let mut sums = BTreeMap::new();
+        let mut page = vec![0; difference.page_size.len()];
+        for pgno in difference.pages() {
+            file.read_exact_at(&mut page, difference.page_size.offset(pgno))
+                .map_err(DbError::io("read", &path))?;
+            sums.insert(pgno, page_checksum(pgno, &page));
+        }
+        let mut all = inner.checksums.clone();
+        sums.iter().for_each(|(pgno, sum)| all.set(*pgno, *sum));
+        all.truncate(difference.page_count);
+        if all.total() != end.post_apply_checksum {
+            return Ok(()); // the primary sends another
+        }
+        let pages = InFile {
+            file: &file,
+            page_size: difference.page_size,
+            page_count: difference.page_count,
+            sums: &sums,
+        };
+        self.show_pages(inner, &pages, end.pos())?;
+        self.copy_is_written(inner, all, &end)?;
+        tracing::info!(db = %self.name, pos = %inner.pos, "installed the delta snapshot that had failed before");
+        Ok(())
+    }
+
+    /// Learns that the files have what a copy led to; `end` is where the log is.
+    pub(in crate::db) fn copy_is_written(
+        &self,
+        inner: &mut Inner,
+        sums: PageChecksums,
+        end: &RecordMeta,
+    ) -> Result<(), DbError> {
+        crate::base::disk::crash_point(crate::db::steps::COPY_WRITTEN);
+        inner.checksums = sums;
+        inner.page_size = Some(end.page_size);
+        inner.page_count = end.commit;
+        inner.pos = end.pos();
+        // Of another history, maybe, and longer.
+        *self.durable.lock() = Pos::ZERO;
+        self.publish(inner, end.timestamp_ms);
+        // The log has nothing of it, and what it gets from now on is acknowledged together with it.
+        self.sync_files()?;
+        self.end_replacing()?;
+        let _ = std::fs::remove_file(self.copy_path());
+        *self.durable.lock() = inner.pos;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_is_read_as_it_was_written() {
+        let pages = [1, 2, 3, 7, 9, 10, 12].into_iter().filter_map(Pgno::new);
+        let difference = Difference::new(PageSize::DEFAULT, 10, pages);
+        assert_eq!(difference.runs, [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!(difference.to_string().parse(), Ok(difference));
+        let nothing = Difference::new(PageSize::DEFAULT, 10, std::iter::empty());
+        assert_eq!(nothing.to_string().parse(), Ok(nothing));
+        for bad in ["", "4096", "4096 x", "4096 10 1", "5 10 1-2"] {
+            assert_eq!(bad.parse::<Difference>(), Err(()), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Programs that keep a database locked even between their transactions.
+//!
+//! With `locking_mode=EXCLUSIVE`, SQLite keeps its locks until the connection closes. Some other
+//! engines lock the whole file while they have it open. SQLite's locks cannot revoke writes from
+//! such a program (`db::write_access::revoke`).
+//!
+//! The same is true of a program whose WAL was removed. It keeps writing to an unlinked file, with
+//! locks that other processes cannot see. SQLite moves those commits into the database when the
+//! program closes it.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use sqlite_format::journal;
+use sqlite_format::locks::{LockKind, OfdLocks, db};
+use sqlite_format::wal_index::HEADER_LEN;
+
+use crate::base::files::with_suffix;
+use crate::db::{Db, DbError, Stamp};
+use crate::survivors::CutOffError;
+
+/// How a database is held by a program that lets nobody else in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// It is not.
+    Free,
+    /// It is, by a transaction that is under way.
+    Transaction,
+    /// The program keeps the lock between transactions.
+    Lasting,
+    /// It has the lock and no journal: a transaction has not written yet, or the program writes
+    /// without one.
+    WithoutJournal(FileStamp),
+}
+
+/// Tells whether the database file was written between two looks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileStamp(Stamp);
+
+impl Db {
+    /// Looks at how the database is held. Uses the mount: call it from a thread that serves none of
+    /// its requests.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn hold(&self) -> Result<Hold, DbError> {
+        if self.removed_wal().is_some() {
+            return Ok(Hold::Lasting);
+        }
+        let path = &self.paths.mounted;
+        let main = self.node.in_mount(|| File::open(path));
+        let main = main.map_err(DbError::io("open", path))?;
+        let lock = OfdLocks::new(main.as_fd()).conflict(LockKind::Read, db::SHARED);
+        if lock.map_err(DbError::io("lock", path))?.is_none() && !self.is_journal_open() {
+            return Ok(Hold::Free); // a reader gets in
+        }
+        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
+        if has_wal || crate::db::capture::full_scan::is_wal_mode(&main) {
+            // A transaction in a WAL leaves readers their lock.
+            return Ok(Hold::Lasting);
+        }
+        if !self.paths.journal.exists() {
+            let stamp = Stamp::of(&main).map_err(DbError::io("stat", path))?;
+            return Ok(Hold::WithoutJournal(FileStamp(stamp)));
+        }
+        // In the exclusive mode SQLite keeps the journal open, with a header of zeros. Others close
+        // it with the transaction.
+        Ok(match self.is_journal_open() && !self.has_begun_journal() {
+            true => Hold::Lasting,
+            false => Hold::Transaction,
+        })
+    }
+
+    /// Returns whether the kernel takes commits of programs without asking us.
+    #[must_use]
+    pub fn is_committed_by_kernel(&self) -> bool {
+        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
+        let suffixes: &[&str] = if has_wal {
+            &["-wal"]
+        } else {
+            &["", "-journal"]
+        };
+        let mut names = suffixes
+            .iter()
+            .map(|suffix| with_suffix(&self.paths.relative, suffix));
+        names.any(|name| self.node.is_passed_through(&name))
+    }
+
+    /// Learns that the name of the WAL is about to go, whoever has the file open.
+    pub fn wal_loses_name(&self) {
+        let wal = with_suffix(&self.paths.relative, "-wal");
+        let invalidator = self.node.mount.invalidator.lock().clone();
+        let file = invalidator.and_then(|inv| inv.file(&wal));
+        *self.removed.lock() = file.zip(self.main_ino()).map(|(file, main_ino)| Removed {
+            file,
+            main_ino,
+            at: Instant::now(),
+            is_told: false,
+        });
+    }
+
+    fn main_ino(&self) -> Option<u64> {
+        std::fs::metadata(&self.paths.main).ok().map(|m| m.ino())
+    }
+
+    /// Returns the WAL of this database that programs write though it has no name any more.
+    #[must_use]
+    pub fn removed_wal(&self) -> Option<Arc<File>> {
+        let removed = self.removed.lock();
+        let removed = removed.as_ref().filter(|r| r.at.elapsed() >= CLOSES)?;
+        let wal = removed.file.removed()?;
+        // Else the database was removed too, and another has its name.
+        (self.main_ino() == Some(removed.main_ino)).then_some(wal)
+    }
+
+    /// Says once that programs write a WAL without a name.
+    pub fn tell_of_removed_wal(&self) {
+        if self.removed_wal().is_some()
+            && let Some(removed) = &mut *self.removed.lock()
+            && !std::mem::replace(&mut removed.is_told, true)
+        {
+            tracing::warn!(
+                db = %self.name,
+                "the WAL of this database was removed while a program has it open: the program's \
+                 commits are not replicated until it closes the database; have it reopen the \
+                 database, and remove `-wal` and `-shm` only while no program runs"
+            );
+        }
+    }
+
+    /// Puts back a WAL that programs write though it has no name any more; `end_writes` sees to it
+    /// that they cannot go on. If another has the name, it is kept aside.
+    fn bring_back_wal(
+        &self,
+        end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
+    ) -> Result<(), DbError> {
+        let Some(wal) = self.removed_wal() else {
+            return Ok(());
+        };
+        if let Some(removed) = &*self.removed.lock() {
+            removed.file.cut_off(true);
+        }
+        end_writes(&wal)?;
+        let is_free = std::fs::metadata(&self.paths.wal).map_or(true, |m| m.len() == 0);
+        let to = match is_free {
+            true => self.paths.wal.clone(),
+            false => self.aside("removed-wal")?,
+        };
+        let io = || DbError::io("copy the removed WAL to", &to);
+        let copy = File::create(&to).map_err(io())?;
+        crate::db::files::owner::as_database(&copy, &self.paths.main).map_err(io())?;
+        let len = wal.metadata().map_err(io())?.len();
+        let mut buf = vec![0; 1 << 20];
+        let mut at = 0;
+        while at < len {
+            let n = wal.read_at(&mut buf, at).map_err(io())?;
+            if n == 0 {
+                break;
+            }
+            copy.write_all_at(&buf[..n], at).map_err(io())?;
+            at += n as u64;
+        }
+        copy.sync_all().map_err(io())?;
+        if is_free {
+            // Of what it has, some may have been taken for lost.
+            self.lock().trouble = Some("a WAL that was removed is back".into());
+            tracing::warn!(db = %self.name, "brought back the WAL that was removed under a program, with all that the program committed");
+        } else {
+            tracing::error!(
+                db = %self.name, kept = %to.display(),
+                "two programs wrote this database through different WALs, because one WAL was \
+                 removed: the removed WAL is kept, and its transactions are not in the database"
+            );
+        }
+        *self.removed.lock() = None;
+        Ok(())
+    }
+
+    /// Returns a name for something of this database that is kept and is no part of it any more.
+    pub(in crate::db) fn aside(&self, what: &str) -> Result<PathBuf, DbError> {
+        let dir = self.paths.meta.join("quarantine");
+        std::fs::create_dir_all(&dir).map_err(DbError::io("create directory", &dir))?;
+        Ok(dir.join(format!("{what}-{}", crate::base::clock::wall_ms())))
+    }
+
+    pub(in crate::db) fn has_begun_journal(&self) -> bool {
+        let mut head = [0; journal::JOURNAL_HEADER_LEN];
+        File::open(&self.paths.journal)
+            .and_then(|file| file.read_exact_at(&mut head, 0))
+            .is_ok_and(|()| !journal::is_zeroed_header(&head))
+    }
+
+    /// Puts a journal aside that was begun while programs could not write here: rolled back, it
+    /// would undo what another primary committed.
+    pub(in crate::db) fn put_journal_aside(&self) -> Result<(), DbError> {
+        let path = &self.paths.journal;
+        let Ok(found) = std::fs::metadata(path) else {
+            return Ok(());
+        };
+        let changed_ms = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
+        if changed_ms <= self.opened_ms || !self.has_begun_journal() {
+            return Ok(()); // of before this start, which dealt with it
+        }
+        let to = self.aside("journal")?;
+        let relative = with_suffix(&self.paths.relative, "-journal");
+        self.node.invalidate(|inv| {
+            if let Some(file) = inv.file(&relative) {
+                file.cut_off(true);
+                file.replaced();
+            }
+        });
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "both names are lost or kept together: SQLite syncs neither"
+        )]
+        let renamed = std::fs::rename(path, &to);
+        renamed.map_err(DbError::io("put aside", path))?;
+        self.node.invalidate_name(&relative);
+        tracing::error!(
+            db = %self.name, kept = %to.display(),
+            "a program that does not use the usual locks was in a transaction while this node was not the primary: its journal is kept, and \
+             not rolled back over newer pages"
+        );
+        Ok(())
+    }
+
+    /// Cuts off the programs that have the database open: `replace` puts copies in the places of
+    /// its files, and `end_writes` ends writes to a file without a name. The programs get I/O
+    /// errors, and have to open the database again.
+    ///
+    /// Returns `false` and does nothing if writes were revoked meanwhile: litefs then writes these
+    /// files itself.
+    ///
+    /// Uses the mount, and takes as long as the copies take.
+    ///
+    /// # Errors
+    /// Those of `replace`; the programs go on as before then.
+    pub fn cut_off(
+        &self,
+        end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
+        replace: impl FnOnce() -> Result<(), CutOffError>,
+    ) -> Result<bool, DbError> {
+        let names = ["", "-wal", "-shm", "-journal"]
+            .map(|suffix| with_suffix(&self.paths.relative, suffix));
+        {
+            let _no_revocation = self.revoking.write();
+            if !self.is_writable() {
+                return Ok(false);
+            }
+            self.is_cutting_off.store(true, Ordering::Release);
+        }
+        let invalidator = self.node.mount.invalidator.lock().clone();
+        let files: Vec<fuse::KnownFile> = invalidator
+            .iter()
+            .flat_map(|inv| names.iter().filter_map(move |name| inv.file(name)))
+            .collect();
+        let index = invalidator.and_then(|inv| inv.file(&names[2]));
+        files.iter().for_each(|file| file.cut_off(true));
+        // By then no transaction begins any more, and what was asked before is answered.
+        std::thread::sleep(2 * fuse::KEEP_FILE_ATTRIBUTES);
+        let replaced = self
+            .bring_back_wal(end_writes)
+            .and_then(|()| Ok(replace()?));
+        match &replaced {
+            Ok(()) => {
+                self.node.mount.survivors.replaced(&self.paths.relative);
+                files.iter().for_each(fuse::KnownFile::replaced);
+                // SQLite tries to make the index anew, for which it asks for the size of the WAL:
+                // an I/O error.
+                if let Some(index) = index
+                    && let Err(error) = self.erase_index_header(&index)
+                {
+                    tracing::warn!(db = %self.name, %error, "a program that was cut off can still read");
+                }
+            }
+            Err(_) => files.iter().for_each(|file| file.cut_off(false)),
+        }
+        {
+            // What is open here is open in the old files.
+            let mut inner = self.lock();
+            Self::forget_wal(&mut inner);
+            (inner.index_change, inner.stamp) = (None, None);
+        }
+        for name in &names {
+            self.node.invalidate_name(name);
+        }
+        *self.cut_off_at.lock() = replaced.is_ok().then(Instant::now);
+        self.is_cutting_off.store(false, Ordering::Release);
+        replaced.map(|()| true)
+    }
+
+    /// Returns whether programs were just cut off, and writes are not revoked yet. A program that
+    /// opened the database now would take its lock again (INV-FENCE-1).
+    #[must_use]
+    pub fn is_closed_to_programs(&self) -> bool {
+        self.is_cutting_off.load(Ordering::Acquire)
+            || (self.cut_off_at.lock()).is_some_and(|at| at.elapsed() < REVOCATION)
+    }
+
+    fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
+        let zeros = [0; 2 * HEADER_LEN];
+        if !self.node.shm_is_shared() {
+            self.node
+                .invalidate(|inv| inv.overwrite_cached(index, 0, &zeros));
+        }
+        index
+            .removed()
+            .map_or(Ok(()), |file| file.write_all_at(&zeros, 0))
+    }
+}
+
+/// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
+const REVOCATION: Duration = Duration::from_secs(2);
+/// How long the last close of a file may take to be told of after the file was removed.
+const CLOSES: Duration = Duration::from_millis(500);
+
+/// A WAL that lost its name.
+#[derive(Debug)]
+pub(in crate::db) struct Removed {
+    file: fuse::KnownFile,
+    /// The database file beside which it was, as long as a program has that open too.
+    main_ino: u64,
+    at: Instant,
+    is_told: bool,
+}

@@ -1,0 +1,366 @@
+//! A database on loan: another node writes it, and the primary accepts or refuses each commit.
+//!
+//! ```text
+//! primary    revokes writes (`role`), readers continue ─▶ applies commits as a replica would
+//! borrower   catches up, then grants writes: frames of a transaction ─▶ WAL
+//!            last write of the commit frame waits ─▶ sent ─▶ accepted ─▶ log ─▶ WAL, reply
+//!                                                     └─▶ refused or no answer: EIO, rollback
+//! ```
+//!
+//! Invariants:
+//! - INV-LOAN-1: a commit enters the borrower's log and files only after it is in the primary's
+//!   log. The borrower's history is therefore always a prefix of the primary's. The primary accepts
+//!   a commit only if it starts at the primary's position. So there is one history, whichever nodes
+//!   believe that they hold the loan.
+//! - INV-LOAN-2: if the primary crashes or loses power during a loan, its log wins over its files.
+//!   A marker exists for as long as this applies.
+//!
+//! INV-LOAN-1 has one exception: programs that opened the WAL with passthrough before the loan
+//! began. Their commits are captured first and sent afterwards. If they diverge, the borrower keeps
+//! them (`lost`).
+
+use std::fs::{File, OpenOptions};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ltx::{Checksum, Pgno, Pos};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset};
+
+use crate::base::disk::crash_point;
+use crate::base::files::read_full;
+use crate::db::capture::full_scan::MAX_RANGE_LEN;
+use crate::db::capture::wal::{Scan, start_in};
+use crate::db::log::{ReadAfter, RecordMeta, WalCursor};
+use crate::db::range::{LtxRange, Wants};
+use crate::db::{Db, DbError, Inner, steps};
+
+/// Borrows databases from the primary for programs of this node.
+pub trait Loans: Send + Sync {
+    /// Learns that a program has opened the halt lock of a database: returns once the lock is as it should be. Uses the mount.
+    fn lock_opened(&self, db: &Arc<Db>);
+    /// Learns that a program has closed it.
+    fn lock_closed(&self, db: &Db);
+    /// Learns that a program is about to write a database that programs here cannot write now: returns once they can, or after a
+    /// while. Uses the mount.
+    fn wanted(&self, db: &Arc<Db>);
+    /// Asks the primary to take what it lacks of a database that is on loan, and what is held, which begins at `before`. Returns
+    /// whether it says that it has; then what was held is logged here too. Otherwise the program must be told that its commit
+    /// failed: it is forgotten, or in doubt.
+    fn commit(&self, db: &Arc<Db>, before: Pos) -> bool;
+}
+
+/// A commit that is encoded, and neither logged nor in the files.
+#[derive(Debug)]
+pub(in crate::db) struct Held {
+    meta: RecordMeta,
+    ltx: Bytes,
+    sums: Vec<(Pgno, Checksum)>,
+}
+
+impl Held {
+    pub(in crate::db) fn new(meta: RecordMeta, ltx: Vec<u8>, sums: Vec<(Pgno, Checksum)>) -> Held {
+        let ltx = ltx.into();
+        Held { meta, ltx, sums }
+    }
+
+    /// Where the WAL stands once the commit is written.
+    pub(in crate::db) fn cursor(&self) -> Option<WalCursor> {
+        self.meta.wal
+    }
+}
+
+impl Db {
+    /// Returns whether programs write here though another node is the primary.
+    #[must_use]
+    pub fn is_borrowed(&self) -> bool {
+        self.borrowed_in.load(Ordering::Acquire) != 0
+    }
+
+    /// Returns whether it is on loan from the primary of a tenure.
+    #[must_use]
+    pub fn is_borrowed_in(&self, epoch: u64) -> bool {
+        self.borrowed_in.load(Ordering::Acquire) == epoch
+    }
+
+    /// The tenure of which what is committed here is.
+    pub(in crate::db) fn epoch(&self) -> u64 {
+        match self.borrowed_in.load(Ordering::Acquire) {
+            0 => self.node.role.epoch.load(Ordering::Acquire),
+            epoch => epoch,
+        }
+    }
+
+    /// Opens the database to programs here, which the primary of a tenure has lent. It is level with that.
+    ///
+    /// # Errors
+    /// As [`Db::grant_writes`].
+    pub fn borrow_in(&self, epoch: u64) -> Result<(), DbError> {
+        self.borrowed_in.store(epoch, Ordering::Release);
+        self.grant_writes()
+            .inspect_err(|_| self.borrowed_in.store(0, Ordering::Release))
+    }
+
+    /// Learns that the loan is over: the database is fenced, or this node is its primary now.
+    pub fn loan_ended(&self) {
+        self.borrowed_in.store(0, Ordering::Release);
+    }
+
+    pub(in crate::db) fn not_on_loan(&self, why: &'static str) -> DbError {
+        DbError::NotForwardable {
+            why,
+            path: self.paths.main.clone(),
+        }
+    }
+
+    /// Returns what waits for the primary's word: where the database is after it, and the LTX file.
+    #[must_use]
+    pub fn forwarded_commit(&self) -> Option<(Pos, Bytes)> {
+        let inner = self.lock();
+        let held = inner.held.as_ref();
+        held.map(|held| (held.meta.pos(), held.ltx.clone()))
+    }
+
+    /// Learns that the primary has all up to `pos`. Returns whether that is so here too: what was held is logged then, and its
+    /// program may write it.
+    ///
+    /// # Errors
+    /// Log.
+    pub fn accept_forwarded(&self, pos: Pos) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        self.log_held(&mut inner, pos)?;
+        Ok(inner.pos == pos)
+    }
+
+    /// Forgets what was held since `before`: the primary does not say that it has it. If its stream has brought it meanwhile, it is in
+    /// doubt, for a majority may lack it.
+    pub fn refuse_forwarded(&self, before: Pos) {
+        let is_logged = {
+            let mut inner = self.lock();
+            inner.held = None;
+            inner.stamp = None;
+            inner.pos != before
+        };
+        if is_logged {
+            self.leave_in_doubt(before);
+        }
+    }
+
+    /// Holds a commit that is in the WAL and that the wal-index does not show yet: its program wrote it without us, and is about to
+    /// sync it. Returns at which byte of the WAL it begins, and at which position, if there is one.
+    ///
+    /// # Errors
+    /// Disk, log; the commit must then fail.
+    pub fn hold_synced(&self) -> Result<Option<(u64, Pos)>, DbError> {
+        let mut inner = self.lock();
+        self.check_not_in_doubt(&inner)?;
+        if !self.node.shm_is_shared() || !self.is_index_open() || inner.held.is_some() {
+            // What is written comes to us; or this is a checkpoint, which copies nothing that waits.
+            return Ok(None);
+        }
+        self.capture_wal_locked(&mut inner)?;
+        let before = inner.pos;
+        let io = || DbError::io("read", &self.paths.wal);
+        let wal = File::open(&self.paths.wal).map_err(io())?;
+        let mut head = [0; WAL_HEADER_LEN];
+        if read_full(&wal, &mut head, 0).map_err(io())? < head.len() {
+            return Ok(None);
+        }
+        let Ok(header) = WalHeader::decode(&head) else {
+            return Ok(None);
+        };
+        let start = start_in(&header, inner.cursor);
+        let frame_len = WAL_FRAME_HEADER_LEN + header.page_size.len();
+        let mut scan = Scan::new(&header, start, None);
+        let mut frames = Vec::new();
+        let mut goes_on = true;
+        while goes_on {
+            let (old, wanted) = (frames.len(), FRAMES_AT_ONCE * frame_len);
+            if old > MAX_RANGE_LEN {
+                return Err(self.not_on_loan("is too large"));
+            }
+            frames.resize(old + wanted, 0);
+            let at = frame_offset(header.page_size, start.frame_no + 1) + old as u64;
+            let n = read_full(&wal, &mut frames[old..], at).map_err(io())?;
+            frames.truncate(old + n - n % frame_len);
+            goes_on = scan.take(&frames[old..], frame_len) && n == wanted;
+        }
+        let Some(mut commit) = scan.commit else {
+            return Ok(None);
+        };
+        commit.is_held = true;
+        let page_size = header.page_size;
+        self.commit_frames(
+            &mut inner,
+            &frames,
+            frame_len,
+            page_size,
+            &commit,
+            &scan.pgnos,
+        )?;
+        Ok(Some((frame_offset(page_size, start.frame_no + 1), before)))
+    }
+
+    /// Takes a commit out of the WAL that was written there, from a byte on, and refused.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn cut_refused(&self, begin: u64) -> Result<(), DbError> {
+        let wal = OpenOptions::new().write(true).open(&self.paths.wal);
+        wal.and_then(|wal| wal.set_len(begin))
+            .map_err(DbError::io("cut", &self.paths.wal))
+    }
+
+    fn log_held(&self, inner: &mut Inner, pos: Pos) -> Result<(), DbError> {
+        let before = inner.pos;
+        let is_this = |held: &&Held| {
+            let begins_here = held.meta.min_txid == before.txid.next()
+                && held.meta.pre_apply_checksum == before.post_apply_checksum;
+            held.meta.pos() == pos && begins_here
+        };
+        let Some(held) = inner.held.as_ref().filter(is_this) else {
+            return Ok(());
+        };
+        self.log
+            .append(&held.meta, &held.ltx)
+            .map_err(self.log_error())?;
+        crash_point(steps::COMMIT_LOGGED);
+        if let Some(held) = inner.held.take() {
+            match held.cursor() {
+                Some(cursor) => self.expect_to_be_shown(inner, cursor, before),
+                None => inner.unseen = None,
+            }
+            self.take_over(inner, &held.meta, &held.sums);
+        }
+        Ok(())
+    }
+
+    /// Takes what the primary sends of a database that is on loan here: what was committed here, and nothing else.
+    pub(in crate::db) fn hear_own(
+        &self,
+        inner: &mut Inner,
+        records: &[LtxRange],
+        sync: bool,
+    ) -> Result<Pos, DbError> {
+        if let Some(last) = records.last() {
+            // Another node may have committed the same change, from which ours has to be told.
+            let is_ours = inner.held.as_ref().is_some_and(|held| held.ltx == last.ltx);
+            let last = last.meta.post_pos();
+            if is_ours {
+                self.log_held(inner, last)?;
+            }
+            if last.txid > inner.pos.txid || last.txid == inner.pos.txid && last != inner.pos {
+                return Err(DbError::Locked {
+                    what: "a loan that is over has not been given back: the database",
+                    path: self.paths.main.clone(),
+                });
+            }
+        }
+        if sync {
+            self.log.sync().map_err(self.log_error())?;
+            *self.durable.lock() = inner.pos;
+        }
+        Ok(inner.pos)
+    }
+
+    /// Takes a commit from the node that has the database on loan (INV-LOAN-1), or finds that it is the last one here. Returns where it
+    /// ends. What is hidden here is decided if the commit follows it.
+    ///
+    /// # Errors
+    /// `PosMismatch` if it begins elsewhere. As [`apply`](Db::apply).
+    pub fn apply_forwarded(
+        &self,
+        record: &LtxRange,
+        epoch: u64,
+        wants: Wants,
+    ) -> Result<Pos, DbError> {
+        let mut inner = self.lock();
+        let have = inner.hidden.as_ref().map_or(inner.pos, |h| h.end);
+        let (want, end) = (record.meta.pre_pos(), record.meta.post_pos());
+        if end == have {
+            if wants.sync {
+                self.log.sync().map_err(self.log_error())?;
+            }
+            return Ok(have);
+        }
+        if want != have {
+            return Err(DbError::PosMismatch { have, want });
+        }
+        self.check_is_replica()?;
+        self.show_hidden(&mut inner)?;
+        match wants.hides_last {
+            true => self.hide(&mut inner, record, epoch, wants.sync)?,
+            false => {
+                self.apply_locked(&mut inner, std::slice::from_ref(record), epoch, wants.sync)?
+            }
+        };
+        Ok(end)
+    }
+
+    /// Returns LTX files of what was logged here after `pos`, oldest first, with where each leads.
+    ///
+    /// # Errors
+    /// `Corrupt` if the log does not go back so far, which does not change. Log.
+    pub fn logged_after(&self, pos: Pos) -> Result<Vec<(Pos, Bytes)>, DbError> {
+        if self.log.end_pos() == pos {
+            return Ok(Vec::new());
+        }
+        let read = self.log.read_after(pos.txid, SEND_LEN);
+        match read.map_err(self.log_error())? {
+            ReadAfter::Records(records) => {
+                let records = records.into_iter();
+                Ok(records.map(|r| (r.meta.pos(), r.ltx)).collect())
+            }
+            ReadAfter::CaughtUp => Ok(Vec::new()),
+            ReadAfter::NotAvailable { .. } => Err(self.not_on_loan("is too large")),
+        }
+    }
+
+    /// Takes the right to write from programs here, for programs of another node.
+    ///
+    /// # Errors
+    /// As [`Db::revoke_writes`]. The database may be fenced then; [`Db::grant_writes`] gives it back.
+    pub fn lend(&self, patience: Duration) -> Result<(), DbError> {
+        self.revoke_writes(patience)?;
+        // What changes from now on is in the log first, and in the files without a sync.
+        self.log.sync().map_err(self.log_error())?;
+        self.sync_files()?;
+        let mark = self.lent_mark();
+        File::create(&mark)
+            .and_then(|_| File::open(&self.paths.meta)?.sync_all())
+            .map_err(DbError::io("write", &mark))?;
+        self.is_lent.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// The log is no longer right in all cases (INV-LOAN-2): programs here are about to write.
+    pub(in crate::db) fn end_lending(&self) -> Result<(), DbError> {
+        if self.is_lent.load(Ordering::Acquire) {
+            self.remove_lent_mark()?;
+            self.is_lent.store(false, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Until it is gone, the files may have old and new pages after a power cut.
+    pub(in crate::db) fn remove_lent_mark(&self) -> Result<(), DbError> {
+        let mark = self.lent_mark();
+        if !mark.exists() {
+            return Ok(());
+        }
+        self.sync_files()?;
+        std::fs::remove_file(&mark)
+            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
+            .map_err(DbError::io("remove", &mark))
+    }
+
+    pub(in crate::db) fn lent_mark(&self) -> std::path::PathBuf {
+        self.paths.meta.join("lent")
+    }
+}
+
+/// Frames that are read at a time.
+const FRAMES_AT_ONCE: usize = 16;
+/// Bytes of records that are read at a time to be sent.
+const SEND_LEN: usize = 8 << 20;

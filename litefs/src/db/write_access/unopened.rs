@@ -1,0 +1,64 @@
+//! Revokes writes to a database whose file cannot be opened, for example after `chattr +i`.
+//!
+//! Without this, one such file would block the handoff of all other databases.
+
+use std::sync::atomic::Ordering;
+
+use crate::db::{Db, DbError};
+
+/// Errors that say something about this process or the machine, not about one file.
+const OF_ALL_FILES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EINTR];
+
+impl Db {
+    /// Makes a replica's of a database that could not be opened for its locks, if no program has it
+    /// open: then none can be writing it, and all that it has is captured. Returns whether that is
+    /// done.
+    pub(in crate::db) fn fence_unopened(&self, error: &DbError) -> bool {
+        let is_of_file = match error {
+            DbError::Io { path, source, .. } => {
+                let is_of_all = source
+                    .raw_os_error()
+                    .is_some_and(|e| OF_ALL_FILES.contains(&e));
+                *path == self.paths.mounted && !is_of_all
+            }
+            _ => false,
+        };
+        if !is_of_file || self.handles_in_mount() > 0 {
+            return false;
+        }
+        match self.settle_unopened() {
+            Ok(is_settled) => is_settled,
+            Err(why) => {
+                let why = crate::base::chain(&why);
+                tracing::error!(db = %self.name, why, "the database cannot be opened, so its changes cannot be captured");
+                false
+            }
+        }
+    }
+
+    fn settle_unopened(&self) -> Result<bool, DbError> {
+        if std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0) {
+            // Readers of a replica begin with an empty one.
+            self.settle_as_replica()?;
+        } else {
+            self.capture_now()?;
+            self.sync_log()?;
+            let mut inner = self.lock();
+            Self::forget_wal(&mut inner);
+            (inner.cursor, inner.index_change, inner.stamp) = (None, None, None);
+            self.is_primary.store(false, Ordering::Release);
+        }
+        if self.handles_in_mount() > 0 {
+            // It can be opened after all, and a program may write it.
+            self.is_primary.store(true, Ordering::Release);
+            return Ok(false);
+        }
+        tracing::error!(
+            db = %self.name, path = %self.paths.main.display(),
+            "the database cannot be opened for writing, and no program has it open: it is handed \
+             over with the others; fix its file (permissions, chattr -i), or this node will not \
+             receive its changes"
+        );
+        Ok(true)
+    }
+}

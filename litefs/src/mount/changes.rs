@@ -1,0 +1,286 @@
+//! What is done to the files of databases on a primary: nothing of it may take a transaction that is not captured.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fuse::{Caller, Errno, Flow, Op};
+use sqlite_format::journal;
+
+use super::names::Role;
+use super::{LiteVolume, refuse, report};
+use crate::base::chain;
+use crate::db::Db;
+use crate::mount::watcher::may_become_database;
+
+/// Length to which SQLite cuts a wal-index that it is the first to open.
+const FRESH_SHM_LEN: u64 = 3;
+
+impl LiteVolume {
+    /// Does what must be done before an operation on a primary.
+    pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        match op {
+            Op::Create { path } => {
+                if matches!(Role::of(path), Role::Journal(_)) {
+                    self.node.mount.survivors.journal_used(path, caller.pid);
+                }
+                if let Role::Wal(main) | Role::Journal(main) = Role::of(path)
+                    && !self.is_own(caller)
+                    && self.has_main(&main)
+                {
+                    let db = self.become_database(&main)?;
+                    if let Some(db) = db {
+                        db.capture_before_journal()
+                            .map_err(|e| refuse(&db, "capture before a journal", &e))?;
+                    }
+                }
+            }
+            Op::Truncate { path, size } => return self.before_truncate(path, *size),
+            Op::Unlink { path } => {
+                self.refuse_survivor(path, caller)?;
+                self.before_unlink(path, caller).inspect_err(|_| {
+                    // It stays, and removing it is tried again.
+                    if matches!(Role::of(path), Role::Journal(_)) {
+                        self.node.mount.survivors.journal_used(path, caller.pid);
+                    }
+                })?;
+            }
+            Op::Write {
+                path,
+                file,
+                offset,
+                data,
+            } if matches!(Role::of(path), Role::Wal(_)) => {
+                if let Role::Wal(main) = Role::of(path) {
+                    self.before_wal_write(&main, file, *offset, data)?;
+                }
+            }
+            Op::Fsync { path } => {
+                if let Role::Wal(main) = Role::of(path)
+                    && let Some(db) = self.owner(&main).filter(|db| db.is_borrowed())
+                {
+                    self.before_wal_sync(&db)?;
+                }
+            }
+            Op::Write {
+                path,
+                offset: 0,
+                data,
+                ..
+            } if data.len() >= journal::JOURNAL_HEADER_LEN => {
+                if let Role::Journal(main) = Role::of(path)
+                    && journal::is_zeroed_header(&data[..journal::JOURNAL_HEADER_LEN])
+                    && let Some(db) = self.owner(&main)
+                {
+                    self.commit_journal(&db)?;
+                }
+            }
+            Op::Rename { from, to, exchange } => self.before_rename(from, to, *exchange)?,
+            Op::Link { from, .. }
+                if self
+                    .store
+                    .at(from)
+                    .is_some_and(|db| db.published().page_count > 0) =>
+            {
+                return Err(Errno::EPERM);
+            }
+            _ => {}
+        }
+        Ok(Flow::Proceed)
+    }
+
+    fn before_truncate(&self, path: &Path, size: u64) -> Result<Flow, Errno> {
+        match Role::of(path) {
+            Role::Main => {
+                if let Some(db) = self.store.at(path) {
+                    // The checkpoint hook.
+                    let captured = match size {
+                        0 => db.capture_wal(),
+                        _ => db.capture_at_checkpoint(),
+                    };
+                    captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
+                    if size == 0 {
+                        db.mark_replaced()
+                            .map_err(|e| refuse(&db, "note before it is emptied", &e))?;
+                    }
+                }
+            }
+            Role::Wal(main) => {
+                if let Some(db) = self.owner(&main) {
+                    let captured = match size {
+                        0 => db.capture_last_of_wal(),
+                        _ => db.capture_for_good(),
+                    };
+                    captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
+                }
+            }
+            Role::Journal(main) if size == 0 => {
+                if let Some(db) = self.owner(&main) {
+                    self.commit_journal(&db)?;
+                }
+            }
+            Role::Shm(main) if size <= FRESH_SHM_LEN => {
+                if let Some(db) = self.owner(&main) {
+                    db.detach_index();
+                    if size == FRESH_SHM_LEN && self.write_fresh_index(path, &main).unwrap_or(false)
+                    {
+                        return Ok(Flow::Done);
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(Flow::Proceed)
+    }
+
+    fn before_unlink(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        match Role::of(path) {
+            Role::Main => {
+                if let Some(db) = self.store.at(path) {
+                    db.capture_wal()
+                        .map_err(|e| refuse(&db, "capture before removal", &e))?;
+                }
+            }
+            Role::Wal(main) => {
+                if let Some(db) = self.owner(&main) {
+                    db.capture_last_of_wal()
+                        .map_err(|e| refuse(&db, "capture before wal removal", &e))?;
+                    db.wal_loses_name();
+                }
+            }
+            Role::Journal(main) => match self.owner(&main) {
+                Some(db) if self.is_own(caller) => self.commit_journal(&db)?,
+                Some(db) if db.admit_journal_writer() => {
+                    let committed = self.commit_journal(&db);
+                    db.journal_writer_left();
+                    committed?;
+                }
+                // litefs is rolling the transaction back, so its commit must fail.
+                Some(_) => return Err(Errno::EACCES),
+                None => {}
+            },
+            Role::Shm(_) => {}
+        }
+        Ok(())
+    }
+
+    fn before_rename(&self, from: &Path, to: &Path, exchange: bool) -> Result<(), Errno> {
+        let mut touched = self.store.below(from);
+        touched.extend(self.store.below(to));
+        if let Role::Wal(main) | Role::Journal(main) = Role::of(from) {
+            touched.extend(self.owner(&main));
+        }
+        for db in touched {
+            db.capture_wal()
+                .map_err(|e| refuse(&db, "capture before rename", &e))?;
+        }
+        let of_wal = |path| match Role::of(path) {
+            Role::Wal(main) => self.owner(&main),
+            _ => None,
+        };
+        for db in self
+            .store
+            .at(to)
+            .into_iter()
+            .chain(self.store.at(from).filter(|_| exchange))
+            .chain(of_wal(from))
+            .chain(of_wal(to))
+        {
+            db.mark_replaced()
+                .map_err(|e| refuse(&db, "note before another takes its name", &e))?;
+        }
+        Ok(())
+    }
+
+    /// Makes a database of an ordinary or empty file: SQLite has just made a companion beside it.
+    pub(super) fn become_database(&self, main: &Path) -> Result<Option<Arc<Db>>, Errno> {
+        let Some(name) = main.to_str().and_then(|s| s.parse().ok()) else {
+            return Ok(None);
+        };
+        if self.store.at(main).is_none() && !may_become_database(&self.node.dirs.files.join(main)) {
+            // Named as SQLite would name it, by some other program.
+            return Ok(None);
+        }
+        self.store.get_or_create(&name).map(Some).map_err(|error| {
+            tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so its writes are refused");
+            Errno::from_i32(error.errno())
+        })
+    }
+
+    pub(super) fn after_on_primary(&self, op: &Op<'_>) {
+        match op {
+            Op::Truncate { path, .. } => {
+                if let Role::Wal(main) = Role::of(path)
+                    && let Some(db) = self.owner(&main)
+                {
+                    db.wal_replaced();
+                    if db.is_replaced() {
+                        self.watcher.look_at(&main);
+                    }
+                }
+            }
+            Op::Create { path } => match Role::of(path) {
+                Role::Wal(main) => {
+                    // Otherwise it is ours, and made with the lock of the database held.
+                    if let Some(db) = self.owner(&main).filter(|db| db.is_writable()) {
+                        db.wal_replaced();
+                    }
+                    self.watcher.wal_opened(&main, true);
+                }
+                Role::Main => self.watcher.file_opened(path, true),
+                _ => {}
+            },
+            Op::Fsync { path } => {
+                // SQLite publishes the commit once this returns, in memory, where no event tells of it.
+                if let Role::Wal(main) = Role::of(path) {
+                    self.watcher.wal_grew(main);
+                }
+            }
+            Op::Unlink { path } => match Role::of(path) {
+                Role::Main => {
+                    if let Some(db) = self.store.at(path) {
+                        report(&db, "record the removal", db.dropped_for_good());
+                    }
+                }
+                Role::Journal(main) => {
+                    if let Some(db) = self.owner(&main) {
+                        report(&db, "sync the end of a journal", db.journal_removed());
+                    }
+                }
+                Role::Wal(main) => {
+                    if let Some(db) = self.owner(&main) {
+                        db.wal_replaced();
+                        // The database may go on in another mode.
+                        self.watcher.file_opened(&main, false);
+                        if db.is_replaced() {
+                            self.watcher.look_at(&main);
+                        }
+                    }
+                }
+                _ => {}
+            },
+            Op::Rename { from, to, exchange } => {
+                for db in self.store.below(from) {
+                    if !exchange {
+                        report(&db, "record the renaming", db.dropped_for_good());
+                    }
+                    self.watcher.look_at(&db.paths().relative);
+                }
+                for path in [from, to] {
+                    if let Role::Wal(main) = Role::of(path)
+                        && let Some(db) = self.owner(&main)
+                    {
+                        db.wal_replaced();
+                        self.watcher.wal_opened(&main, true);
+                        self.watcher.look_at(&main);
+                    }
+                }
+                // Also where what has come is no database.
+                for db in self.store.below(to) {
+                    self.watcher.look_at(&db.paths().relative);
+                }
+                self.watcher.look_below(to);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Commits in which other nodes have a say: held until they have them, or until the primary takes them (`db::quorum_commit::pending`, `db::write_access::loan`).
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fuse::{Errno, Op};
+
+use super::names::Role;
+use super::{LiteVolume, refuse, report};
+use crate::db::Db;
+use crate::db::capture::super_journal::is_super_journal;
+
+impl LiteVolume {
+    /// Returns whether a path is that of a WAL whose commits the primary may have to take first.
+    pub(super) fn may_be_on_loan(&self, path: &Path) -> bool {
+        let Role::Wal(main) = Role::of(path) else {
+            return false;
+        };
+        let is_fixed_primary = self.node.is_primary() && !self.node.role.is_candidate;
+        self.node.role.forwards_writes && !is_fixed_primary
+            || self.store.at(&main).is_some_and(|db| db.is_borrowed())
+    }
+
+    /// Returns whether other nodes have a say in the commits of a database.
+    pub(super) fn commits_wait(&self, db: &Db) -> bool {
+        db.is_borrowed() || self.node.gate_of(db.name()).is_some()
+    }
+
+    /// Returns whether other nodes have a say in the commits of a database, or may have once this start has found out.
+    pub(super) fn journal_waits(&self, main: &Path) -> bool {
+        self.node.role.is_candidate && self.node.hooks.gate.get().is_none()
+            || self.owner(main).is_some_and(|db| self.commits_wait(&db))
+    }
+
+    /// Holds a write to a WAL that completes a commit until the commit may be acknowledged.
+    pub(super) fn before_wal_write(
+        &self,
+        main: &Path,
+        wal: &File,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), Errno> {
+        let Some(db) = self.owner(main) else {
+            return Ok(());
+        };
+        db.attach_index();
+        if !self.commits_wait(&db) {
+            return Ok(());
+        }
+        let held = db
+            .hold_commit(wal, offset, data)
+            .map_err(|e| refuse(&db, "hold a commit", &e))?;
+        match held {
+            Some(before) => self.wait_for_others(&db, before),
+            None => Ok(()),
+        }
+    }
+
+    /// Holds the sync of a WAL whose writes the kernel serves: with `synchronous=FULL` a commit can still fail there.
+    pub(super) fn before_wal_sync(&self, db: &Arc<Db>) -> Result<(), Errno> {
+        let held = db
+            .hold_synced()
+            .map_err(|e| refuse(db, "hold a commit", &e))?;
+        let Some((begin, before)) = held else {
+            return Ok(());
+        };
+        self.wait_for_others(db, before).inspect_err(|_| {
+            // Or it would be there again after a crash.
+            report(
+                db,
+                "cut a refused commit off the WAL",
+                db.cut_refused(begin),
+            );
+        })
+    }
+
+    /// Captures the transaction of a journal that is about to end, and waits until the commit may be acknowledged.
+    pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {
+        let before = db.pos();
+        db.capture_journal()
+            .map_err(|e| refuse(db, "capture journal", &e))?;
+        match db.pos() == before && db.forwarded_commit().is_none() {
+            true => Ok(()),
+            false => self.wait_for_others(db, before),
+        }
+    }
+
+    /// Commits a transaction of several databases that SQLite is about to commit by removing the file that their journals name
+    /// (INV-SUPER-1).
+    pub(super) fn commit_super_journal(&self, path: &Path) -> Result<(), Errno> {
+        let all = self.databases_of(path);
+        if let Some(db) = all.iter().find(|db| !db.is_writable()) {
+            tracing::warn!(db = %db.name(), "refused a transaction of several databases: this node may no longer write them all");
+            return Err(Errno::EROFS);
+        }
+        let mut begun = Vec::new();
+        let captured = all.iter().try_for_each(|db| {
+            let before = db.pos();
+            let captured = db.capture_journal();
+            if db.pos() != before || db.forwarded_commit().is_some() {
+                begun.push((db, before));
+            }
+            captured.map_err(|e| refuse(db, "capture journal", &e))
+        });
+        // Sent by now, so that they wait together.
+        let mut waiting = begun.iter();
+        let done = captured
+            .and_then(|()| waiting.try_for_each(|(db, before)| self.wait_for_others(db, *before)));
+        if done.is_err() {
+            // Whether it took place is said of all at once.
+            for (db, before) in begun.iter().filter(|(db, _)| self.commits_wait(db)) {
+                db.refuse_forwarded(*before);
+            }
+        }
+        done
+    }
+
+    /// Returns the databases whose journals name a super-journal.
+    pub(super) fn databases_of(&self, super_journal: &Path) -> Vec<Arc<Db>> {
+        if !is_super_journal(super_journal) {
+            return Vec::new();
+        }
+        let journals = self.node.journals_of(super_journal);
+        let of_journal = |path: &PathBuf| match Role::of(path) {
+            Role::Journal(main) => self.owner(&main),
+            _ => None,
+        };
+        journals.iter().filter_map(of_journal).collect()
+    }
+
+    /// Returns the database that an operation may have made a commit of.
+    pub(super) fn held_at(&self, op: &Op<'_>) -> Option<Arc<Db>> {
+        let (Op::Write { path, .. } | Op::Truncate { path, .. } | Op::Unlink { path }) = op else {
+            return None;
+        };
+        match Role::of(path) {
+            Role::Wal(main) | Role::Journal(main) => self.owner(&main),
+            _ => None,
+        }
+    }
+
+    pub(super) fn wait_for_others(&self, db: &Arc<Db>, before: ltx::Pos) -> Result<(), Errno> {
+        if db.is_borrowed() || db.forwarded_commit().is_some() {
+            if !self
+                .node
+                .hooks
+                .loans
+                .get()
+                .is_some_and(|loans| loans.commit(db, before))
+            {
+                return Err(Errno::EIO);
+            }
+            db.hold_until_written(before);
+            return Ok(());
+        }
+        let Some(gate) = self.node.gate_of(db.name()) else {
+            return Ok(());
+        };
+        let pos = db.pos();
+        if gate.wait(db, pos) {
+            // Until the files have it too (INV-HELD-2).
+            db.hold_until_written(before);
+            return Ok(());
+        }
+        db.leave_in_doubt(before);
+        tracing::error!(
+            db = %db.name(), %pos,
+            "no quorum has this commit in time: the program gets an I/O error, and the cluster \
+             decides later whether the commit took place"
+        );
+        Err(Errno::EIO)
+    }
+
+    /// A database that is on loan is written here by transactions, and in no other way.
+    pub(super) fn refuse_on_loan(&self, op: &Op<'_>) -> Result<(), Errno> {
+        let is_on_loan = |path: &Path| self.store.at(path).is_some_and(|db| db.is_borrowed());
+        let is_refused = match op {
+            Op::Unlink { path } | Op::Truncate { path, size: 0 } => is_on_loan(path),
+            Op::Rename { from, to, .. } => {
+                let mut all = self.store.below(from);
+                all.extend(self.store.below(to));
+                all.iter().any(|db| db.is_borrowed())
+            }
+            _ => false,
+        };
+        match is_refused {
+            true => Err(Errno::EROFS),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,758 @@
+//! What the files in the mount mean: implements [`fuse::Volume`] for a store of databases.
+//!
+//! On a primary nothing is in the way of a program but the moments at which a transaction could be lost: the checkpoint
+//! hook (SQLite truncates the database file before it marks a WAL as resettable), truncation and removal of a
+//! WAL, and the commit points of rollback journals. On a replica databases are opened for reading only; on one that may
+//! become the primary also for writing, which SQLite's own lock, held by us, forbids meanwhile.
+
+mod changes;
+mod commits;
+mod names;
+mod new_database;
+pub mod watcher;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
+
+use fuse::{
+    Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, Serve,
+    VirtualFile,
+};
+use sqlite_format::journal;
+
+use crate::base::chain;
+use crate::base::lag::Lag;
+use crate::db::{Db, DbError, NodeContext, is_same_file};
+use crate::mount::watcher::{Watcher, may_become_database};
+use crate::store::Store;
+use crate::survivors::MountRecord;
+use names::{Role, VIRTUAL, is_real_file, strip_suffix};
+
+/// Handle of a program on a database that it may write.
+const MARK_PLAIN: u8 = 0;
+/// Handle of a thread of ours.
+const MARK_OWN: u8 = 1;
+/// Handle of a reader of a replica's database, which is counted.
+const MARK_READER: u8 = 2;
+/// A program's handle of a wal-index.
+const MARK_INDEX: u8 = 3;
+/// A program's handle of a halt lock.
+const MARK_LOCK: u8 = 4;
+/// A program's writable handle of a journal.
+const MARK_JOURNAL: u8 = 5;
+/// SQLite's lock for writers, in a wal-index (`sqlite_format::locks`).
+const WRITE: LockRange = LockRange {
+    start: 120,
+    end: 120,
+};
+
+/// The files of a node, as the mount shows them.
+#[derive(Debug)]
+pub struct LiteVolume {
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    watcher: Arc<Watcher>,
+    lag: Arc<Lag>,
+    list_virtual: bool,
+}
+
+impl LiteVolume {
+    /// Makes the volume of a store.
+    #[must_use]
+    pub fn new(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        watcher: Arc<Watcher>,
+        lag: Arc<Lag>,
+        list_virtual: bool,
+    ) -> LiteVolume {
+        LiteVolume {
+            node,
+            store,
+            watcher,
+            lag,
+            list_virtual,
+        }
+    }
+
+    fn is_own(&self, caller: Caller) -> bool {
+        self.node.mount.own_threads.lock().contains(&caller.pid)
+    }
+
+    /// Returns the database that a companion belongs to, if there is one.
+    fn owner(&self, main: &Path) -> Option<Arc<Db>> {
+        self.store.at(main)
+    }
+
+    /// Returns the database whose pages are in a file, if programs may not write it. Only programs
+    /// without POSIX locks get as far as a write or a sync of such a file (`db::write_access::lockless`).
+    fn replica_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = match Role::of(path) {
+            Role::Main => self.store.at(path),
+            Role::Wal(main) => self.owner(&main),
+            Role::Shm(_) | Role::Journal(_) => None,
+        };
+        db.filter(|db| !db.is_writable() && db.published().page_count > 0)
+    }
+
+    /// Returns whether a companion's name belongs to a file that is, or could become, a database.
+    fn has_main(&self, main: &Path) -> bool {
+        self.store
+            .at(main)
+            .is_some_and(|db| db.published().page_count > 0)
+            || std::fs::symlink_metadata(self.node.dirs.files.join(main)).is_ok_and(|m| m.is_file())
+    }
+
+    /// Returns whether programs may write what is at a path, which may be a companion.
+    fn is_primary_at(&self, path: &Path) -> bool {
+        let main = match Role::of(path) {
+            Role::Main => path.to_owned(),
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => main,
+        };
+        match self.store.at(&main) {
+            Some(db) if db.published().page_count > 0 => db.is_writable(),
+            // Somebody may be about to fill it.
+            Some(db) if db.is_writable() => self.node.is_primary(),
+            _ => self.node.takes_writes(),
+        }
+    }
+
+    fn is_primary_for(&self, op: &Op<'_>) -> bool {
+        match op {
+            Op::Create { path }
+            | Op::Unlink { path }
+            | Op::Truncate { path, .. }
+            | Op::Write { path, .. }
+            | Op::Fsync { path } => self.is_primary_at(path),
+            Op::Rename { from, to, .. } => {
+                let all = self
+                    .store
+                    .below(from)
+                    .into_iter()
+                    .chain(self.store.below(to));
+                let is_ours = |db: Arc<Db>| db.is_writable() || db.published().page_count == 0;
+                self.is_primary_at(from) && self.is_primary_at(to) && all.into_iter().all(is_ours)
+            }
+            Op::Link { from, to } => self.is_primary_at(from) && self.is_primary_at(to),
+            _ => self.node.is_primary(),
+        }
+    }
+
+    fn open_on_primary(&self, request: &OpenRequest<'_>, own: bool) -> Serve {
+        let changing = self.serve_in_any_role(request.path);
+        if own {
+            return changing;
+        }
+        if request.writable && matches!(Role::of(request.path), Role::Journal(_)) {
+            // Also one that was left behind: whoever writes it ends his transaction by removing it.
+            let survivors = &self.node.mount.survivors;
+            survivors.journal_used(request.path, request.caller.pid);
+        }
+        match Role::of(request.path) {
+            Role::Wal(main) if request.writable => {
+                self.watcher.wal_opened(&main, false);
+                changing
+            }
+            Role::Main if request.writable => {
+                self.watcher.file_opened(request.path, false);
+                changing
+            }
+            Role::Journal(main)
+                if self.has_main(&main)
+                    && (!request.create && self.journal_is_kept(request.path)
+                        || request.writable && self.journal_waits(&main)) =>
+            {
+                // PERSIST, and `locking_mode=EXCLUSIVE`: the commit point is a write of the header, which must be seen.
+                Serve::Cached
+            }
+            _ => changing,
+        }
+    }
+
+    /// How a file is opened stays for as long as it is open, whatever this node becomes meanwhile: what a replica would be
+    /// served has to be served from the beginning.
+    fn serve_in_any_role(&self, path: &Path) -> Serve {
+        if self.may_be_on_loan(path) {
+            return Serve::Direct;
+        }
+        let (Role::Main | Role::Wal(_)) = Role::of(path) else {
+            return Serve::Passthrough;
+        };
+        let is_database = || match Role::of(path) {
+            Role::Wal(main) => self.has_main(&main),
+            _ => {
+                self.store.at(path).is_some()
+                    || may_become_database(&self.node.dirs.files.join(path))
+            }
+        };
+        // What this start has not found out yet is unknown too (INV-QUORUM-3).
+        let is_held = || match Role::of(path) {
+            Role::Wal(main) => {
+                let name = main.to_str().and_then(|name| name.parse().ok());
+                name.is_some_and(|name| {
+                    self.node.hooks.gate.get().is_none() || self.node.gate_of(&name).is_some()
+                })
+            }
+            _ => false,
+        };
+        match self.node.role.is_candidate
+            && (is_held() || !self.node.shm_is_shared() && is_database())
+        {
+            true => Serve::Direct,
+            false => Serve::Passthrough,
+        }
+    }
+
+    /// Returns the database whose position is shown at a path. On a primary it is that of its last commit: who asks after
+    /// a commit wants to know that one.
+    fn position_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = self.owner_of_virtual(path, "-pos")?;
+        if db.is_writable()
+            && let Err(error) = db.capture_now()
+        {
+            // The watcher tries again.
+            tracing::warn!(db = %db.name(), error = chain(&error), "cannot capture");
+        }
+        (db.published().page_count > 0).then_some(db)
+    }
+
+    /// Returns the database whose halt lock is at a path.
+    fn halt_lock_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = self.owner_of_virtual(path, "-lock")?;
+        (db.published().page_count > 0).then_some(db)
+    }
+
+    /// Returns the database whose virtual file a name with this suffix is. A file that a program
+    /// made before the database, or that came from the primary, keeps its name: `shop-pos` may be a
+    /// database beside `shop`, which then shows its position nowhere.
+    fn owner_of_virtual(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
+        let db = self.store.at(&strip_suffix(path, suffix)?)?;
+        (!is_real_file(&self.node.dirs.files.join(path))).then_some(db)
+    }
+
+    /// Returns whether a journal was left by a finished transaction with its header zeroed.
+    fn journal_is_kept(&self, path: &Path) -> bool {
+        let mut head = [0; journal::JOURNAL_HEADER_LEN];
+        File::open(self.node.dirs.files.join(path))
+            .and_then(|f| f.read_exact_at(&mut head, 0))
+            .is_ok_and(|()| journal::is_zeroed_header(&head))
+    }
+
+    /// Where the kernel cannot serve a replica's database and WAL from their backing files, it is to keep nothing of
+    /// them: they change under it, and it may drop the length that it is told while a request of its own is under way.
+    fn serve_on_replica(&self, path: &Path) -> Serve {
+        if self.node.role.is_candidate || self.may_be_on_loan(path) {
+            return self.serve_in_any_role(path);
+        }
+        let main = match Role::of(path) {
+            Role::Main => path.to_owned(),
+            Role::Wal(main) => main,
+            Role::Shm(_) | Role::Journal(_) => return Serve::Passthrough,
+        };
+        let is_replicated = self.store.at(&main).is_some();
+        if is_replicated && !self.node.shm_is_shared() {
+            Serve::Direct
+        } else {
+            Serve::Passthrough
+        }
+    }
+
+    /// Returns whether a replica's database has pages.
+    fn may_be_read(&self, db: &Db, request: &OpenRequest<'_>) -> Result<bool, Errno> {
+        if request.create {
+            // While a name is made, the kernel holds its directory, and who applies may wait for
+            // that.
+            return Ok(db.published().page_count > 0);
+        }
+        if request.writable && !self.node.keeps_writers() {
+            return Ok(db.has_pages_now() != Some(false)); // refused in any case, without a wait
+        }
+        // The database is coming, and takes long: SQLite says that it cannot be opened.
+        db.has_pages().ok_or(Errno::EAGAIN)
+    }
+
+    fn open_on_replica(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        let serve = self.serve_on_replica(request.path);
+        let answer = |mark| Ok(OpenAnswer { serve, mark });
+        match Role::of(request.path) {
+            Role::Main => match self.store.at(request.path) {
+                Some(db) if self.may_be_read(&db, request)? => {
+                    if request.writable && !self.node.keeps_writers() {
+                        return Err(Errno::EROFS);
+                    }
+                    db.open_for_readers()
+                        .map_err(|e| refuse(&db, "open for readers", &e))?;
+                    answer(MARK_READER)
+                }
+                _ => answer(MARK_PLAIN),
+            },
+            Role::Wal(_) if self.node.keeps_writers() => answer(MARK_PLAIN),
+            // With a read-only WAL, `PRAGMA wal_checkpoint` is an error (`sqlite3WalCheckpoint` in
+            // wal.c). SQLite opens with O_NOFOLLOW, and our lock keeps it from writing.
+            Role::Wal(main)
+                if request.flags & libc::O_NOFOLLOW != 0
+                    && request.flags & libc::O_ACCMODE == libc::O_RDWR
+                    && self.store.at(&main).is_some_and(|db| db.serves_readers()) =>
+            {
+                answer(MARK_PLAIN)
+            }
+            Role::Journal(main) if self.node.keeps_writers() && self.has_main(&main) => {
+                match request.writable {
+                    // To SQLite: the database cannot be written for now. EROFS would make it think so for good.
+                    true => Err(Errno::EACCES),
+                    false => answer(MARK_PLAIN),
+                }
+            }
+            Role::Wal(main) | Role::Journal(main) if request.writable && self.has_main(&main) => {
+                Err(Errno::EROFS)
+            }
+            Role::Shm(main) => match self.store.at(&main) {
+                Some(db) => {
+                    db.index_opened();
+                    answer(MARK_INDEX)
+                }
+                None => answer(MARK_PLAIN),
+            },
+            _ => answer(MARK_PLAIN),
+        }
+    }
+
+    /// What could not be opened at the start is not captured: a program that wrote it would lose what it wrote.
+    fn refuse_broken(&self, path: &Path) -> Result<(), Errno> {
+        if !self.store.has_broken() {
+            return Ok(());
+        }
+        let main = match Role::of(path) {
+            Role::Main => path.to_owned(),
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => main,
+        };
+        let Some(why) = main.to_str().and_then(|name| self.store.why_broken(name)) else {
+            return Ok(());
+        };
+        tracing::error!(
+            file = %path.display(), why,
+            "refused to open: the database could not be read when this node started; see the \
+             earlier log lines. A replica gets it from the primary; on the primary, restart the \
+             node"
+        );
+        Err(Errno::EIO)
+    }
+
+    /// A program that has files of a former mount open closes them as if they were the ones here.
+    fn refuse_survivor(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        let (Role::Wal(main) | Role::Shm(main) | Role::Journal(main)) = Role::of(path) else {
+            return Ok(());
+        };
+        if self.owner(&main).is_none() {
+            return Ok(());
+        }
+        let Some(survivor) = self.node.mount.survivors.may_not_remove(path, caller.pid) else {
+            return Ok(());
+        };
+        tracing::error!(
+            file = %path.display(), %survivor,
+            "refused to remove: the program has this open through the mount of a daemon that ended; restart the program"
+        );
+        Err(Errno::EIO)
+    }
+}
+
+impl fuse::Volume for LiteVolume {
+    fn virtual_file(&self, path: &Path) -> Option<VirtualFile> {
+        let text = |data: String, ms: i64| {
+            let mtime = UNIX_EPOCH + Duration::from_millis(ms.try_into().unwrap_or(0));
+            Some(VirtualFile {
+                data: data.into_bytes(),
+                mtime,
+                is_lock: false,
+            })
+        };
+        if self.halt_lock_at(path).is_some() {
+            return Some(VirtualFile {
+                data: Vec::new(),
+                mtime: UNIX_EPOCH,
+                is_lock: true,
+            });
+        }
+        match path.to_str()? {
+            ".primary" => {
+                let host = self
+                    .lag
+                    .primary_hostname()
+                    .filter(|_| !self.node.is_known_as_primary())?;
+                text(format!("{host}\n"), self.lag.primary_ms())
+            }
+            ".lag" => text(
+                format!("{:+010}\n", self.lag.ms(self.node.is_primary())),
+                self.lag.primary_ms(),
+            ),
+            _ => {
+                let published = self.position_at(path)?.published();
+                text(format!("{}\n", published.pos), published.timestamp_ms)
+            }
+        }
+    }
+
+    fn needs_regular_file(&self, path: &Path) -> bool {
+        match Role::of(path) {
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => self.owner(&main).is_some(),
+            Role::Main => false,
+        }
+    }
+
+    fn is_virtual_name(&self, path: &Path) -> bool {
+        path == Path::new(".primary")
+            || path == Path::new(".lag")
+            || self.halt_lock_at(path).is_some()
+            || self.position_at(path).is_some()
+    }
+
+    fn may_appear(&self, path: &Path) -> bool {
+        VIRTUAL
+            .iter()
+            .any(|suffix| strip_suffix(path, suffix).is_some())
+    }
+
+    /// SQLite opens a database for writing first, and does not follow links. No client of a halt
+    /// lock does the latter.
+    fn may_open_virtual(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
+        let is_lock = self.halt_lock_at(request.path).is_some();
+        let is_misled = request.writable && (!is_lock || request.flags & libc::O_NOFOLLOW != 0);
+        if !is_misled || self.is_own(request.caller) {
+            return Ok(());
+        }
+        tracing::error!(
+            file = %request.path.display(),
+            "refused to write: this name is reserved for another database (NAME-pos is its \
+             position, NAME-lock its halt lock); give the new file another name"
+        );
+        Err(Errno::EACCES)
+    }
+
+    fn open_lock(&self, request: &OpenRequest<'_>) -> Result<u8, Errno> {
+        let Some(db) = self.halt_lock_at(request.path) else {
+            return Ok(0);
+        };
+        if !request.writable || self.is_own(request.caller) {
+            return Ok(0);
+        }
+        // In the first moments of a node.
+        let loans = self.node.hooks.loans.get().ok_or(Errno::EAGAIN)?;
+        loans.lock_opened(&db);
+        Ok(MARK_LOCK)
+    }
+
+    fn virtual_names(&self, dir: &Path) -> Vec<OsString> {
+        let mut names = Vec::new();
+        if !self.list_virtual {
+            // Programs that copy, archive or remove what a directory lists could do nothing with them.
+            return names;
+        }
+        if dir.as_os_str().is_empty() {
+            names.push(".lag".into());
+            if self.virtual_file(Path::new(".primary")).is_some() {
+                names.push(".primary".into());
+            }
+        }
+        for db in self.store.all() {
+            let relative = &db.paths().relative;
+            if relative.parent() == Some(dir)
+                && db.published().page_count > 0
+                && let Some(name) = relative.file_name()
+            {
+                let mut name = name.to_owned();
+                name.push("-pos");
+                if !is_real_file(&self.node.dirs.files.join(dir).join(&name)) {
+                    names.push(name);
+                }
+            }
+        }
+        names
+    }
+
+    fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
+        if self.begins_database(request) {
+            return true;
+        }
+        // Even if readers are served now: until `open` looks, an idle database may be closed, and would be made ready
+        // again, through the mount, on a session thread, for which that thread and whoever it holds up wait for ever.
+        if self.halt_lock_at(request.path).is_some() {
+            return !self.is_own(request.caller);
+        }
+        (!request.writable || self.node.keeps_writers())
+            && matches!(Role::of(request.path), Role::Main)
+            && self
+                .store
+                .at(request.path)
+                .is_some_and(|db| db.has_pages_now() != Some(false) && !db.is_writable())
+            && !self.is_own(request.caller)
+    }
+
+    fn opens_once_made(&self, request: &OpenRequest<'_>) -> bool {
+        self.begins_database(request)
+    }
+
+    fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
+        let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
+        let Role::Shm(main) = Role::of(path) else {
+            return false;
+        };
+        wants_to_write
+            && request.pid != std::process::id()
+            && self.store.at(&main).is_some_and(|db| !db.is_writable())
+    }
+
+    fn before_lock(&self, path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+        if let Role::Shm(main) = Role::of(path)
+            && let (Some(db), Some(loans)) = (self.store.at(&main), self.node.hooks.loans.get())
+        {
+            loans.wanted(&db);
+        }
+        // Whether the program may write, the lock itself says, which is ours as long as it may not.
+        Ok(())
+    }
+
+    fn failed(&self, op: &Op<'_>) -> Option<Errno> {
+        let db = self.held_at(op)?;
+        let before = db.written()?;
+        db.leave_in_doubt(before);
+        tracing::error!(
+            db = %db.name(),
+            "other nodes have this commit, but it cannot be written here: the program gets an I/O \
+             error, and litefs writes the commit into the file as soon as it can"
+        );
+        Some(Errno::EIO)
+    }
+
+    fn may_wait(&self, path: &Path) -> bool {
+        let (Role::Wal(main) | Role::Journal(main)) = Role::of(path) else {
+            let several = self.databases_of(path);
+            return several.iter().any(|db| self.commits_wait(db));
+        };
+        self.owner(&main)
+            .is_some_and(|db| self.commits_wait(&db) || db.needs_index_attached())
+    }
+
+    fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        self.refuse_broken(request.path)?;
+        let own = self.is_own(request.caller);
+        if self.begins_database(request)
+            && let Some(answer) = self.open_unborn(request.path)?
+        {
+            return Ok(answer);
+        }
+        if self.is_primary_at(request.path) {
+            let mark = match Role::of(request.path) {
+                _ if own => MARK_OWN,
+                Role::Main
+                    if self
+                        .owner(request.path)
+                        .is_some_and(|db| db.is_closed_to_programs()) =>
+                {
+                    return Err(Errno::EIO);
+                }
+                Role::Journal(main) if request.writable => match self.owner(&main) {
+                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
+                    Some(_) => return Err(Errno::EACCES),
+                    None => MARK_PLAIN,
+                },
+                Role::Shm(main) => match self.store.at(&main) {
+                    Some(db) => {
+                        if !db.is_index_open() {
+                            // From now on frames tell what is new, which begins with what is there.
+                            report(&db, "compare what took its place", db.capture_replaced());
+                        }
+                        db.index_opened();
+                        if db.is_provisional() {
+                            // Whoever copied it here is done.
+                            self.watcher.look_at(&main);
+                        }
+                        MARK_INDEX
+                    }
+                    None => MARK_PLAIN,
+                },
+                _ => MARK_PLAIN,
+            };
+            return Ok(OpenAnswer {
+                serve: self.open_on_primary(request, own),
+                mark,
+            });
+        }
+        if own {
+            return Ok(OpenAnswer {
+                serve: self.serve_on_replica(request.path),
+                mark: MARK_OWN,
+            });
+        }
+        self.open_on_replica(request)
+    }
+
+    fn released(&self, path: &Path, writable: bool, mark: u8) {
+        if mark == MARK_READER {
+            if let Some(db) = self.store.at(path) {
+                db.closed_by_reader();
+            }
+            if writable && self.is_primary_at(path) {
+                self.watcher.look_at(path);
+            }
+        } else if mark == MARK_LOCK {
+            if let (Some(db), Some(loans)) = (self.halt_lock_at(path), self.node.hooks.loans.get())
+            {
+                loans.lock_closed(&db);
+            }
+        } else if mark == MARK_JOURNAL {
+            if let Role::Journal(main) = Role::of(path)
+                && let Some(db) = self.owner(&main)
+            {
+                db.journal_writer_left();
+            }
+        } else if mark == MARK_INDEX {
+            if let Role::Shm(main) = Role::of(path)
+                && let Some(db) = self.store.at(&main)
+            {
+                db.index_closed();
+            }
+        } else if mark == MARK_PLAIN && writable && self.is_primary_at(path) {
+            match Role::of(path) {
+                Role::Main => self.watcher.look_at(path),
+                // Copied there, by a call of which no event tells.
+                Role::Wal(main)
+                    if self
+                        .store
+                        .at(&main)
+                        .is_some_and(|db| !db.is_index_open() && db.has_wal()) =>
+                {
+                    self.watcher.wal_grew(main);
+                }
+                _ => {}
+            }
+        } else if mark == MARK_PLAIN && writable && matches!(Role::of(path), Role::Main) {
+            self.store.note_local(path);
+        }
+    }
+
+    fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        if let Op::Unlink { path } = op {
+            self.commit_super_journal(path)?;
+        }
+        if self.is_primary_for(op) {
+            self.refuse_on_loan(op)?;
+            return self.before_on_primary(op, caller);
+        }
+        if self.is_own(caller) {
+            return Ok(Flow::Proceed);
+        }
+        let is_database = |path: &Path| match Role::of(path) {
+            Role::Main => self
+                .store
+                .at(path)
+                .is_some_and(|db| db.published().page_count > 0),
+            Role::Wal(main) | Role::Journal(main) => self.has_main(&main),
+            Role::Shm(main) => self
+                .store
+                .at(&main)
+                .is_some_and(|db| db.published().page_count > 0),
+        };
+        let refused = match op {
+            Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
+                is_database(path)
+            }
+            Op::Rename { from, to, .. } => {
+                is_database(from)
+                    || is_database(to)
+                    || self
+                        .store
+                        .below(from)
+                        .iter()
+                        .any(|d| d.published().page_count > 0)
+            }
+            Op::Link { from, to } => is_database(from) || is_database(to),
+            Op::Write { path, file, .. } => {
+                self.replica_at(path).is_some()
+                    && is_same_file(file, &self.node.dirs.files.join(path))
+            }
+            Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
+                matches!(Role::of(path), Role::Wal(_)) || db.was_written_by_program()
+            }),
+            _ => false,
+        };
+        match op {
+            // SQLite says that the database is read-only, not that it cannot be opened.
+            Op::Create { path } if refused && matches!(Role::of(path), Role::Journal(_)) => {
+                Err(Errno::EACCES)
+            }
+            _ if refused => Err(Errno::EROFS),
+            _ => Ok(Flow::Proceed),
+        }
+    }
+
+    fn after(&self, op: &Op<'_>, _caller: Caller) {
+        if let Op::Rename { to, .. } = op
+            && self.may_appear(to)
+        {
+            // The kernel would keep the new name as long as the old one, and so hide a virtual
+            // file. It holds the directory until this request ends, hence the thread.
+            let (node, to) = (self.node.clone(), to.to_path_buf());
+            let _ = std::thread::Builder::new().spawn(move || node.invalidate_name(&to));
+        }
+        if let Some(db) = self.held_at(op) {
+            db.was_written();
+        }
+        if self.is_primary_for(op) {
+            self.after_on_primary(op);
+        } else if let Op::Rename { to, .. } = op {
+            match self.node.dirs.files.join(to).is_dir() {
+                true => self.store.look_for_local(to),
+                false => self.store.note_local(to),
+            }
+        }
+    }
+
+    fn mounted(&self, invalidator: fuse::Invalidator, passthrough: bool) {
+        self.node
+            .mount
+            .passthrough
+            .store(passthrough, Ordering::Release);
+        *self.node.mount.invalidator.lock() = Some(invalidator);
+        // Before the first request: who is killed while one waits for another would leave all programs in the mount hanging.
+        let own = MountRecord::of(&self.node.dirs.mount, String::new(), 0);
+        let connection = own.as_ref().and_then(MountRecord::connection);
+        let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
+        let start = |connection| fuse::Guard::start(connection, bare);
+        match connection.map(start).transpose() {
+            Ok(guard) => *self.node.mount.guard.lock() = guard,
+            Err(error) => tracing::info!(
+                %error,
+                "the mount has no guard process: if this process is killed, programs in the mount \
+                 may hang until you run `fusermount3 -uz`"
+            ),
+        }
+    }
+
+    fn passthrough_refused(&self) {
+        if self.node.mount.passthrough.swap(false, Ordering::AcqRel) {
+            tracing::warn!(
+                files = %self.node.dirs.files.display(),
+                "the kernel refuses passthrough for these files (needs Linux 6.9, CAP_SYS_ADMIN, and a file system that is \
+                 not stacked on another); serving from user space, slower"
+            );
+        }
+    }
+}
+
+/// Logs why something is refused, and returns the errno for it.
+fn refuse(db: &Db, what: &str, error: &DbError) -> Errno {
+    tracing::error!(db = %db.name(), what, error = chain(error), "refused a program's request; nothing is lost");
+    Errno::from_i32(error.errno())
+}
+
+fn report(db: &Db, what: &str, result: Result<(), DbError>) {
+    if let Err(error) = result {
+        tracing::error!(db = %db.name(), what, error = chain(&error), "failed");
+    }
+}

@@ -1,0 +1,109 @@
+//! The first moments of a database, as SQLite opens one: the empty file (`db::write_access::empty_file`), and its wal-index.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use fuse::{Errno, OpenAnswer, OpenRequest};
+use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use sqlite_format::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
+use sqlite_format::wal_index::{self, WalIndexHeader};
+
+use super::names::{Role, strip_suffix};
+use super::{LiteVolume, MARK_READER, refuse};
+use crate::base::chain;
+
+impl LiteVolume {
+    /// Returns whether SQLite opens a file that is not there or empty, and is to make a database of it: others that open files
+    /// in this way, and lock them as a whole, are rare.
+    pub(super) fn begins_database(&self, request: &OpenRequest<'_>) -> bool {
+        let path = request.path;
+        let is_sqlite = request.flags & libc::O_ACCMODE == libc::O_RDWR
+            && request.flags & (libc::O_NOFOLLOW | libc::O_EXCL) == libc::O_NOFOLLOW
+            && matches!(Role::of(path), Role::Main);
+        is_sqlite
+            && (self.node.role.is_candidate || self.node.role.forwards_writes)
+            && !self.is_own(request.caller)
+            && (self.store.at(path)).is_none_or(|db| db.published().page_count == 0)
+            && match std::fs::symlink_metadata(self.node.dirs.files.join(path)) {
+                Ok(m) => m.is_file() && m.len() == 0,
+                Err(_) => request.create,
+            }
+    }
+
+    /// Lets SQLite open a file that it is to make a database of. There is a record of it from now on, so that whatever changes
+    /// this node's role finds it.
+    pub(super) fn open_unborn(&self, path: &Path) -> Result<Option<OpenAnswer>, Errno> {
+        let Some(name) = path.to_str().and_then(|name| name.parse().ok()) else {
+            return Ok(None);
+        };
+        let db = self.store.get_or_create(&name).map_err(|error| {
+            tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so it is not made");
+            Errno::from_i32(error.errno())
+        })?;
+        let opened = db.open_unborn().and_then(|()| {
+            // A role that came meanwhile may have missed this one.
+            match self.node.takes_writes() {
+                true => db.grant_writes(),
+                false => Ok(()),
+            }
+        });
+        opened.map_err(|e| refuse(&db, "open an empty file", &e))?;
+        self.watcher.file_opened(path, false);
+        Ok(Some(OpenAnswer {
+            serve: self.serve_in_any_role(path),
+            mark: MARK_READER,
+        }))
+    }
+
+    /// Answers the truncation of a fresh wal-index with a ready one, where the WAL is empty.
+    ///
+    /// What SQLite would rebuild says "no pages in the WAL", which makes it ask for the file's size at every read
+    /// transaction; that is a request here. An index that states the size is as valid, and is what a TRUNCATE
+    /// checkpoint leaves. The caller holds the dead man's switch exclusively: nobody else looks at the file.
+    pub(super) fn write_fresh_index(&self, path: &Path, main: &Path) -> std::io::Result<bool> {
+        let files = &self.node.dirs.files;
+        let wal = strip_suffix(path, "-shm")
+            .map(|db| crate::base::files::with_suffix(&db, "-wal"))
+            .unwrap_or_default();
+        if std::fs::metadata(files.join(wal)).is_ok_and(|m| m.len() > 0) {
+            return Ok(false);
+        }
+        let main = File::open(files.join(main))?;
+        let mut head = [0; DB_HEADER_LEN];
+        main.read_exact_at(&mut head, 0)?;
+        let Some(db) = DbHeader::parse(&head).filter(DbHeader::is_wal) else {
+            return Ok(false);
+        };
+        let len = main.metadata()?.len();
+        if len % u64::from(db.page_size.get()) != 0 {
+            return Ok(false);
+        }
+        let n_page =
+            u32::try_from(len / u64::from(db.page_size.get())).map_err(std::io::Error::other)?;
+        if n_page != header::page_count(&db, len) && db.page_count_in_header.is_some() {
+            return Ok(false);
+        }
+        let wal = WalHeader {
+            order: ByteOrder::NATIVE,
+            page_size: db.page_size,
+            checkpoint_seq: 0,
+            salts: WalSalts(0, 0),
+        };
+        let shm = std::fs::OpenOptions::new()
+            .write(true)
+            .open(files.join(path))?;
+        if !self.node.shm_is_shared() && shm.metadata()?.len() > 0 {
+            // Left by a program that died. The kernel keeps its pages, for the file is as long afterwards as before.
+            return Ok(false);
+        }
+        shm.set_len(0)?;
+        let index = WalIndexHeader {
+            // As SQLite has it: by this `sqlite3_snapshot_get` knows that there is no WAL yet.
+            frame_checksum: WalChecksum(0, 0),
+            ..WalIndexHeader::of_empty(&wal, n_page)
+        };
+        shm.write_all_at(&wal_index::fresh_block(&index), 0)?;
+        Ok(true)
+    }
+}
