@@ -1,6 +1,6 @@
 # make demo          three nodes on this machine
 # make test          everything that CI runs
-# make lint          rustfmt, clippy, ruff, mypy and shellcheck
+# make lint          rustfmt, clippy, ruff, mypy, shellcheck and scripts/shape
 # make check         the linters, and the tests that need no mount
 # make it T=name     integration tests by name
 # make sim SEED=n    replays one seed of the cluster simulation
