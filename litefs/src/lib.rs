@@ -1,12 +1,26 @@
 //! `litefs`: SQLite databases in a FUSE directory, replicated page by page to every node.
 //!
-//! Layers, top to bottom; nothing points up:
-//! `cmd -> node -> proxy -> {http, volume} -> replication -> store -> db -> {ltx, sqlite, disk,
-//! encryption}`.
-//! Connections are made by `net -> security`, below `replication`.
+//! Each folder imports only from the lines below its own:
+//!
+//! ```text
+//! cmd                 the commands
+//! node                starts and stops the parts, and implements the ports of `api` and `proxy`
+//! write_forwarding    programs on a replica write a borrowed database
+//! cluster             elections, takeovers, handoffs, members, and quorum commits
+//! proxy, exec         the HTTP proxy; the programs that litefs starts
+//! api, mount          HTTP routes and their client; the FUSE volume
+//! replication, store  the stream between nodes; all databases of a node, and its data directory
+//! db, net             one database; dialing and listening
+//! encryption, survivors
+//! security
+//! config
+//! base
+//! ```
+//! The crates `ltx` and `sqlite-format` have the file formats.
 
 pub mod api;
 pub mod base;
+mod cluster;
 pub mod cmd;
 pub mod config;
 pub mod db;
@@ -24,6 +38,7 @@ pub mod replication;
 pub mod security;
 pub mod store;
 pub mod survivors;
+mod write_forwarding;
 
 /// Has a write to a connection that is gone fail, as it does in every Rust program but a test: there it ends all tests of the binary.
 #[cfg(test)]
@@ -43,7 +58,7 @@ pub fn steps() -> Vec<base::disk::Step> {
         db::diverged::discard_steps::ALL,
         store::steps::ALL,
         store::removed_steps::ALL,
-        node::steps::ALL,
+        store::data_dir::steps::ALL,
     ]
     .concat()
 }

@@ -439,17 +439,17 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "one more for each 10 MB",
-        "node/quorum.rs",
+        "cluster/quorum.rs",
         "SLOWEST: f64 = 10e6;",
     ),
     (
         "waits five seconds for a majority",
-        "node/quorum.rs",
+        "cluster/quorum.rs",
         "PATIENCE: Duration = Duration::from_secs(5);",
     ),
     (
         "a handoff waits five seconds",
-        "node/election/handoff.rs",
+        "cluster/handoff.rs",
         "DRAIN: Duration = Duration::from_secs(5);",
     ),
     (
@@ -494,7 +494,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "takes a database back 3 seconds",
-        "node/decide/loans.rs",
+        "write_forwarding/terms.rs",
         "TTL: Duration = Duration::from_secs(3);",
     ),
 ];

@@ -18,7 +18,6 @@
 //!
 //! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on to it, once.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -38,6 +37,7 @@ use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
 use crate::net::Dialer;
+use crate::store::data_dir::Witnessed;
 
 /// How long the primary has for a request that is passed on to it: a handoff may be part of it.
 const RELAY: Duration = Duration::from_secs(30);
@@ -146,15 +146,6 @@ pub struct FenceReply {
     /// The note of a witness. Other nodes have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witnessed: Option<Witnessed>,
-}
-
-/// The positions that a witness saw on a primary.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Witnessed {
-    /// The primary's epoch.
-    pub epoch: u64,
-    /// TXID and checksum of each database, as in the `-pos` file.
-    pub positions: BTreeMap<String, String>,
 }
 
 /// Where a database is on a node.

@@ -39,6 +39,15 @@ pub enum Protection {
 }
 
 impl Protection {
+    /// Returns the protection of the node that uses this dialer.
+    pub(crate) fn of(dialer: &crate::net::Dialer) -> Protection {
+        match dialer.security() {
+            None => Protection::Open,
+            Some(security) if security.allows_plaintext() => Protection::Mixed,
+            Some(_) => Protection::Tls,
+        }
+    }
+
     /// Says what is open to whom, and which line closes it.
     #[must_use]
     pub fn warning(self) -> Option<String> {

@@ -13,17 +13,17 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{broadcast, watch};
 
-use super::election::Election;
-use super::loans::Tenure;
-use super::ports::Ports;
 use crate::api::{
     Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryHost,
 };
 use crate::base::{DbName, chain};
+use crate::cluster::election::Election;
+use crate::cluster::ports::Ports;
 use crate::db::files::owner;
 use crate::db::{Db, OnPosition};
 use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
+use crate::write_forwarding::Tenure;
 
 /// How long an import or export waits for a lock of SQLite's.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -346,7 +346,7 @@ impl NodeApi for Api {
         let help = "How far behind the primary this node is.";
         text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);
         super::metrics::add(&self.ports.store, text);
-        super::lost::metrics(&self.ports.store, text);
+        super::diverged::metrics(&self.ports.store, text);
         #[expect(clippy::cast_precision_loss, reason = "a small count")]
         let connected = self.replicas.connected_count() as f64;
         text.single(

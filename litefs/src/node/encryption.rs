@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::data_dir::DataDir;
 use crate::base::disk::RealDisk;
 use crate::config::ConfigError;
 use crate::encryption::{Key, Keys};
+use crate::store::data_dir::DataDir;
 use crate::store::rekey::{self, Plan};
 
 const SETTING: &str = "data.encryption-key-file";

@@ -5,36 +5,16 @@
 //! ends the programs and the API, captures the remaining commits, unmounts, and syncs.
 
 mod api;
-mod below;
-mod cluster_api;
-mod data_dir;
-mod decide;
-mod elected;
-mod election;
+mod bare_dir;
+mod diverged;
 mod encryption;
-mod holders;
-mod lender;
-mod loans;
-mod lost;
-mod members;
 mod metrics;
-mod peers;
-mod ports;
-mod primary_programs;
 mod privileges;
-mod promotion;
 mod proxied;
-mod quorum;
-mod resolve;
-mod roles;
 mod security;
-#[cfg(test)]
-mod sim;
 mod status;
 mod upkeep;
 mod upload;
-mod waits;
-mod witness;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,17 +38,16 @@ use crate::net::{LocalClients, listen};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
+use crate::store::data_dir::DataDir;
 use crate::store::{Store, original};
 use crate::survivors::{self, MountRecord, Survivor};
 use api::Api;
-use data_dir::DataDir;
 
-pub use data_dir::steps;
-use elected::Elected;
-use lender::Lent;
-use loans::{Borrower, Lender, Tenure};
-use ports::{Ports, RoleNow};
-use roles::Roles;
+use crate::cluster::fetch::Lent;
+use crate::cluster::ports::{Ports, RoleNow};
+use crate::cluster::roles::Roles;
+use crate::cluster::tasks::Elected;
+use crate::write_forwarding::{Borrower, Lender, Tenure};
 
 /// How long programs have to end after they were asked to.
 const EXEC_GRACE: Duration = Duration::from_secs(30);
@@ -253,7 +232,7 @@ async fn run_node(
             ..SendConfig::default()
         },
     );
-    let _ = node.hooks.on_diverged.set(lost::teller(events.clone()));
+    let _ = node.hooks.on_diverged.set(diverged::teller(events.clone()));
     tokio::spawn(api::publish_roles(
         ports.clone(),
         events.clone(),
@@ -265,7 +244,7 @@ async fn run_node(
         ports: ports.clone(),
         data_dir: data_dir.clone(),
         watcher: watcher.clone(),
-        programs: primary_programs::PrimaryPrograms::new(&config.exec),
+        programs: crate::cluster::primary_programs::PrimaryPrograms::new(&config.exec),
         changing: Mutex::new(()),
         turns: AtomicU64::new(0),
         holders: Arc::default(),
@@ -280,8 +259,8 @@ async fn run_node(
         false => None,
     };
     let lender = Lender::new(roles.clone(), tenure_of(&node, elected.as_ref()));
-    let borrower = Borrower::new(roles.clone(), target.clone());
-    let _ = roles.loans.set((lender.clone(), borrower.clone()));
+    let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
+    let _ = roles.loans.set(borrower.clone());
     let _ = node.hooks.loans.set(borrower.clone());
     let for_winner = elected.as_ref().map(|_| {
         let config = SendConfig {
@@ -325,7 +304,7 @@ async fn run_node(
         .with_net(dialer.clone(), local);
     let (stop_http, http_stopped) = oneshot::channel::<()>();
     let http = {
-        let lost = crate::api::lost::router(Arc::new(lost::Lost(ports.clone())));
+        let lost = crate::api::lost::router(Arc::new(diverged::Lost(ports.clone())));
         let desk = crate::api::status::router(Arc::new(desk));
         let mut router = server
             .router()
@@ -377,7 +356,7 @@ async fn run_node(
             replicas,
             written_ms: i64::MIN,
         };
-        let below = below::Below::new(node.clone());
+        let below = bare_dir::Below::new(node.clone());
         std::thread::Builder::new()
             .name("upkeep".into())
             .spawn(move || upkeep::run(&store, pace, attendance, below, &upkeep_stopped))?

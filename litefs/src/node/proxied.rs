@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::election::Election;
-use super::ports::Ports;
-use super::primary_programs::PrimaryPrograms;
 use crate::base::{Changes, DbName, chain};
+use crate::cluster::election::Election;
+use crate::cluster::ports::Ports;
+use crate::cluster::primary_programs::PrimaryPrograms;
 use crate::proxy::token::Standing;
 use crate::proxy::{InFlight, Primary, ProxyNode, Waiting};
 use crate::replication::Sink;

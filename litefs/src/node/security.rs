@@ -1,16 +1,10 @@
 //! Connects the node's security to its configuration and to its members.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use consensus::View;
-use tokio::sync::watch;
-
 use crate::api::status::Protection;
 use crate::config::{ConfigError, Resolved, Role, SecretSource};
 use crate::db::NodeContext;
 use crate::net::Dialer;
-use crate::security::{Files, Identity, Security};
+use crate::security::{Files, Identity};
 
 /// Reads the secrets and the tokens. Programs do not inherit the variable that holds the secrets.
 ///
@@ -43,37 +37,8 @@ pub(super) fn start(
         hosts: hosts.into_iter().map(str::to_owned).collect(),
     };
     let dialer = Dialer::of_node(files.map(|files| files.follow(identity)).transpose()?);
-    if let Some(warning) = protection(&dialer).warning() {
+    if let Some(warning) = Protection::of(&dialer).warning() {
         tracing::warn!("open port {}: {warning}", config.http.addr);
     }
     Ok(dialer)
-}
-
-pub(super) fn protection(dialer: &Dialer) -> Protection {
-    match dialer.security() {
-        None => Protection::Open,
-        Some(security) if security.allows_plaintext() => Protection::Mixed,
-        Some(_) => Protection::Tls,
-    }
-}
-
-/// Keeps the list of removed nodes current, until Raft stops.
-pub(super) async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View>) {
-    loop {
-        security.set_removed(removed(&views.borrow_and_update()));
-        if views.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// A node is marked before its removal, which may fail. The mark counts once it is no member.
-fn removed(view: &View) -> BTreeSet<u64> {
-    let is_member = |id: &u64| view.voters.contains_key(id) || view.learners.contains_key(id);
-    view.state
-        .removed
-        .iter()
-        .copied()
-        .filter(|id| !is_member(id))
-        .collect()
 }

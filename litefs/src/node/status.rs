@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use ltx::{Checksum, Pos};
 
-use super::election::{Election, peer};
-use super::peers::Peers;
-use super::ports::Ports;
-use super::resolve::Resolver;
 use crate::api::cluster::{Answering, Peer, show_id};
 use crate::api::status::{
     DbCopy, DbRow, DbStanding, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen, Status,
     StatusApi,
 };
+use crate::cluster::dns::Resolver;
+use crate::cluster::election::{Election, peer};
+use crate::cluster::peers::Peers;
+use crate::cluster::ports::Ports;
 use crate::config::{NodeUrl, Resolved, Role, show_durability};
 use crate::replication::Sink;
 use crate::replication::replicas::{ReplicaStatus, Replicas};
@@ -93,7 +93,7 @@ impl StatusApi for Desk {
             cluster_id: Sink::cluster_id(&*self.ports),
             node: self.me.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            protection: super::security::protection(&self.ports.dialer),
+            protection: crate::api::status::Protection::of(&self.ports.dialer),
             is_primary,
             candidate: self.is_candidate,
             is_witness: self.election.as_ref().is_some_and(|e| e.is_witness),

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::below::Below;
-use super::data_dir::DataDir;
+use super::bare_dir::Below;
 use crate::base::{DbName, chain};
 use crate::db::NodeContext;
 use crate::replication::replicas::Replicas;
 use crate::store::Store;
+use crate::store::data_dir::DataDir;
 
 /// How often logs are compacted and idle databases closed; as often as retention is enforced, if that is more often.
 const MAINTENANCE: Duration = Duration::from_secs(1);

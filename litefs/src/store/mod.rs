@@ -7,6 +7,7 @@
 //! <data>/removed               where databases ended of which nothing else is left (`removed`)
 //! ```
 
+pub mod data_dir;
 pub mod diverged;
 mod local;
 pub(crate) mod original;

@@ -1,0 +1,179 @@
+//! Finds all nodes that may belong to a new cluster, and creates the cluster if this node is
+//! chosen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Context;
+use consensus::{Command, Durability};
+
+use super::membership::Members;
+use crate::api::cluster::{NamedPeer, Overview, show_id};
+use crate::api::status::DbStanding;
+use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
+use crate::cluster::ports::Ports;
+use crate::replication::Sink;
+
+impl Members {
+    /// Begins a cluster, if that is this node's to do (INV-BEGIN-1).
+    pub(crate) async fn begin(
+        &self,
+        overviews: Vec<(String, anyhow::Result<Overview>)>,
+    ) -> anyhow::Result<()> {
+        let mut peers = Vec::new();
+        for (url, overview) in overviews {
+            let overview = overview.with_context(|| {
+                format!(
+                    "waiting for {url} before a cluster is begun: start it, or remove it from lease.peers"
+                )
+            })?;
+            peers.push(overview);
+        }
+        let me = show_id(self.election.node_id());
+        let own = Newcomer {
+            is_candidate: self.is_candidate,
+            databases: self.election.ports.positions().len() as u64,
+            has_cluster_id: Sink::cluster_id(&*self.election.ports).is_some(),
+            adopted: by_name(&adopted(&self.election.ports)),
+            names: Some(peers.iter().map(|peer| peer.node.id.clone()).collect()),
+        };
+        let found = self.find_all(&me, peers).await?;
+        let mut all: BTreeMap<String, Newcomer> = found
+            .iter()
+            .map(|(id, o)| (id.clone(), newcomer(o)))
+            .collect();
+        all.insert(me.clone(), own);
+        match beginner(&me, &all) {
+            Beginner::This => self.begin_here().await,
+            Beginner::Other(_) => Ok(()),
+            Beginner::Behind { node, db } => anyhow::bail!(
+                "{} has a newer copy of {db} from LiteFS 0.5, so this node begins no cluster. \
+                 Start the former primary as a candidate. If it is gone, start the node whose \
+                 databases are to win without lease.peers: the others join it",
+                found[&node].node.url
+            ),
+            Beginner::Unaware(id) => {
+                let other = &found[&id].node;
+                anyhow::bail!(
+                    "{} at {} does not name this node in its lease.peers: this node begins no cluster, and joins the one that \
+                     is begun there",
+                    other.hostname,
+                    other.url
+                )
+            }
+        }
+    }
+
+    /// Finds the nodes that these name, and those that they name.
+    async fn find_all(
+        &self,
+        me: &str,
+        mut open: Vec<Overview>,
+    ) -> anyhow::Result<BTreeMap<String, Overview>> {
+        let mut found = BTreeMap::new();
+        while let Some(node) = open.pop() {
+            if node.is_member {
+                // Of a peer's cluster this node would have heard before: its primary is followed at
+                // once.
+                let next = match node.primary {
+                    Some(_) => "this node joins it once one of its lease.peers has joined",
+                    None => "it has no primary now: start more of its nodes",
+                };
+                anyhow::bail!("{} is a member of a cluster; {next}", node.node.url);
+            }
+            for NamedPeer { url, id } in node.peers.iter().flatten() {
+                let (host, at) = (&node.node.hostname, &node.node.url);
+                let waiting = || {
+                    format!(
+                        "waiting for {url} to answer before a cluster is begun: {host} at {at} names it in lease.peers. If that \
+                         lasts, start it, or remove it there"
+                    )
+                };
+                let id = id.as_deref().with_context(|| {
+                    format!(
+                        "waiting for {host} at {at} to reach {url}, which is in its lease.peers. \
+                         If that lasts, start that node, or remove it there"
+                    )
+                })?;
+                let is_known = id == me
+                    || id == node.node.id
+                    || found.contains_key(id)
+                    || open.iter().any(|other| other.node.id == id);
+                if !is_known {
+                    let overview = self.election.peers.overview(url).await;
+                    let overview = overview.with_context(waiting)?;
+                    anyhow::ensure!(
+                        overview.node.id == id,
+                        "{}; another node answers there",
+                        waiting()
+                    );
+                    open.push(overview);
+                }
+            }
+            found.insert(node.node.id.clone(), node);
+        }
+        Ok(found)
+    }
+
+    async fn begin_here(&self) -> anyhow::Result<()> {
+        let election = &self.election;
+        let id = match Sink::cluster_id(&*election.ports) {
+            Some(id) => id,
+            None => {
+                let id = format!("LFSC{:016X}", rand::random::<u64>());
+                election.ports.adopt_cluster_id(&id)?;
+                id
+            }
+        };
+        tracing::info!(cluster = id, "beginning a cluster");
+        election.cluster.initialize(id).await?;
+        if self.durability != Durability::Async {
+            let set = Command::SetDurability {
+                db: None,
+                value: Some(self.durability),
+            };
+            election.cluster.propose(set).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5.
+pub(crate) fn adopted(ports: &Ports) -> Vec<DbStanding> {
+    if ports.newest_epoch() > 0 {
+        return Vec::new();
+    }
+    let open = ports.store.all().into_iter().map(|db| {
+        let at = db.published();
+        (db.name().clone(), at.pos, at.timestamp_ms)
+    });
+    let removed = ports.store.all_ended().into_iter();
+    open.chain(removed.map(|(name, ended)| (name, ended.pos, ended.when_ms)))
+        .filter(|(_, pos, _)| pos.txid.0 > 0)
+        .map(|(name, pos, committed_ms)| DbStanding {
+            name: name.to_string(),
+            pos: pos.to_string(),
+            committed_ms,
+        })
+        .collect()
+}
+
+fn by_name(databases: &[DbStanding]) -> BTreeMap<String, Adopted> {
+    let entry = |db: &DbStanding| {
+        let (pos, committed_ms) = (db.pos.parse().ok()?, db.committed_ms);
+        Some((db.name.clone(), Adopted { pos, committed_ms }))
+    };
+    databases.iter().filter_map(entry).collect()
+}
+
+fn newcomer(overview: &Overview) -> Newcomer {
+    let names = |peers: &Vec<NamedPeer>| -> BTreeSet<String> {
+        peers.iter().filter_map(|peer| peer.id.clone()).collect()
+    };
+    Newcomer {
+        is_candidate: overview.candidate,
+        databases: overview.database_count,
+        has_cluster_id: overview.cluster_id.is_some(),
+        adopted: by_name(&overview.adopted),
+        names: overview.peers.as_ref().map(names),
+    }
+}

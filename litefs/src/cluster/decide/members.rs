@@ -1,0 +1,58 @@
+//! Decides when a node may become a voter.
+
+use std::collections::BTreeMap;
+
+use ltx::{Checksum, Pos};
+
+use super::takeover::Report;
+use crate::base::DbName;
+
+/// Returns whether a node has on disk what the primary of an epoch had at some moment.
+///
+/// A change of the voters needs a majority of the new ones to be level with what was there when
+/// commits began to wait for these too (INV-QUORUM-4): an older commit may be on no more of them
+/// than the primary. Of a database that was removed a node that is new to the cluster never hears,
+/// and lacks nothing.
+pub(crate) fn is_level(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos>) -> bool {
+    let has = |(db, pos): (&DbName, &Pos)| match report.databases.get(db) {
+        Some(standing) => standing.pos.txid >= pos.txid,
+        None => pos.post_apply_checksum == Checksum::EMPTY,
+    };
+    report.accepted_epoch == epoch && floor.iter().all(has)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::decide::takeover::Standing;
+    use ltx::Txid;
+
+    #[test]
+    fn a_node_without_a_removed_database_lacks_nothing() {
+        let at = |txid, checksum| Pos {
+            txid: Txid(txid),
+            post_apply_checksum: checksum,
+        };
+        let report = |databases: &[(&str, u64)]| Report {
+            accepted_epoch: 3,
+            databases: (databases.iter())
+                .map(|(name, txid)| {
+                    let pos = at(*txid, Checksum::new(7));
+                    (name.parse().unwrap(), Standing { pos, epoch: 3 })
+                })
+                .collect(),
+            ..Report::default()
+        };
+        let floor = |checksum| BTreeMap::from([("a.db".parse().unwrap(), at(5, checksum))]);
+        let (removed, there) = (floor(Checksum::EMPTY), floor(Checksum::new(7)));
+        for (databases, with_removed, with_there) in [
+            (&[][..], true, false),
+            (&[("a.db", 4)][..], false, false),
+            (&[("a.db", 5)][..], true, true),
+        ] {
+            assert_eq!(is_level(&report(databases), 3, &removed), with_removed);
+            assert_eq!(is_level(&report(databases), 3, &there), with_there);
+        }
+        assert!(!is_level(&report(&[]), 4, &removed));
+    }
+}

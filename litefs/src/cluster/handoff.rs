@@ -1,0 +1,189 @@
+//! Hands the role of the primary to another voter while both run.
+//!
+//! ```text
+//! revoke writes ─▶ the other node catches up ─▶ it leads ─▶ this node stays a replica
+//!                       └─ not in time ─▶ programs write here again
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use consensus::{NodeId, View};
+use ltx::{Checksum, Pos};
+
+use super::election::{Election, FENCE_PATIENCE, POLL, peer};
+use crate::api::cluster::{Peer, show_id};
+use crate::db::range::Applied;
+
+/// How long a handoff may take to bring the other node level.
+const DRAIN: Duration = Duration::from_secs(5);
+/// How long a handoff waits for a moment at which no program is in a write transaction.
+const FENCE_ALL: Duration = Duration::from_secs(5);
+/// How long programs have that began one since.
+const HANDOFF_PATIENCE: Duration = Duration::from_secs(1);
+
+impl Election {
+    /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
+    ///
+    /// # Errors
+    /// Says why this node is the primary still.
+    pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
+        // Seen through even if who asked for it is gone: writers are kept out until it is over.
+        let this = self.clone();
+        tokio::spawn(async move { this.hand_over_now(to).await }).await?
+    }
+
+    async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
+        let _one = self.handing_over.lock().await;
+        let view = self.cluster.watch().borrow().clone();
+        let node = self.ports.node.clone();
+        let turn = self.roles.turn();
+        anyhow::ensure!(node.is_primary(), "this node is not the primary");
+        let epoch = node.role.epoch.load(Ordering::Acquire);
+        // Who was primary or followed another a moment ago may be on its way here.
+        let deadline = Instant::now() + FENCE_PATIENCE;
+        let to = loop {
+            match self.choose(&view, to) {
+                Ok(to) => break to,
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => tokio::time::sleep(10 * POLL).await,
+            }
+        };
+        let member = view
+            .voters
+            .get(&to)
+            .context("the node is not a voter")?
+            .clone();
+        let _stopped = self.roles.programs.stop_for_handoff().await;
+        let began = Instant::now();
+        node.role.is_draining.store(true, Ordering::Release);
+        let drained = self.drain(epoch, to).await;
+        let handed = match drained {
+            Ok(()) => {
+                let transfer = self.cluster.transfer(to);
+                let transferred = self.give_up(epoch, transfer).await;
+                transferred.context("transfer the lead")
+            }
+            Err(error) => Err(error),
+        };
+        node.role.is_draining.store(false, Ordering::Release);
+        if let Err(error) = handed {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.take_back(turn, epoch)).await?;
+            return Err(error);
+        }
+        let left = {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.roles.demote(turn, HANDOFF_PATIENCE)).await?
+        };
+        self.unfenced.store(!left.is_empty(), Ordering::Release);
+        tracing::info!(
+            to = member.hostname,
+            elapsed_ms = began.elapsed().as_millis(),
+            "handed the primary's role over"
+        );
+        Ok(peer(to, &member))
+    }
+
+    /// Programs write again in a tenure that was not given away after all.
+    fn take_back(&self, turn: u64, epoch: u64) {
+        let tenure = || self.lease().map(|lease| lease.epoch);
+        let mut goes_on = true;
+        let mut all = self.ports.store.all();
+        let doubtful = self.doubtful.lock();
+        // Those stay read-only until a quorum has their last commit.
+        all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
+        drop(doubtful);
+        for db in all {
+            match self.roles.reopen(epoch, tenure, [&db]) {
+                Ok(is_open) => goes_on &= is_open,
+                Err(error) => self.roles.leave_closed(&db, &error),
+            }
+        }
+        if goes_on {
+            self.roles.watcher.take_in(&self.ports.store);
+        } else if self.is_primary_in(epoch) {
+            // Should the lease come back, this tenure begins anew, with all databases.
+            let left = self.roles.demote(turn, Duration::ZERO);
+            self.unfenced.store(!left.is_empty(), Ordering::Release);
+        }
+    }
+
+    fn choose(&self, view: &View, to: Option<NodeId>) -> anyhow::Result<NodeId> {
+        let connected: BTreeSet<NodeId> = self
+            .replicas
+            .list()
+            .iter()
+            .filter(|r| r.is_connected)
+            .map(|r| r.node_id)
+            .collect();
+        if let Some(to) = to {
+            anyhow::ensure!(to != self.node_id(), "this node is the primary already");
+            anyhow::ensure!(
+                view.voters.contains_key(&to),
+                "node {} does not vote in this cluster",
+                show_id(to)
+            );
+            anyhow::ensure!(
+                connected.contains(&to),
+                "node {} does not follow this one",
+                show_id(to)
+            );
+            return Ok(to);
+        }
+        let others = view.voters.iter().filter(|(id, _)| connected.contains(id));
+        let best = others.max_by_key(|(id, member)| (view.state.preference(member), **id));
+        best.map(|(id, _)| *id)
+            .context("no other voter follows this node")
+    }
+
+    /// Ends writing here, and waits for the other node to have all.
+    async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId) -> anyhow::Result<()> {
+        let this = self.clone();
+        let fenced = tokio::task::spawn_blocking(move || {
+            if let Some(loans) = this.roles.loans.get() {
+                // Nothing is lent from now on; what is being lent just now is lent before, and asked back too.
+                drop(this.roles.changing.lock());
+                loans.ask_back(HANDOFF_PATIENCE);
+                loans.recall();
+            }
+            let tenure = || this.lease().map(|lease| lease.epoch);
+            this.roles.fence_all(epoch, tenure, FENCE_ALL)
+        });
+        fenced.await??;
+        let deadline = Instant::now() + DRAIN;
+        for db in self.ports.store.all() {
+            let (pos, end) = (db.pos(), db.logged_pos());
+            if end.txid.0 == 0 {
+                continue;
+            }
+            // Of one that was removed before the other node came, that hears nothing.
+            let is_removed = pos == end && pos.post_apply_checksum == Checksum::EMPTY;
+            let has_all = |applied: &Applied| {
+                applied.pos == pos && (pos == end || applied.durable == end)
+                    || is_removed && applied.pos == Pos::ZERO
+            };
+            loop {
+                let acked = self.replicas.acked(db.name());
+                if acked
+                    .iter()
+                    .any(|(id, applied, ..)| *id == to && has_all(applied))
+                {
+                    break;
+                }
+                anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
+                anyhow::ensure!(
+                    Instant::now() < deadline,
+                    "{} did not reach {pos} on node {} within {DRAIN:?}",
+                    db.name(),
+                    show_id(to)
+                );
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(())
+    }
+}

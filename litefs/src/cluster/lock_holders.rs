@@ -1,0 +1,182 @@
+//! Cuts off programs that never release SQLite's lock, once they may no longer write the database.
+//!
+//! ```text
+//! a program keeps its lock ──PATIENCE──▶ its files are frozen, copies replace them ──▶ fenced
+//! ```
+//!
+//! The program's next commit fails with an I/O error, and it has to reopen the database. Its
+//! earlier commits are captured from the copies. If the cluster lacks them, they are kept as
+//! diverged transactions.
+//!
+//! INV-FENCE-1: after the node loses its role, such a program can commit for `PATIENCE` plus the
+//! time that cutting it off takes.
+//!
+//! The node waits for programs in ordinary transactions, because they release their lock at the
+//! end.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::base::{DbName, chain};
+use crate::db::Db;
+use crate::db::write_access::cut_off::{FileStamp, Hold};
+use crate::store::data_dir::DataDir;
+use crate::survivors::{self, CutOffError};
+
+/// How long a program may hold a database for good that cannot be fenced.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// When it is tried again to cut off a program.
+const AGAIN: Duration = Duration::from_secs(10);
+
+/// Databases that cannot be fenced, and since when a program holds each for good.
+#[derive(Debug, Default)]
+pub(crate) struct Holders {
+    held: Mutex<HashMap<DbName, Held>>,
+    /// One at a time is cut off: they share the file that names what is frozen.
+    cutting_off: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    looked: Option<Instant>,
+    /// Nothing as long as the program may be in a transaction.
+    since: Option<Instant>,
+    stamp: Option<FileStamp>,
+    tried: Option<Instant>,
+}
+
+impl Held {
+    /// Takes note of a look at the lock; returns whether it is time to cut the program off.
+    fn saw(&mut self, hold: Hold, now: Instant) -> bool {
+        let looked = self.looked.replace(now);
+        if looked.is_none_or(|at| now - at > PATIENCE) {
+            // It could be written meanwhile.
+            (self.since, self.stamp) = (None, None);
+        }
+        match hold {
+            Hold::Free => (self.since, self.stamp) = (None, None),
+            // Its first one, or one of many.
+            Hold::Transaction => {}
+            Hold::Lasting => {
+                self.since.get_or_insert(now);
+            }
+            // Written without a journal, and the lock was kept.
+            Hold::WithoutJournal(stamp) => {
+                if self
+                    .stamp
+                    .replace(stamp)
+                    .is_some_and(|before| before != stamp)
+                {
+                    self.since.get_or_insert(now);
+                }
+            }
+        }
+        let was_tried = self.tried.is_some_and(|at| now - at < AGAIN);
+        let is_due = self.since.is_some_and(|since| now - since >= PATIENCE) && !was_tried;
+        if is_due {
+            self.tried = Some(now);
+        }
+        is_due
+    }
+}
+
+impl Holders {
+    /// Looks at databases that could not be fenced: all that there are. Cuts off programs on a
+    /// thread of its own.
+    pub(crate) fn look(self: &Arc<Self>, left: &[Arc<Db>], data_dir: &DataDir) {
+        let mut held = self.held.lock();
+        held.retain(|name, _| left.iter().any(|db| db.name() == name));
+        for db in left {
+            let hold = match db.hold() {
+                Ok(hold) => hold,
+                Err(error) => {
+                    tracing::debug!(db = %db.name(), error = chain(&error), "look at a lock");
+                    continue;
+                }
+            };
+            let now = Instant::now();
+            let this = held.entry(db.name().clone()).or_default();
+            if this.saw(hold, now) {
+                let (db, data_dir) = (db.clone(), data_dir.clone());
+                let holders = self.clone();
+                std::thread::spawn(move || {
+                    let _one = holders.cutting_off.lock();
+                    cut_off(&db, &data_dir);
+                });
+            }
+        }
+    }
+}
+
+fn cut_off(db: &Db, data_dir: &DataDir) {
+    let began = Instant::now();
+    let replace = |may_write| {
+        survivors::replace(
+            &db.paths().main,
+            &data_dir.tmp(),
+            &data_dir.fenced(),
+            may_write,
+        )
+    };
+    let is_committed_by_kernel = db.is_committed_by_kernel();
+    let end_writes = |file: &File| survivors::fence(file, &db.paths().wal);
+    let done = db.cut_off(end_writes, || match replace(true) {
+        // Its commits come to us, and are refused.
+        Err(CutOffError::NotFenceable { .. }) if !is_committed_by_kernel => replace(false),
+        done => done,
+    });
+    match done {
+        Ok(false) => {}
+        Ok(true) => tracing::error!(
+            db = %db.name(), elapsed_ms = began.elapsed().as_millis(),
+            "a program may no longer write this database, and locks cannot stop it \
+             (`locking_mode=EXCLUSIVE`, an engine that locks the whole file, or a removed WAL): \
+             it was cut off, and gets I/O errors until it reopens the database"
+        ),
+        Err(error) => tracing::error!(
+            db = %db.name(), error = chain(&error),
+            "a program may no longer write this database, and cannot be cut off here; its commits \
+             will be kept as diverged transactions: stop the program"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_keeps_its_lock_is_cut_off_after_a_second_and_one_in_a_transaction_never() {
+        let began = Instant::now();
+        let at = |ms| began + Duration::from_millis(ms);
+        let mut keeps = Held::default();
+        assert!(!keeps.saw(Hold::Lasting, at(0)));
+        assert!(!keeps.saw(Hold::Lasting, at(900)));
+        assert!(keeps.saw(Hold::Lasting, at(1000)));
+        assert!(!keeps.saw(Hold::Lasting, at(1100)), "it is under way");
+        assert!(
+            !keeps.saw(Hold::Lasting, at(60_000)),
+            "of another change of the role"
+        );
+        let mut gives_back = Held::default();
+        for ms in (0..10_000).step_by(500) {
+            let hold = match ms % 1000 {
+                0 => Hold::Lasting,
+                _ => Hold::Free,
+            };
+            assert!(!gives_back.saw(hold, at(ms)), "{ms}");
+        }
+        let mut in_transaction = Held::default();
+        for ms in (0..10_000).step_by(500) {
+            assert!(!in_transaction.saw(Hold::Transaction, at(ms)), "{ms}");
+        }
+        let mut never_idle_for_long = Held::default();
+        assert!(!never_idle_for_long.saw(Hold::Lasting, at(0)));
+        assert!(!never_idle_for_long.saw(Hold::Transaction, at(600)));
+        assert!(never_idle_for_long.saw(Hold::Transaction, at(1200)));
+    }
+}

@@ -1,0 +1,26 @@
+//! Decides which node is the primary, and makes this node act on it.
+//!
+//! `consensus` elects a leader and gives it a lease. This folder turns that into a primary that has
+//! every acknowledged commit. `decide` has the rules without I/O, and `sim` runs them under faults.
+//! A node with a static lease uses only `ports`, `roles` and `primary_programs`.
+
+mod bootstrap;
+mod decide;
+pub(crate) mod dns;
+pub(crate) mod election;
+mod endpoints;
+pub(crate) mod fetch;
+mod handoff;
+mod lock_holders;
+mod membership;
+pub(crate) mod peers;
+pub(crate) mod ports;
+pub(crate) mod primary_programs;
+mod promotion;
+mod quorum;
+mod quorum_metrics;
+pub(crate) mod roles;
+#[cfg(test)]
+mod sim;
+pub(crate) mod tasks;
+mod witness;

@@ -1,0 +1,301 @@
+//! Requests to other nodes: Raft's messages, and the requests of a takeover or a join.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use bytes::Bytes;
+use consensus::{BoxFuture, Member, NodeId, Transport, View};
+use hyper::Request;
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Builder;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::api::cluster::{
+    FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
+};
+use crate::api::status::NodeStatus;
+use crate::net::{Dialer, Pool};
+
+/// How long a node may take to answer that is asked for what it knows.
+const ASK: Duration = Duration::from_secs(2);
+/// The same where somebody waits for the answers of all.
+const STATUS: Duration = Duration::from_secs(1);
+/// How long a call of Raft goes on after Raft has given it up, if it may be in a handshake.
+const HANDSHAKE: Duration = Duration::from_secs(1);
+
+/// Calls of Raft's in a row without an answer after which it is found out why.
+const LATE_CALLS: u32 = 20;
+/// How often that is done and said.
+const TELL_LATE: Duration = Duration::from_secs(60);
+
+/// Asks other nodes, over connections that are kept.
+#[derive(Debug, Clone)]
+pub(crate) struct Peers {
+    pool: Pool,
+    has_tls: bool,
+    late: Arc<Mutex<HashMap<NodeId, Late>>>,
+    moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
+}
+
+/// Where a member was met that has moved. If all have, nobody could be elected by the addresses that Raft has, to change them.
+#[derive(Debug)]
+struct Moved {
+    /// What Raft said then: what it says later is newer.
+    listed: String,
+    url: String,
+}
+
+/// What is known of a member whose answers do not come in time.
+#[derive(Debug, Default)]
+struct Late {
+    /// Calls since one was answered.
+    unanswered: u32,
+    told: Option<Instant>,
+}
+
+/// One of Raft's calls; it is dropped at the time at which an answer is of no use any more.
+struct Call {
+    peers: Peers,
+    to: NodeId,
+    url: String,
+    within: Duration,
+    began: Instant,
+    is_answered: bool,
+}
+
+impl Call {
+    fn answered(&mut self) {
+        self.is_answered = true;
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if self.is_answered {
+            self.peers.late.lock().remove(&self.to);
+            return;
+        }
+        if self.began.elapsed() < self.within * 9 / 10 {
+            return; // it cannot be reached at all
+        }
+        {
+            let mut late = self.peers.late.lock();
+            let late = late.entry(self.to).or_default();
+            late.unanswered += 1;
+            let is_told = late.told.is_some_and(|at| at.elapsed() < TELL_LATE);
+            if late.unanswered < LATE_CALLS || is_told {
+                return;
+            }
+            late.told = Some(Instant::now());
+        }
+        let (peers, url, within) = (self.peers.clone(), self.url.clone(), self.within);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { peers.explain_late(&url, within).await });
+        }
+    }
+}
+
+impl Peers {
+    pub(crate) fn new(dialer: &Dialer) -> Peers {
+        Peers {
+            pool: Pool::new(dialer),
+            has_tls: dialer.security().is_some(),
+            late: Arc::default(),
+            moved: Arc::default(),
+        }
+    }
+
+    /// Remembers where a member was met.
+    pub(crate) fn met(&self, id: NodeId, member: &Member, url: &str) {
+        if member.url == url {
+            self.moved.lock().remove(&id);
+            return;
+        }
+        let (listed, url) = (member.url.clone(), url.to_owned());
+        self.moved.lock().insert(id, Moved { listed, url });
+    }
+
+    /// Returns where a member is, as far as this node knows.
+    fn address(&self, id: NodeId, member: &Member) -> String {
+        let moved = self.moved.lock();
+        // Without an address it is listed only while it has not told Raft its new one.
+        let moved = moved
+            .get(&id)
+            .filter(|moved| moved.listed == member.url || member.url.is_empty());
+        moved.map_or_else(|| member.url.clone(), |moved| moved.url.clone())
+    }
+
+    /// Returns a view in which members are where this node has met them.
+    pub(crate) fn with_addresses(&self, mut view: View) -> View {
+        self.moved.lock().retain(|id, moved| {
+            let listed = view.voters.get(id).or(view.learners.get(id));
+            listed.is_some_and(|member| member.url == moved.listed || member.url.is_empty())
+        });
+        let leader = view.leader.iter_mut().map(|(id, member)| (&*id, member));
+        let members = view.voters.iter_mut().chain(&mut view.learners);
+        for (id, member) in members.chain(leader) {
+            member.url = self.address(*id, member);
+        }
+        view
+    }
+
+    /// Finds out whether a node whose answers are late is only far away, and says what helps then.
+    async fn explain_late(&self, url: &str, within: Duration) {
+        // The first connects.
+        for is_connected in [false, true] {
+            let began = Instant::now();
+            if self.overview(url).await.is_err() {
+                return;
+            }
+            let took = began.elapsed();
+            if is_connected && took > within {
+                tracing::warn!(
+                    node = url,
+                    ?took,
+                    ?within,
+                    "this node's answers come too late for elections: if it is far away, set \
+                     lease.ttl on all nodes to more than six round trips"
+                );
+            }
+        }
+    }
+
+    pub(crate) async fn overview(&self, url: &str) -> anyhow::Result<Overview> {
+        let url = format!("{}/v1/cluster", base(url));
+        self.ask_for_json(Request::get(url), Bytes::new(), ASK)
+            .await
+    }
+
+    /// What a node knows by itself.
+    pub(crate) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
+        let url = format!("{}/v1/status?only=node", base(url));
+        self.ask_for_json(Request::get(url), Bytes::new(), STATUS)
+            .await
+    }
+
+    pub(crate) async fn fence(
+        &self,
+        url: &str,
+        request: &FenceRequest,
+        patience: Duration,
+    ) -> anyhow::Result<FenceReply> {
+        self.post(url, "/v1/cluster/fence", request, patience).await
+    }
+
+    pub(crate) async fn join(&self, url: &str, request: &JoinRequest) -> anyhow::Result<JoinReply> {
+        self.post(url, "/v1/cluster/join", request, ASK).await
+    }
+
+    pub(crate) async fn invite(&self, url: &str, invitation: &Invitation) -> anyhow::Result<()> {
+        let invited = self.post(url, "/v1/cluster/invite", invitation, ASK).await;
+        invited.map(|_: serde_json::Value| ())
+    }
+
+    pub(crate) async fn opened(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+        self.tell(url, "/v1/cluster/opened", request).await
+    }
+
+    pub(crate) async fn accepted(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+        self.tell(url, "/v1/cluster/accepted", request).await
+    }
+
+    async fn tell(&self, url: &str, path: &str, request: &FenceRequest) -> anyhow::Result<()> {
+        let url = format!("{}{path}", base(url));
+        let body = serde_json::to_vec(request)?.into();
+        self.ask(post_of_json(url), body, ASK).await.map(drop)
+    }
+
+    pub(crate) async fn handoff(
+        &self,
+        url: &str,
+        to: NodeId,
+        patience: Duration,
+    ) -> anyhow::Result<Peer> {
+        let url = format!("{}/handoff?node={}", base(url), show_id(to));
+        self.ask_for_json(Request::post(url), Bytes::new(), patience)
+            .await
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        path: &str,
+        body: &impl Serialize,
+        patience: Duration,
+    ) -> anyhow::Result<T> {
+        let url = format!("{}{path}", base(url));
+        let body = serde_json::to_vec(body)?.into();
+        self.ask_for_json(post_of_json(url), body, patience).await
+    }
+
+    async fn ask_for_json<T: DeserializeOwned>(
+        &self,
+        head: Builder,
+        body: Bytes,
+        patience: Duration,
+    ) -> anyhow::Result<T> {
+        let url = head.uri_ref().cloned().unwrap_or_default();
+        let bytes = self.ask(head, body, patience).await?;
+        serde_json::from_slice(&bytes).with_context(|| format!("answer of {url}"))
+    }
+
+    async fn ask(&self, head: Builder, body: Bytes, patience: Duration) -> anyhow::Result<Bytes> {
+        let url = head.uri_ref().cloned().unwrap_or_default();
+        let response = self.pool.ask(head, body, patience).await;
+        let response = response.with_context(|| format!("ask {url}"))?;
+        let status = response.status();
+        if !status.is_success() {
+            let text = String::from_utf8_lossy(response.body());
+            anyhow::bail!("{url} answered {status}: {}", text.trim());
+        }
+        Ok(response.into_body())
+    }
+}
+
+fn base(url: &str) -> &str {
+    url.trim_end_matches('/')
+}
+
+fn post_of_json(url: String) -> Builder {
+    Request::post(url).header(CONTENT_TYPE, "application/json")
+}
+
+impl Transport for Peers {
+    fn call(
+        &self,
+        to: NodeId,
+        member: &Member,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, io::Result<Bytes>> {
+        let address = self.address(to, member);
+        let url = format!("{}/v1/raft", base(&address));
+        let mut call = Call {
+            peers: self.clone(),
+            to,
+            url: address,
+            within: timeout,
+            began: Instant::now(),
+            is_answered: false,
+        };
+        Box::pin(async move {
+            let head = Request::post(url);
+            let answer = if self.has_tls {
+                // A distant node's handshake outlasts a call. The next call gets its connection.
+                let peers = self.clone();
+                let asking = async move { peers.ask(head, request, timeout + HANDSHAKE).await };
+                tokio::time::timeout(timeout, tokio::spawn(asking)).await??
+            } else {
+                self.ask(head, request, timeout).await
+            };
+            let bytes = answer.map_err(|error| io::Error::other(format!("{error:#}")))?;
+            call.answered();
+            Ok(bytes)
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! Ties programs to the node's role. Every program finishes its writing requests before a handoff;
+//! `exec` entries with `if-primary` also start and end with the role.
+//!
+//! ```text
+//! handoff:   hold new requests ─▶ finish running ones ─▶ end the program ─▶ revoke writes
+//! failover:  revoke writes ─▶ end the program
+//! ```
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
+
+use super::ports::RoleNow;
+use crate::config::ExecCommand;
+use crate::exec::Supervisor;
+use crate::proxy::InFlight;
+
+/// How long requests that the program is answering may take before it is asked to end.
+const REQUESTS: Duration = Duration::from_secs(2);
+/// How long the program has to write its buffers before a handoff.
+const GRACE: Duration = Duration::from_secs(10);
+/// How long it has once the role is lost. The next primary may already run its own.
+const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
+/// Another program gets requests again if it still runs so long after it was asked to end.
+const ENDING: Duration = Duration::from_secs(1);
+
+/// Holds requests, and starts and ends those entries.
+pub(crate) struct PrimaryPrograms {
+    has_entries: bool,
+    supervisor: OnceLock<Arc<Supervisor>>,
+    /// The epoch in which they run. A handoff holds this lock, after `handing_over`.
+    running_in: Mutex<Option<u64>>,
+    /// Whether the proxy holds new requests. Each request in the program has a receiver.
+    holds_requests: watch::Sender<bool>,
+    handoff_ended: Notify,
+}
+
+/// Keeps the programs from starting again until a handoff has succeeded or failed.
+pub(crate) struct Stopped<'a> {
+    programs: &'a PrimaryPrograms,
+    _running_in: MutexGuard<'a, Option<u64>>,
+}
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.programs.holds_requests.send_replace(false);
+        self.programs.handoff_ended.notify_one();
+    }
+}
+
+impl PrimaryPrograms {
+    pub(crate) fn new(commands: &[ExecCommand]) -> Arc<PrimaryPrograms> {
+        Arc::new(PrimaryPrograms {
+            has_entries: commands.iter().any(|command| command.if_primary),
+            supervisor: OnceLock::new(),
+            running_in: Mutex::default(),
+            holds_requests: watch::Sender::new(false),
+            handoff_ended: Notify::new(),
+        })
+    }
+
+    /// Follows the role. A program never runs on into another epoch: its memory would be outdated.
+    pub(crate) async fn follow(
+        &self,
+        supervisor: &Arc<Supervisor>,
+        mut role: watch::Receiver<RoleNow>,
+    ) -> Infallible {
+        let _ = self.supervisor.set(supervisor.clone());
+        loop {
+            let mut running_in = self.running_in.lock().await;
+            let now = role.borrow_and_update().clone();
+            let epoch = (self.has_entries && now.is_primary).then_some(now.epoch);
+            if running_in.take_if(|old| Some(*old) != epoch).is_some() {
+                self.holds_requests.send_replace(true);
+                self.end(GRACE_WITHOUT_ROLE).await;
+                self.holds_requests.send_replace(false);
+                continue;
+            }
+            if epoch.is_some() {
+                supervisor.grant_role();
+            }
+            *running_in = epoch;
+            drop(running_in);
+            tokio::select! {
+                Ok(()) = role.changed() => {}
+                () = self.handoff_ended.notified() => {}
+            }
+        }
+    }
+
+    /// Ends the programs while they can still write.
+    pub(crate) async fn stop_for_handoff(&self) -> Stopped<'_> {
+        let mut running_in = self.running_in.lock().await;
+        self.finish_requests().await;
+        if running_in.take().is_some() {
+            self.end(GRACE).await;
+        }
+        Stopped {
+            programs: self,
+            _running_in: running_in,
+        }
+    }
+
+    /// Returns how much longer a handoff may take because of the programs.
+    pub(crate) fn handoff_delay(&self) -> Duration {
+        match self.has_entries {
+            true => REQUESTS + GRACE,
+            false => REQUESTS,
+        }
+    }
+
+    /// Has the proxy hold new requests for the next primary, and waits for the running ones.
+    async fn finish_requests(&self) {
+        self.holds_requests.send_replace(true);
+        // A stream of events never ends by itself.
+        let _ = tokio::time::timeout(REQUESTS, self.holds_requests.closed()).await;
+    }
+
+    /// The same, before a node that stops asks its programs to end.
+    pub(crate) async fn before_stop(self: &Arc<Self>) {
+        self.finish_requests().await;
+        if !self.has_entries {
+            let this = self.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(ENDING).await;
+                this.holds_requests.send_replace(false);
+            });
+        }
+    }
+
+    pub(crate) fn holds_requests(&self) -> bool {
+        *self.holds_requests.borrow()
+    }
+
+    pub(crate) fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+        (self.has_entries || is_write)
+            .then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
+    }
+
+    async fn end(&self, grace: Duration) {
+        if let Some(supervisor) = self.supervisor.get().cloned() {
+            // A panic is in the log.
+            let _ = tokio::task::spawn_blocking(move || supervisor.revoke_role(grace)).await;
+        }
+    }
+}

@@ -1,0 +1,438 @@
+//! Switches a running node, with all its databases, between primary and replica.
+//!
+//! Each time that the node becomes the primary is a *turn*. An epoch can have several turns,
+//! because the lease may end and come back.
+//!
+//! INV-ROLE-8: a thread that ends a turn names that turn, and leaves a newer turn running. The node
+//! may have been elected again between the decision and the action.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use parking_lot::Mutex;
+
+use super::decide::epochs;
+use super::lock_holders::Holders;
+use super::ports::Ports;
+use super::primary_programs::PrimaryPrograms;
+use crate::base::{DbName, chain, parallel};
+use crate::db::{Db, DbError, NodeContext};
+use crate::mount::watcher::Watcher;
+use crate::store::data_dir::DataDir;
+
+/// How long one try to fence a database may take while others wait for their turn.
+const FENCE_TRY: Duration = Duration::from_millis(20);
+/// How long, at first, databases are kept from their writers while one of them is still written; a quarter longer each time.
+const HOLD: Duration = Duration::from_millis(300);
+/// When a database is tried again that could not be opened for writing.
+const OPEN_AGAIN: Duration = Duration::from_secs(1);
+/// How long one try may take that no other waits for.
+const FENCE_LONE_TRY: Duration = Duration::from_millis(250);
+
+/// The calls with which a change of the role ends write forwarding.
+pub(crate) trait Forwarding: Send + Sync {
+    /// Returns whether a database is lent, or is being taken back.
+    fn is_lent(&self, name: &DbName) -> bool;
+    /// Asks all borrowers to return their databases, and waits at most `patience` for them.
+    fn ask_back(&self, patience: Duration);
+    /// Ends all loans to other nodes. The databases stay closed to writers.
+    fn recall(&self);
+    /// Revokes writes to all borrowed databases. Blocks for at most `patience`.
+    fn end_borrowing(&self, patience: Duration);
+}
+
+/// Changes the role of this node, one change at a time.
+pub(crate) struct Roles {
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) data_dir: DataDir,
+    pub(crate) watcher: Arc<Watcher>,
+    pub(crate) programs: Arc<PrimaryPrograms>,
+    pub(crate) changing: Mutex<()>,
+    /// How often this node has become the primary.
+    pub(crate) turns: AtomicU64,
+    /// Programs that may have to be cut off.
+    pub(crate) holders: Arc<Holders>,
+    /// Databases of this tenure that could not be opened for writing, and when that is tried again.
+    pub(crate) closed: Mutex<Option<(Instant, Vec<Arc<Db>>)>>,
+    /// What this node lends, and what it has on loan.
+    pub(crate) loans: OnceLock<Arc<dyn Forwarding>>,
+}
+
+impl Roles {
+    /// Opens the databases for writing in an epoch, if `tenure`, which is told the highest epoch seen, still says at the last
+    /// moment that this is the node's. Blocks on the disk.
+    ///
+    /// # Errors
+    /// Disk. Databases that cannot be opened stay a replica's, which is logged.
+    pub(crate) fn promote(
+        &self,
+        epoch: u64,
+        tenure: impl Fn(u64) -> Option<u64>,
+    ) -> anyhow::Result<bool> {
+        let _changing = self.changing.lock();
+        let node = &self.ports.node;
+        // Each of these waits for the disk, and none for another. What `begin_session` says is true
+        // only after them.
+        std::thread::scope(|scope| {
+            let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
+            let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
+            parallel::try_each(&self.ports.store.all(), |db| db.prepare_for_writers())?;
+            let joined = noting
+                .join()
+                .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
+            joined?;
+            let joined = accepting
+                .join()
+                .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
+            joined.context("record the start of this epoch")
+        })?;
+        node.role.was_primary.store(true, Ordering::Release);
+        let are_compared = !self.ports.store.has_broken();
+        self.data_dir.begin_session(true, are_compared)?;
+        let seen = self.ports.seen_epoch.read();
+        if !epochs::may_open(epoch, *seen, tenure(*seen)) {
+            drop(seen);
+            self.say_replica()?;
+            return Ok(false);
+        }
+        node.role.epoch.store(epoch, Ordering::Release);
+        let is_hiding =
+            |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
+        let is_settling = self.ports.store.all().iter().any(is_hiding);
+        node.role.is_settling.store(is_settling, Ordering::Release);
+        node.role.is_primary.store(true, Ordering::Release);
+        // Last: a thread that reads the new number sees the role and the epoch that belong to it.
+        self.turns.fetch_add(1, Ordering::AcqRel);
+        if let Some(loans) = self.loans.get() {
+            loans.recall(); // also where the same tenure begins anew
+        }
+        *self.closed.lock() = None;
+        parallel::map(&self.ports.store.all(), |db| {
+            db.loan_ended();
+            if is_hiding(db) {
+                // INV-ROLE-6: should this node die now, another may go on without it.
+                return node.role.has_doubts.store(true, Ordering::Release);
+            }
+            match db.grant_writes() {
+                Ok(()) => self.watcher.written_at(&db.paths().relative),
+                Err(error) => self.leave_closed(db, &error),
+            }
+        });
+        drop(seen);
+        self.watcher.take_in(&self.ports.store);
+        if !is_settling {
+            self.make_known(epoch);
+        }
+        self.ports.ready.send_replace(true);
+        tracing::info!(epoch, "this node is the primary");
+        Ok(true)
+    }
+
+    /// Tells programs and other nodes that this one is the primary.
+    fn make_known(&self, epoch: u64) {
+        self.ports.lag.set_primary(None);
+        self.ports.node.invalidate_name(".primary".as_ref());
+        self.ports.change_role(|role| {
+            (role.is_primary, role.followed, role.epoch) = (true, None, epoch);
+        });
+    }
+
+    /// Learns that no commit is in doubt any more in a tenure.
+    pub(crate) fn settled(&self, epoch: u64) {
+        let _changing = self.changing.lock();
+        let node = &self.ports.node;
+        if node.is_primary()
+            && node.role.epoch.load(Ordering::Acquire) == epoch
+            && node.role.is_settling.swap(false, Ordering::AcqRel)
+        {
+            self.make_known(epoch);
+        }
+    }
+
+    /// Returns whether programs of another node write a database.
+    pub(crate) fn is_lent(&self, db: &Db) -> bool {
+        self.loans
+            .get()
+            .is_some_and(|loans| loans.is_lent(db.name()))
+    }
+
+    /// Learns that a database could not be opened for writing, on a full disk maybe: it is tried again.
+    pub(crate) fn leave_closed(&self, db: &Arc<Db>, error: &DbError) {
+        tracing::error!(db = %db.name(), error = chain(error), "database stays read-only, will try again");
+        let mut closed = self.closed.lock();
+        let (_, all) = closed.get_or_insert_with(|| (Instant::now() + OPEN_AGAIN, Vec::new()));
+        all.push(db.clone());
+    }
+
+    /// Opens for writing what could not be opened, if it is time to try again.
+    pub(crate) fn open_left(&self, epoch: u64, tenure: impl Fn() -> Option<u64>) {
+        let all = match &mut *self.closed.lock() {
+            Some((at, all)) if *at <= Instant::now() => {
+                *at = Instant::now() + OPEN_AGAIN;
+                all.clone()
+            }
+            _ => return,
+        };
+        for db in all {
+            match self.reopen_unless_draining(epoch, &tenure, &db) {
+                Ok(true) => tracing::info!(db = %db.name(), "database can be written now"),
+                // Whoever is primary next begins anew; if this node stays it, `take_back` opens all.
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!(db = %db.name(), error = chain(&error), "database stays read-only");
+                    continue;
+                }
+            }
+            if let Some((_, left)) = &mut *self.closed.lock() {
+                left.retain(|other| !Arc::ptr_eq(other, &db));
+            }
+        }
+    }
+
+    /// Gives databases back to their writers, in a tenure that goes on: not if it ended meanwhile, and the databases were
+    /// taken from them for good. Returns whether it goes on.
+    ///
+    /// # Errors
+    /// What kept a database from being opened.
+    pub(crate) fn reopen<'a>(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64>,
+        dbs: impl IntoIterator<Item = &'a Arc<Db>>,
+    ) -> Result<bool, DbError> {
+        let _changing = self.changing.lock();
+        self.reopen_locked(epoch, tenure, dbs)
+    }
+
+    /// As [`reopen`](Roles::reopen), for one database, and not while the role is being handed over: what is committed after the
+    /// databases were taken from their writers would be lost. Who hands it over takes `changing` once after he has said so.
+    pub(crate) fn reopen_unless_draining(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64>,
+        db: &Arc<Db>,
+    ) -> Result<bool, DbError> {
+        let _changing = self.changing.lock();
+        if self.ports.node.role.is_draining.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        self.reopen_locked(epoch, tenure, [db])
+    }
+
+    /// Like [`reopen_unless_draining`](Roles::reopen_unless_draining), for several databases at once.
+    pub(crate) fn reopen_each_unless_draining(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64> + Sync,
+        dbs: &[Arc<Db>],
+    ) -> Vec<Result<bool, DbError>> {
+        let _changing = (!dbs.is_empty()).then(|| self.changing.lock());
+        let is_draining = self.ports.node.role.is_draining.load(Ordering::Acquire);
+        parallel::map(dbs, |db| {
+            Ok(!is_draining && self.reopen_locked(epoch, &tenure, [db])?)
+        })
+    }
+
+    fn reopen_locked<'a>(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64>,
+        dbs: impl IntoIterator<Item = &'a Arc<Db>>,
+    ) -> Result<bool, DbError> {
+        let node = &self.ports.node;
+        let primary = node
+            .is_primary()
+            .then(|| node.role.epoch.load(Ordering::Acquire));
+        if !epochs::may_reopen(epoch, primary, tenure()) {
+            return Ok(false);
+        }
+        for db in dbs {
+            if is_undecided(node, db) {
+                // INV-ROLE-6: programs write it once a majority has its last commit, which `settle_doubts` sees to.
+                node.role.has_doubts.store(true, Ordering::Release);
+                continue;
+            }
+            db.grant_writes()?;
+            self.watcher.written_at(&db.paths().relative);
+        }
+        Ok(true)
+    }
+
+    /// Takes the right to write from all programs in a tenure that goes on: of all databases, or of none. Blocks for `patience`
+    /// or a little more.
+    ///
+    /// INV-ROLE-5: a program may write one database and wait for another (ATTACH), which could be one we hold. So nothing is held
+    /// for long while one is missing: it is given back, and the missing one is waited for alone before the next try. That one
+    /// is tried even if the wait was in vain: the program may be kept from the other database by a third that writes it without a
+    /// pause, and has a fair chance at it once we have held it and let go.
+    ///
+    /// # Errors
+    /// A program is in a write transaction all the time, the tenure ended, disk, or log.
+    pub(crate) fn fence_all(
+        &self,
+        epoch: u64,
+        tenure: impl Fn() -> Option<u64>,
+        patience: Duration,
+    ) -> anyhow::Result<()> {
+        let node = &self.ports.node;
+        let goes_on = || node.is_primary() && node.role.epoch.load(Ordering::Acquire) == epoch;
+        let deadline = Instant::now() + patience;
+        let mut hold = HOLD;
+        let mut missing: Option<Arc<Db>> = None;
+        loop {
+            self.watcher.take_in(&self.ports.store);
+            let mut open = self.ports.store.all();
+            // The others are read-only until it is known whether a quorum has their last commit.
+            open.retain(|db| db.is_writable());
+            if let Some(db) = &missing {
+                let _ = fence_each(std::slice::from_ref(db), hold, &goes_on);
+            }
+            let Err((db, error)) = fence_each(&open, hold, &goes_on) else {
+                anyhow::ensure!(goes_on(), "the epoch ended");
+                return Ok(());
+            };
+            anyhow::ensure!(self.reopen(epoch, &tenure, &open)?, "the epoch ended");
+            if !matches!(error, DbError::Locked { .. }) {
+                return Err(error.into());
+            }
+            if Instant::now() >= deadline {
+                return Err(error).context("a program does not end its write transaction");
+            }
+            if db.removed_wal().is_some() {
+                self.holders.look(std::slice::from_ref(&db), &self.data_dir);
+            }
+            missing = Some(db);
+            hold += hold / 4;
+        }
+    }
+
+    /// Returns which turn as the primary this is, or was if the node is a replica now. Read it
+    /// before the look at role and lease that decides whether the turn is to end.
+    pub(crate) fn turn(&self) -> u64 {
+        self.turns.load(Ordering::Acquire)
+    }
+
+    /// Ends a turn as the primary: takes the right to write from all programs. Those in a write
+    /// transaction have `patience` to end it. Returns the databases that are still written: try
+    /// those again. Blocks.
+    ///
+    /// If the node has begun another turn since, nothing happens (INV-ROLE-8): what is still
+    /// written belongs to that one.
+    pub(crate) fn demote(&self, turn: u64, patience: Duration) -> Vec<Arc<Db>> {
+        let _changing = self.changing.lock();
+        let node = &self.ports.node;
+        if node.is_primary() && self.turn() != turn {
+            return Vec::new();
+        }
+        let was_primary = node.role.is_primary.swap(false, Ordering::AcqRel);
+        let deadline = Instant::now() + patience;
+        let mut left: Vec<Arc<Db>> = self.ports.store.all();
+        let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();
+        loop {
+            failed.clear();
+            left.retain(|db| match db.revoke_writes(FENCE_TRY) {
+                Ok(()) => false,
+                Err(DbError::Locked { .. }) => true,
+                Err(error) => {
+                    failed.push((db.clone(), error));
+                    true
+                }
+            });
+            if left.is_empty() || Instant::now() >= deadline {
+                break;
+            }
+            if !failed.is_empty() {
+                std::thread::sleep(FENCE_TRY);
+            }
+        }
+        left.retain(|db| match db.set_stand_in_aside() {
+            Ok(is_aside) => !is_aside,
+            Err(error) => {
+                failed.push((db.clone(), error));
+                true
+            }
+        });
+        for (db, error) in failed {
+            tracing::error!(db = %db.name(), error = chain(&error), "cannot revoke writes to a database, will try again");
+        }
+        if was_primary {
+            self.ports.change_role(|role| role.is_primary = false);
+            node.invalidate_name(".primary".as_ref());
+            tracing::info!(
+                epoch = node.role.epoch.load(Ordering::Acquire),
+                "this node is no longer the primary"
+            );
+        }
+        if let Err(error) = self.say_replica() {
+            tracing::error!(
+                error = format!("{error:#}"),
+                "cannot note that this node is a replica"
+            );
+        }
+        left
+    }
+
+    /// Returns whether a change of the role is under way. Nothing of another primary may be applied before it is written
+    /// down that this node is a replica: a start would take the files for newer than the log.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.changing.try_lock().is_none()
+    }
+
+    /// From now on a transaction is in the log before it is in the files: should this node die, the log is right.
+    fn say_replica(&self) -> anyhow::Result<()> {
+        for db in self.ports.store.all() {
+            if let Err(error) = db.sync_log() {
+                tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync the log");
+            }
+        }
+        let are_compared = !self.ports.store.has_broken();
+        self.data_dir.begin_session(false, are_compared)
+    }
+}
+
+/// Returns whether a database hides a commit that no majority is known to have.
+pub(crate) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
+    let gate = node.gate_of(db.name());
+    db.unconfirmed_pos()
+        .zip(gate)
+        .is_some_and(|(hidden, gate)| !gate.has(db, hidden))
+}
+
+/// Fences databases, each as soon as it can be had, while the tenure goes on. Returns one that cannot be had within
+/// `patience`.
+fn fence_each(
+    dbs: &[Arc<Db>],
+    patience: Duration,
+    goes_on: &impl Fn() -> bool,
+) -> Result<(), (Arc<Db>, DbError)> {
+    let deadline = Instant::now() + patience;
+    let mut left: Vec<&Arc<Db>> = dbs.iter().collect();
+    loop {
+        let mut missing = None;
+        let patience = match left[..] {
+            [_] => FENCE_LONE_TRY.min(deadline.saturating_duration_since(Instant::now())),
+            _ => FENCE_TRY,
+        };
+        for db in std::mem::take(&mut left) {
+            // What another tenure opened meanwhile is not to be closed.
+            if !goes_on() {
+                return Ok(());
+            }
+            match db.revoke_writes(patience) {
+                Ok(()) => {}
+                Err(error @ DbError::Locked { .. }) => {
+                    left.push(db);
+                    missing = Some((db.clone(), error));
+                }
+                Err(error) => return Err((db.clone(), error)),
+            }
+        }
+        match missing {
+            None => return Ok(()),
+            Some(missing) if Instant::now() >= deadline => return Err(missing),
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! A simulation of takeovers, replication and quorum commits. It runs in one thread, and one seed
+//! decides everything.
+//!
+//! ```text
+//! chaos, plots ─▶ world ─▶ takeover, role, stream, client ─▶ cluster::decide, as shipped
+//!                   │         └─▶ store, syncs: logs with a synced part
+//!                   └─▶ invariants, after each step
+//! ```
+//! The shipped code in [`decide`](super::decide) makes the decisions. The tasks, threads, files and
+//! HTTP around it are modelled as steps, in the order of `election`, `roles`, `ports` and `quorum`.
+//! Between any two steps a node can stop, lose its network, or die.
+//!
+//! [`raft`] models what `consensus` promises. The simulation of that crate runs openraft itself,
+//! and checks the promises. It cannot run here, because its executor exists only in that crate's
+//! tests.
+//!
+//! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
+
+pub(crate) mod chaos;
+pub(crate) mod client;
+pub(crate) mod invariants;
+pub(crate) mod members;
+pub(crate) mod mutants;
+pub(crate) mod plots;
+mod programs;
+pub(crate) mod raft;
+pub(crate) mod role;
+pub(crate) mod store;
+pub(crate) mod stream;
+mod syncs;
+pub(crate) mod takeover;
+mod tests;
+pub(crate) mod world;

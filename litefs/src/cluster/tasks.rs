@@ -1,0 +1,240 @@
+//! The tasks of a node that elects its primary: Raft, the election loop, and the lease guard.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+use consensus::{Member, Options, Timing, View};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::dns::Resolver;
+use super::election::Election;
+use super::endpoints::Cluster;
+use super::membership::{Joining, Members};
+use super::peers::Peers;
+use super::quorum::Quorum;
+use super::quorum_metrics::Measured;
+use super::roles::Roles;
+use crate::api::cluster::ClusterApi;
+use crate::config::{Resolved, Role};
+use crate::replication::replicas::Replicas;
+use crate::security::Security;
+use crate::store::data_dir::DataDir;
+
+/// How long a node that stops tries to give its role away.
+const LEAVE: Duration = Duration::from_secs(10);
+
+pub(crate) struct Elected {
+    election: Arc<Election>,
+    joining: Arc<Joining>,
+    config: Resolved,
+}
+
+/// The thread that ends a tenure with its lease.
+pub(crate) struct Guard {
+    stop: std::sync::mpsc::Sender<()>,
+    thread: std::thread::JoinHandle<()>,
+}
+
+impl Guard {
+    pub(crate) fn stop(self) {
+        drop(self.stop);
+        if self.thread.join().is_err() {
+            tracing::error!("the guard of the lease panicked");
+        }
+    }
+}
+
+/// Warns each time that the cluster comes to rest with two voters.
+async fn warn_of_two_voters(mut views: watch::Receiver<consensus::View>) {
+    /// A new cluster of three has two voters for a moment.
+    const PASSING: Duration = Duration::from_secs(5);
+    while views.wait_for(|view| view.voters.len() == 2).await.is_ok() {
+        tokio::time::sleep(PASSING).await;
+        if views.borrow().voters.len() == 2 {
+            tracing::warn!("{}", crate::api::status::TWO_VOTERS);
+        }
+        if views.wait_for(|view| view.voters.len() != 2).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Keeps the list of removed nodes current, until Raft stops.
+async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View>) {
+    loop {
+        security.set_removed(removed(&views.borrow_and_update()));
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// A node is marked before its removal, which may fail. The mark counts once it is no member.
+fn removed(view: &View) -> BTreeSet<u64> {
+    let is_member = |id: &u64| view.voters.contains_key(id) || view.learners.contains_key(id);
+    view.state
+        .removed
+        .iter()
+        .copied()
+        .filter(|id| !is_member(id))
+        .collect()
+}
+
+fn wants_role(config: &Resolved) -> bool {
+    config.lease.election.promote && config.lease.role == Role::Candidate
+}
+
+impl Elected {
+    /// Opens Raft's files; nothing is decided yet.
+    pub(crate) async fn start(
+        config: &Resolved,
+        data_dir: &DataDir,
+        roles: Arc<Roles>,
+        replicas: Arc<Replicas>,
+        target: watch::Sender<Option<String>>,
+    ) -> anyhow::Result<Elected> {
+        let me = Member {
+            hostname: config.lease.hostname.clone(),
+            url: config.lease.advertise_url.to_string(),
+            region: config.lease.election.region.clone(),
+            priority: config.lease.election.priority,
+        };
+        let timing = (config.lease.election.ttl).map_or_else(Timing::default, Timing::of_lease);
+        let peers = Peers::new(&roles.ports.dialer);
+        let ports = roles.ports.clone();
+        let is_witness = config.lease.role == Role::Witness;
+        if is_witness {
+            super::witness::check_is_empty(&ports)?;
+        }
+        let cluster = consensus::Cluster::open(Options {
+            dir: data_dir.raft(),
+            node_id: ports.node.node_id,
+            me: me.clone(),
+            timing,
+            transport: Arc::new(peers.clone()),
+        });
+        let cluster = cluster.await.context("open the files of the election")?;
+        if let Some(security) = ports.dialer.security() {
+            tokio::spawn(follow_members(security.clone(), cluster.watch()));
+        }
+        let quorum = Quorum::new(ports.node.clone(), cluster.clone());
+        replicas.set_listener(quorum.clone());
+        let waits = Measured::new(quorum.clone());
+        let _ = ports.node.hooks.gate.set(waits.clone());
+        Ok(Elected {
+            election: Arc::new(Election {
+                cluster,
+                me,
+                is_witness,
+                roles,
+                ports,
+                peers,
+                replicas,
+                quorum,
+                waits,
+                target,
+                given_up: AtomicU64::new(0),
+                unfenced: AtomicBool::new(false),
+                outsider: AtomicBool::new(false),
+                is_in_setup: AtomicBool::new(wants_role(config) && config.exec.len() > 1),
+                handing_over: tokio::sync::Mutex::new(()),
+                changing_voters: tokio::sync::Mutex::new(()),
+                last_failure: Mutex::new(None),
+                trying: Mutex::new(None),
+                doubtful: Mutex::default(),
+            }),
+            joining: Arc::new(Joining::new(&config.lease.election.peers)),
+            config: config.clone(),
+        })
+    }
+
+    pub(crate) fn api(&self) -> Arc<dyn ClusterApi> {
+        Arc::new(Cluster {
+            election: self.election.clone(),
+            joining: self.joining.clone(),
+            is_candidate: self.is_candidate(),
+        })
+    }
+
+    pub(crate) fn election(&self) -> Arc<Election> {
+        self.election.clone()
+    }
+
+    /// Returns what says whether other nodes may need this one's vote, now or once it has one.
+    pub(crate) fn vote_is_needed(&self) -> impl Fn() -> bool + Send + 'static {
+        let election = self.election.clone();
+        let peers = &self.config.lease.election.peers;
+        let names_others = peers.iter().any(|peer| peer.to_string() != election.me.url);
+        let is_candidate = self.is_candidate();
+        move || is_candidate && (names_others || election.cluster.view().voters.len() > 1)
+    }
+
+    /// Asks for the primary's role if `lease.promote` says so. The task ends with the outcome.
+    pub(crate) fn promote(&self) -> Option<tokio::task::JoinHandle<()>> {
+        wants_role(&self.config).then(|| tokio::spawn(super::promotion::take_role(self.election())))
+    }
+
+    /// Returns the hook that lets other nodes have the role again.
+    pub(crate) fn after_setup(&self) -> impl Fn() + Send + 'static {
+        let election = self.election();
+        move || election.is_in_setup.store(false, Ordering::Release)
+    }
+
+    fn is_candidate(&self) -> bool {
+        self.config.lease.role == Role::Candidate
+    }
+
+    /// Begins to take part.
+    pub(crate) fn run(&self) -> anyhow::Result<Guard> {
+        let (stop, stopped) = std::sync::mpsc::channel();
+        let election = self.election.clone();
+        let thread = std::thread::Builder::new()
+            .name("lease".into())
+            .spawn(move || election.guard(&stopped))?;
+        tokio::spawn(self.election.clone().run());
+        tokio::spawn(self.election.clone().tell_accepted());
+        tokio::spawn(warn_of_two_voters(self.election.cluster.watch()));
+        if self.election.is_witness {
+            tokio::spawn(super::witness::keep_notes(self.election()));
+        }
+        let members = Members {
+            election: self.election.clone(),
+            peers: self.config.lease.election.peers.clone(),
+            resolver: Resolver::new(),
+            is_candidate: self.is_candidate(),
+            joining: self.joining.clone(),
+            durability: self.config.durability,
+            followed_at: std::time::Instant::now(),
+        };
+        tokio::spawn(members.run());
+        Ok(Guard { stop, thread })
+    }
+
+    /// Gives the role away, if this node has it and another can take it. If none does, this node falls silent, or nobody would be
+    /// elected until the last request here has ended; the guard of the lease goes on.
+    pub(crate) async fn leave(&self) {
+        let election = &self.election;
+        if !election.ports.node.is_primary() || election.cluster.view().voters.len() < 2 {
+            return;
+        }
+        match tokio::time::timeout(LEAVE, election.hand_over(None)).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(error)) => {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "no node accepted the handoff; the others will elect a primary"
+                );
+            }
+            Err(_) => tracing::warn!("the handoff takes too long; the others will elect a primary"),
+        }
+        self.shutdown().await;
+    }
+
+    pub(crate) async fn shutdown(&self) {
+        self.election.cluster.shutdown().await;
+    }
+}

@@ -1,0 +1,392 @@
+//! The primary lends databases to programs of other nodes, and takes their commits.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use axum::body::Bytes;
+use parking_lot::{Mutex, RwLock};
+use tokio::runtime::Handle;
+
+use super::Tenure;
+use super::halt_lock::Locks;
+use crate::api::NodeError;
+use crate::api::loans::{Loan, LoansApi, Taken};
+use crate::base::{DbName, chain};
+use crate::cluster::roles::{Roles, is_undecided};
+use crate::db::log::ltx_meta;
+use crate::db::range::{LtxRange, Wants};
+use crate::db::{Db, DbError, record_from_log};
+use crate::write_forwarding::terms::{self, Answer, Lent};
+
+/// How long a request waits for whoever writes the database.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How long one try to fence may take while others wait for their turn.
+const FENCE_TRY: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(2);
+/// How long until what failed is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Lender {
+    this: Weak<Lender>,
+    roles: Arc<Roles>,
+    tenure: Tenure,
+    runtime: Handle,
+    lent: Mutex<HashMap<DbName, Lent>>,
+    /// Databases that are lent and that others want to write.
+    wanted: Mutex<HashSet<DbName>>,
+    /// Shared by those who take a commit, until it is in the log: once loans are recalled, none is under way.
+    taking: RwLock<()>,
+    pub(super) locks: Arc<Locks>,
+}
+
+impl Lender {
+    pub(crate) fn new(roles: Arc<Roles>, tenure: Tenure) -> Arc<Lender> {
+        Arc::new_cyclic(|this| Lender {
+            this: this.clone(),
+            roles,
+            tenure,
+            runtime: Handle::current(),
+            lent: Mutex::default(),
+            wanted: Mutex::default(),
+            taking: RwLock::default(),
+            locks: Arc::default(),
+        })
+    }
+
+    fn tenure(&self) -> Option<u64> {
+        let ports = &self.roles.ports;
+        (self.tenure)(*ports.seen_epoch.read()).filter(|_| ports.node.takes_writes())
+    }
+
+    fn epoch(&self) -> Result<u64, NodeError> {
+        self.tenure().ok_or_else(|| NodeError::NotPrimary {
+            primary: self.roles.ports.lag.primary_hostname(),
+        })
+    }
+
+    fn db(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
+        let db = self.roles.ports.store.get(name.as_str());
+        db.filter(|db| db.published().page_count > 0)
+            .ok_or_else(|| NodeError::NotFound(name.clone()))
+    }
+
+    /// Asks for all that is lent, and waits for a while until it is back: the transactions there can end. Blocks.
+    pub(crate) fn ask_back(&self, patience: Duration) {
+        let deadline = Instant::now() + patience;
+        loop {
+            let lent: Vec<DbName> = self.lent.lock().keys().cloned().collect();
+            if lent.is_empty() || Instant::now() >= deadline {
+                return;
+            }
+            self.wanted.lock().extend(lent);
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Ends all loans, with their last commits in the log. The databases stay closed to writers.
+    pub(crate) fn recall(&self) {
+        let all = std::mem::take(&mut *self.lent.lock());
+        drop(self.taking.write());
+        for (name, lent) in all {
+            self.locks.returned(&name);
+            tracing::warn!(db = %name, loan = lent.id, "ending a loan, because this node stops being the primary");
+        }
+    }
+
+    /// Ends all loans, and gives the databases back to programs here. Blocks.
+    pub(crate) fn stop(&self) {
+        let all = self.lent.lock().clone();
+        for (name, lent) in all {
+            if let Err(error) = self.take_back(&name, &lent.id) {
+                tracing::error!(db = %name, error = chain(&error), "cannot end a loan");
+            }
+        }
+    }
+
+    /// Waits until a database is back that a program here wants to write, for a while.
+    pub(super) fn wait_for(&self, db: &Db) {
+        let deadline = Instant::now() + PATIENCE;
+        while !db.is_writable() && Instant::now() < deadline {
+            if !self.lent.lock().contains_key(db.name()) {
+                return; // a commit is in doubt, or the tenure ends
+            }
+            self.wanted.lock().insert(db.name().clone());
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Returns whether a database is lent, or being taken back.
+    pub(crate) fn is_lent(&self, name: &DbName) -> bool {
+        self.lent.lock().contains_key(name)
+    }
+
+    /// Has a database given back as soon as no program with the halt lock needs it.
+    pub(super) fn want(&self, name: &DbName) {
+        if self.is_lent(name) {
+            self.wanted.lock().insert(name.clone());
+        }
+    }
+
+    fn is_wanted(&self, name: &DbName) -> bool {
+        self.wanted.lock().contains(name)
+    }
+
+    /// Lends it if its programs let us, within one try.
+    fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Option<Loan>, NodeError> {
+        // No tenure begins or ends meanwhile.
+        let _changing = self.roles.changing.lock();
+        let epoch = self.epoch()?;
+        let now = Instant::now();
+        let answer = terms::asked(self.lent.lock().get(db.name()), id, epoch, now);
+        match answer {
+            Answer::Wait => {
+                self.wanted.lock().insert(db.name().clone());
+                return Ok(None);
+            }
+            Answer::Renew => {}
+            Answer::Lend if !db.is_writable() => return Ok(None), // a commit is in doubt
+            Answer::Lend if !self.locks.lend(db.name()) => {
+                return Ok(None);
+            }
+            Answer::Lend => match db.lend(FENCE_TRY) {
+                Ok(()) => {}
+                Err(DbError::Locked { .. }) => return Ok(None),
+                Err(error) => {
+                    if let Err(error) = db.grant_writes() {
+                        self.roles.leave_closed(db, &error);
+                    }
+                    return Err(NodeError::Io {
+                        what: format!("lend {}: {}", db.name(), chain(&error)),
+                        source: std::io::Error::from_raw_os_error(error.errno()),
+                    });
+                }
+            },
+        }
+        let lent = Lent {
+            id: id.to_owned(),
+            epoch,
+            until: terms::lent_until(Instant::now()),
+        };
+        self.lent.lock().insert(db.name().clone(), lent);
+        if answer == Answer::Lend {
+            tracing::info!(db = %db.name(), loan = id, pos = %db.pos(), "lent to another node");
+            self.watch(db.name().clone(), id.to_owned());
+        }
+        Ok(Some(self.loan(db, id, epoch)))
+    }
+
+    fn loan(&self, db: &Db, id: &str, epoch: u64) -> Loan {
+        Loan {
+            id: id.to_owned(),
+            pos: db.pos().to_string(),
+            epoch,
+            ttl_ms: u64::try_from(terms::TTL.as_millis()).unwrap_or(u64::MAX),
+            is_wanted: self.is_wanted(db.name()),
+        }
+    }
+
+    /// Takes a database back once its borrower is not heard of any more.
+    fn watch(&self, name: DbName, id: String) {
+        let this = self.this.clone();
+        self.runtime.spawn(async move {
+            loop {
+                let until = {
+                    let Some(this) = this.upgrade() else { return };
+                    let lent = this.lent.lock();
+                    match lent.get(&name).filter(|lent| lent.id == id) {
+                        Some(lent) => lent.until,
+                        None => return,
+                    }
+                };
+                if Instant::now() < until {
+                    tokio::time::sleep_until(until.into()).await;
+                    continue;
+                }
+                tracing::warn!(db = %name, loan = id, "the borrower is silent: taking the database back");
+                let Some(this) = this.upgrade() else { return };
+                let (name, id) = (name.clone(), id.clone());
+                let taken = tokio::task::spawn_blocking(move || this.take_back(&name, &id));
+                if let Ok(Err(error)) = taken.await {
+                    tracing::error!(error = chain(&error), "cannot take a database back, will try again");
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        });
+    }
+}
+
+impl LoansApi for Lender {
+    fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
+        let db = self.db(name)?;
+        let node = &self.roles.ports.node;
+        if !node.role.is_candidate && !node.shm_is_shared() {
+            return Err(NodeError::Conflict {
+                what: format!(
+                    "{name} cannot be lent: a fixed primary needs passthrough to lend it"
+                ),
+                remedy:
+                    "run the program on the primary, or allow passthrough there (fuse.passthrough)"
+                        .to_owned(),
+            });
+        }
+        let deadline = Instant::now() + PATIENCE;
+        let failed = loop {
+            match self.try_lend(&db, id) {
+                Ok(Some(loan)) => return Ok(loan),
+                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL),
+                Ok(None) if db.is_writable() || self.is_lent(name) => {
+                    break NodeError::InUse(name.clone());
+                }
+                Ok(None) => {
+                    break NodeError::NotReady(format!("{name} cannot be written now"));
+                }
+                Err(error) => break error,
+            }
+        };
+        // Nobody lends it meanwhile.
+        let _changing = self.roles.changing.lock();
+        if !self.is_lent(name) {
+            self.locks.returned(name);
+        }
+        Err(failed)
+    }
+
+    fn renew(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
+        let db = self.db(name)?;
+        // Not under `roles.changing`: loans of other databases hold that while they sync.
+        let epoch = self.epoch()?;
+        let mut all = self.lent.lock();
+        let now = Instant::now();
+        match all.get_mut(name) {
+            Some(lent) if terms::may_commit(Some(lent), id, epoch, now) => {
+                lent.until = terms::lent_until(now);
+            }
+            _ => return Err(over(name)),
+        }
+        drop(all);
+        Ok(self.loan(&db, id, epoch))
+    }
+
+    fn take_back(&self, name: &DbName, id: &str) -> Result<(), NodeError> {
+        let Some(lent) = self.lent.lock().get(name).cloned() else {
+            return Ok(());
+        };
+        if lent.id != id {
+            return Ok(());
+        }
+        let db = self.db(name)?;
+        let is_open = self
+            .roles
+            .reopen(lent.epoch, || self.tenure(), [&db])
+            .map_err(|error| NodeError::Io {
+                what: format!("take {name} back: {}", chain(&error)),
+                source: std::io::Error::from_raw_os_error(error.errno()),
+            })?;
+        let node = &self.roles.ports.node;
+        if !is_open && node.takes_writes() && node.role.epoch.load(Ordering::Acquire) == lent.epoch
+        {
+            // The lease may come back in time: `watch` tries again.
+            return Err(NodeError::NotReady(format!(
+                "the epoch in which {name} was lent may be over"
+            )));
+        }
+        // Of a tenure that is over the database was taken back with it.
+        let mut all = self.lent.lock();
+        if all.get(name).is_some_and(|lent| lent.id == id) {
+            all.remove(name);
+            self.wanted.lock().remove(name);
+            self.locks.returned(name);
+            tracing::info!(db = %name, loan = id, pos = %db.pos(), "taken back from another node");
+        }
+        drop(all);
+        if is_undecided(node, &db) {
+            node.role.has_doubts.store(true, Ordering::Release); // nobody looked at it while it was lent
+        }
+        Ok(())
+    }
+
+    fn commit(&self, name: &DbName, id: &str, ltx: Bytes) -> Result<Taken, NodeError> {
+        let db = self.db(name)?;
+        let meta = ltx_meta(&ltx).map_err(|e| NodeError::BadDatabase {
+            db: name.clone(),
+            why: e.to_string(),
+        })?;
+        let ports = &self.roles.ports;
+        let pos = {
+            // Held until it is in the log: who is fenced says what it has, and must not add to that.
+            let seen = ports.seen_epoch.read();
+            let epoch = (self.tenure)(*seen)
+                .ok_or_else(|| refused("this node is not the primary any more".into()))?;
+            let _taking = self.taking.read();
+            let is_good = terms::may_commit(self.lent.lock().get(name), id, epoch, Instant::now());
+            if !is_good {
+                return Err(over(name));
+            }
+            let mut meta = record_from_log(&meta);
+            meta.epoch = epoch;
+            let gate = ports.node.gate_of(name);
+            let wants = Wants {
+                // As safe as what SQLite syncs here, or as a majority, whose wait syncs it.
+                sync: !gate.is_some_and(|gate| gate.hides(name)),
+                hides_last: gate.is_some_and(|gate| gate.hides(name)),
+            };
+            if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&ports.node, &db) {
+                let why = format!("no majority has the last transaction of {name} yet");
+                return Err(NodeError::NotReady(why));
+            }
+            match db.apply_forwarded(&LtxRange { meta, ltx }, epoch, wants) {
+                Ok(pos) => pos,
+                Err(error @ (DbError::PosMismatch { .. } | DbError::Locked { .. })) => {
+                    return Err(refused(chain(&error)));
+                }
+                Err(error) => {
+                    return Err(NodeError::Io {
+                        what: format!("take a transaction of {name}: {}", chain(&error)),
+                        source: std::io::Error::from_raw_os_error(error.errno()),
+                    });
+                }
+            }
+        };
+        match ports.node.gate_of(name) {
+            Some(gate) if !gate.wait(&db, pos) => Err(NodeError::NotReady(format!(
+                "no majority has the transaction of {name} yet"
+            ))),
+            _ => {
+                if let Err(error) = db.decided(pos, true, None) {
+                    tracing::warn!(db = %name, error = chain(&error), "readers here do not see the last commit yet");
+                }
+                Ok(Taken {
+                    is_wanted: self.is_wanted(name),
+                })
+            }
+        }
+    }
+}
+
+fn refused(what: String) -> NodeError {
+    NodeError::Conflict {
+        what,
+        remedy: "the transaction did not take place: run it again".to_owned(),
+    }
+}
+
+fn over(name: &DbName) -> NodeError {
+    refused(format!("the loan of {name} is over"))
+}
+
+impl std::fmt::Debug for Lender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let is_primary = self
+            .roles
+            .ports
+            .node
+            .role
+            .is_primary
+            .load(Ordering::Acquire);
+        f.debug_struct("Lender")
+            .field("is_primary", &is_primary)
+            .finish_non_exhaustive()
+    }
+}
