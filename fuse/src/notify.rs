@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::attr;
 use crate::inode::{Inodes, Node, ROOT};
 use crate::mirror::locks::Locks;
-use crate::mirror::stat_at;
+use crate::mirror::sys::stat_at;
 use crate::volume::{LockHolder, LockRange};
 
 /// Handle for invalidations by path. Never use it on a session thread: the kernel may wait there for us.

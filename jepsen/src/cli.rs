@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 use rusqlite::{Connection, OpenFlags};
 
+use crate::cluster::Daemon;
 use crate::durability::Durability;
 use crate::run::{self, Plan};
 use crate::workload::{self, Workloads};
@@ -172,19 +173,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Put(args) => replaced::put(args)?,
         Command::Look { path } => replaced::look(path)?,
         Command::Content { path } => {
-            let db = match path
-                .components()
-                .any(|c| c.as_os_str() == "quarantine" || c.as_os_str() == "lost")
-            {
-                // Nothing is to appear beside it.
-                true => Connection::open_with_flags(
-                    format!("file:{}?immutable=1", path.display()),
-                    OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI,
-                )?,
-                false => Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?,
-            };
-            db.busy_timeout(std::time::Duration::from_secs(10))?;
-            println!("{}", serde_json::to_string(&workload::content(&db)?)?);
+            print_content(path)?;
         }
         Command::Summary { runs } => print!("{}", ledger::summary(runs)?),
         Command::Faults => {
@@ -212,23 +201,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
                 println!("skipped: {why}");
                 return Ok(true);
             }
-            let mut is_well = true;
-            for _ in 0..*times {
-                let begin = Instant::now();
-                match plan.run() {
-                    Ok(outcomes) => {
-                        run::print(&plan, &outcomes, begin);
-                        is_well &= outcomes.anomalies.is_empty();
-                    }
-                    Err(error) => {
-                        interrupt::check()?;
-                        println!("{} did not come to its end: {error:#}", plan.replay());
-                        is_well = false;
-                    }
-                }
-                plan.seed += 1;
-            }
-            return Ok(is_well);
+            return repeat(plan, *times);
         }
         Command::Matrix { only, jobs, common } => {
             let base = plan(&cli, common)?;
@@ -278,13 +251,55 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+fn print_content(path: &Path) -> anyhow::Result<()> {
+    let db = match path
+        .components()
+        .any(|c| c.as_os_str() == "quarantine" || c.as_os_str() == "lost")
+    {
+        // Nothing is to appear beside it.
+        true => Connection::open_with_flags(
+            format!("file:{}?immutable=1", path.display()),
+            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI,
+        )?,
+        false => Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?,
+    };
+    db.busy_timeout(std::time::Duration::from_secs(10))?;
+    println!("{}", serde_json::to_string(&workload::content(&db)?)?);
+    Ok(())
+}
+
+/// Runs a plan with one seed after the other. Returns whether all runs were free of anomalies.
+fn repeat(mut plan: Plan, times: u64) -> anyhow::Result<bool> {
+    let mut is_well = true;
+    for _ in 0..times {
+        let begin = Instant::now();
+        match plan.run() {
+            Ok(outcomes) => {
+                run::print(&plan, &outcomes, begin);
+                is_well &= outcomes.anomalies.is_empty();
+            }
+            Err(error) => {
+                interrupt::check()?;
+                println!("{} did not come to its end: {error:#}", plan.replay());
+                is_well = false;
+            }
+        }
+        plan.seed += 1;
+    }
+    Ok(is_well)
+}
+
 fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
     let seed = common
         .seed
         .unwrap_or_else(|| crate::history::now() % 1_000_000);
     Ok(Plan {
-        litefs: program(&cli.litefs)?,
-        other: cli.other.as_deref().map(program).transpose()?,
+        daemon: Daemon {
+            litefs: program(&cli.litefs)?,
+            other: cli.other.as_deref().map(program).transpose()?,
+            debug: common.debug,
+            mutant: common.mutant.clone(),
+        },
         work: std::path::absolute(&cli.work)?,
         fault: "none".into(),
         durability: Durability::Quorum,
@@ -294,8 +309,6 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
         seed,
         pace_ms: common.pace_ms,
         asked: [common.passthrough, common.write_forwarding],
-        debug: common.debug,
-        mutant: common.mutant.clone(),
         keep: common.keep,
         record: cli.record.as_ref().map(std::path::absolute).transpose()?,
     })

@@ -59,9 +59,9 @@ pub(crate) fn run(base: &Plan, budget: Duration, only: Option<&str>) -> Result<b
         let mut plan = Plan {
             workload: mutant.workload.parse().map_err(anyhow::Error::msg)?,
             fault: mutant.fault.into(),
-            mutant: Some(mutant.name.into()),
             ..base.clone()
         };
+        plan.daemon.mutant = Some(mutant.name.into());
         let mut noticed = None;
         while noticed.is_none() && begin.elapsed() < budget {
             // One that does not come to its end proves nothing.

@@ -8,19 +8,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use crate::checker::{self, Acknowledged, Anomaly, Evidence, Final, Guarantee, Service, Tally};
-use crate::cluster::{Cluster, Node, READY, Settings, address};
+use crate::checker::{
+    self, Acknowledged, Anomaly, Evidence, Faults, Final, Guarantee, Service, Tally, Window,
+};
+use crate::cluster::{Cluster, Daemon, Node, READY, Settings, address};
 use crate::dice::Dice;
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::{Sessions, Setup};
-use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::{self, Fault};
 use crate::options::Options;
-use crate::os;
 use crate::report::Report;
 use crate::workload::{self, Workloads};
+use crate::{ledger, os};
 
 const WARM_UP: Duration = Duration::from_secs(2);
 const AFTER_HEALING: Duration = Duration::from_secs(3);
@@ -29,9 +30,7 @@ const CONVERGE: Duration = Duration::from_secs(60);
 /// What is to be run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    pub(crate) litefs: PathBuf,
-    /// Another version of it, for `versions`.
-    pub(crate) other: Option<PathBuf>,
+    pub(crate) daemon: Daemon,
     pub(crate) work: PathBuf,
     pub(crate) fault: String,
     pub(crate) durability: Durability,
@@ -43,9 +42,6 @@ pub(crate) struct Plan {
     /// Whether the kernel serves files, and whether replicas write; the seed decides what is not
     /// said.
     pub(crate) asked: [Option<bool>; 2],
-    pub(crate) debug: bool,
-    /// A rule that daemons do not keep (`mutants`).
-    pub(crate) mutant: Option<String>,
     /// Logs are kept even if all is well.
     pub(crate) keep: bool,
     /// Where a line is added for each run.
@@ -93,7 +89,7 @@ impl Plan {
     /// Says why this cannot be run here, if so.
     pub(crate) fn cannot_run(&self) -> Option<&'static str> {
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
-        let needs_other = self.fault.contains("versions") && self.other.is_none();
+        let needs_other = self.fault.contains("versions") && self.daemon.other.is_none();
         match (needs_clock, needs_other) {
             (true, _) => Some("libfaketime is missing: install libfaketime"),
             (_, true) => Some("there is no other version: build one, and name it by --other"),
@@ -103,15 +99,20 @@ impl Plan {
 
     /// The command that does this again.
     pub(crate) fn replay(&self) -> String {
-        let mutant = self.mutant.as_ref().map(|name| format!(" --mutant {name}"));
+        let mutant = self
+            .daemon
+            .mutant
+            .as_ref()
+            .map(|name| format!(" --mutant {name}"));
         let other = self
+            .daemon
             .other
             .as_ref()
             .filter(|_| self.fault.contains("versions"));
         let other = other.map(|path| format!(" --other {}", path.display()));
         format!(
             "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}",
-            self.litefs.display(),
+            self.daemon.litefs.display(),
             self.workload,
             self.fault,
             self.durability,
@@ -139,8 +140,7 @@ impl Plan {
         let dir = self.work.join(name.replace([':', ','], "-"));
         fs::create_dir_all(&dir)?;
         let settings = Settings {
-            litefs: self.litefs.clone(),
-            other: self.other.clone(),
+            daemon: self.daemon.clone(),
             dir: dir.clone(),
             nodes: self.nodes,
             durability: self.durability,
@@ -153,8 +153,6 @@ impl Plan {
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
             has_secret: faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
-            debug: self.debug,
-            mutant: self.mutant.clone(),
         };
         let result = self.run_in(&dir, settings, &faults);
         if let Some(runs) = &self.record
@@ -213,7 +211,7 @@ impl Plan {
             .collect();
         Ok(Outcomes {
             counts: checker::count(&evidence.operations),
-            faults: cluster.faults,
+            faults: cluster.injected.count,
             gap: longest_gap(&evidence),
             missing: excuses.len(),
             excused: excuses.into_iter().filter(|excused| *excused).count(),
@@ -293,6 +291,18 @@ impl Plan {
             databases.iter().all(|db| c.is_level(db)) && (!has_copy || c.is_level(COPY))
         });
         crate::interrupt::check()?;
+        self.read_evidence(cluster, faults, windows, healed)
+    }
+
+    /// Reads the final state of all nodes, and adds everything that was seen during the run.
+    fn read_evidence(
+        &self,
+        cluster: &mut Cluster,
+        faults: &[Fault],
+        windows: Vec<Window>,
+        healed: Micros,
+    ) -> Result<Evidence> {
+        let databases = self.workload.names();
         cluster.note("reading");
         let mut finals = BTreeMap::new();
         let mut kept_apart = BTreeMap::new();
@@ -316,26 +326,33 @@ impl Plan {
             finals,
             kept_apart,
             copies,
-            idle: idle(&cluster.effects),
             durability: self.durability,
-            is_healthy: faults.iter().all(|f| ["none", "secrets"].contains(&f.name)),
-            is_gentle: faults.iter().all(|f| f.is_gentle),
-            restarts: cluster
-                .nodes
-                .iter()
-                .flat_map(|n| n.restarts.clone())
-                .collect(),
-            pauses: cluster
-                .nodes
-                .iter()
-                .flat_map(|n| n.pauses.clone())
-                .collect(),
-            lost_disks: cluster.lost_disks.clone(),
-            damaged_disks: cluster.damaged_disks.clone(),
-            puts: cluster.puts.clone(),
-            looks: cluster.looks.lock().map(|l| l.clone()).unwrap_or_default(),
-            vanished: cluster.vanished.clone(),
-            windows,
+            faults: Faults {
+                idle: idle(&cluster.injected.effects),
+                is_healthy: faults.iter().all(|f| ["none", "secrets"].contains(&f.name)),
+                is_gentle: faults.iter().all(|f| f.is_gentle),
+                restarts: cluster
+                    .nodes
+                    .iter()
+                    .flat_map(|n| n.restarts.clone())
+                    .collect(),
+                pauses: cluster
+                    .nodes
+                    .iter()
+                    .flat_map(|n| n.pauses.clone())
+                    .collect(),
+                lost_disks: cluster.injected.lost_disks.clone(),
+                damaged_disks: cluster.injected.damaged_disks.clone(),
+                windows,
+            },
+            puts: cluster.replaced.puts.clone(),
+            looks: cluster
+                .replaced
+                .looks
+                .lock()
+                .map(|l| l.clone())
+                .unwrap_or_default(),
+            vanished: cluster.replaced.vanished.clone(),
             healed,
             troubles: cluster.troubles.clone(),
         })

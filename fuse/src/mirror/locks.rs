@@ -15,13 +15,17 @@
 //!
 //! Who waits for a lock holds no thread of ours. While someone does, one thread looks whether they have got a signal.
 
-use fuser::{LockOwner, ReplyLock};
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, Request};
 use parking_lot::MutexGuard;
 
-use super::*;
+use super::{Shared, caller};
+use crate::inode::Node;
 use crate::lock_table::{Effects, Lock, LockTable};
 use crate::signals::is_interrupted;
-use crate::volume::{LockKind, LockRange, LockRequest};
+use crate::volume::{LockKind, LockRange, LockRequest, Volume};
 
 /// How long a signal may wait for a program that waits for a lock.
 const LOOK_FOR_SIGNALS: Duration = Duration::from_millis(10);

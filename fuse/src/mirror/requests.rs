@@ -1,9 +1,8 @@
-//! What the kernel asks, one method for each kind of request.
+//! The requests of the kernel. Each method picks a thread, calls [`super::Shared`], and replies.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
@@ -15,9 +14,13 @@ use fuser::{
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 
+use super::attributes::Change;
+use super::handles::{mark, writable};
 use super::locks::Asked;
-use super::*;
-use crate::volume::LockRange;
+use super::sys::{Res, last, sync};
+use super::{KEEP, KEEP_FILE_ATTRIBUTES, MirrorFs, NO_KEEP, caller, keep_attributes};
+use crate::attr;
+use crate::volume::{LockRange, OpenRequest, Volume};
 
 fn done(reply: ReplyEmpty, result: Res<()>) {
     match result {
@@ -157,25 +160,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let s = &self.shared;
-        let made = s.node(parent).and_then(|p| {
-            let path = p.child(name);
-            s.refuse_virtual(&path)?;
-            s.refuse_special(&path, mode)?;
-            let make = || {
-                let c = cstr(&path)?;
-                // SAFETY: `c` is NUL-terminated and lives through the call.
-                check(unsafe {
-                    libc::mknodat(s.root.as_raw_fd(), c.as_ptr(), mode, u64::from(rdev))
-                })?;
-                s.give(&path, mode, caller(req), false)?;
-                s.made(&path)
-            };
-            if mode & libc::S_IFMT != libc::S_IFREG {
-                // A pipe, a socket or a device: nothing that the volume could read, and a pipe it would wait for.
-                return make();
-            }
-            s.with_before(&Op::Create { path: &path }, caller(req), make)
-        });
+        let made = s
+            .node(parent)
+            .and_then(|parent| s.make_node(&parent, name, mode, rdev, caller(req)));
         entry(reply, made);
     }
 
@@ -189,17 +176,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let s = &self.shared;
-        let made = s.node(parent).and_then(|p| {
-            let path = p.child(name);
-            s.refuse_virtual(&path)?;
-            s.with_before(&Op::Mkdir { path: &path }, caller(req), || {
-                let c = cstr(&path)?;
-                // SAFETY: `c` is NUL-terminated and lives through the call.
-                check(unsafe { libc::mkdirat(s.root.as_raw_fd(), c.as_ptr(), mode & 0o7777) })?;
-                s.give(&path, mode, caller(req), false)?;
-                s.made(&path)
-            })
-        });
+        let made = s
+            .node(parent)
+            .and_then(|parent| s.make_dir(&parent, name, mode, caller(req)));
         entry(reply, made);
     }
 
@@ -235,16 +214,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let s = &self.shared;
-        let made = s.node(parent).and_then(|p| {
-            let path = p.child(link_name);
-            s.refuse_virtual(&path)?;
-            s.refuse_special(&path, libc::S_IFLNK)?;
-            let (t, c) = (cstr(target)?, cstr(&path)?);
-            // SAFETY: both strings are NUL-terminated and live through the call.
-            check(unsafe { libc::symlinkat(t.as_ptr(), s.root.as_raw_fd(), c.as_ptr()) })?;
-            s.give(&path, 0, caller(req), true)?;
-            s.made(&path)
-        });
+        let made = s
+            .node(parent)
+            .and_then(|parent| s.make_symlink(&parent, link_name, target, caller(req)));
         entry(reply, made);
     }
 
@@ -279,28 +251,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let s = &self.shared;
-        let made = s.node(ino).and_then(|node| {
-            let (from, to) = (node.path(), s.node(newparent)?.child(newname));
-            if node.is_virtual {
-                return Err(Errno::EPERM);
-            }
-            s.refuse_virtual(&to)?;
-            s.refuse_special_from(&from, &to)?;
-            s.with_before(
-                &Op::Link {
-                    from: &from,
-                    to: &to,
-                },
-                caller(req),
-                || {
-                    let (a, b) = (cstr(&from)?, cstr(&to)?);
-                    let root = s.root.as_raw_fd();
-                    // SAFETY: both strings are NUL-terminated and live through the call.
-                    check(unsafe { libc::linkat(root, a.as_ptr(), root, b.as_ptr(), 0) })?;
-                    s.made(&to)
-                },
-            )
-        });
+        let made = s
+            .node(ino)
+            .and_then(|node| s.link(&node, newparent, newname, caller(req)));
         entry(reply, made);
     }
 
@@ -353,37 +306,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let node = match self.shared.node(ino) {
-            Ok(node) => node,
-            Err(e) => return reply.error(e),
-        };
-        if node.is_virtual {
-            let data = self
-                .shared
-                .volume
-                .virtual_file(&node.path())
-                .map(|f| f.data)
-                .unwrap_or_default();
-            let start = usize::try_from(offset)
-                .unwrap_or(usize::MAX)
-                .min(data.len());
-            let end = start.saturating_add(size as usize).min(data.len());
-            return reply.data(&data[start..end]);
+        let s = &self.shared;
+        match s.node(ino).and_then(|node| s.read(&node, offset, size)) {
+            Ok(data) => reply.data(&data),
+            Err(e) => reply.error(e),
         }
-        let Some(file) = node.open_file() else {
-            return reply.error(Errno::EBADF);
-        };
-        let mut buf = vec![0; size as usize];
-        let mut len = 0;
-        while len < buf.len() {
-            match file.read_at(&mut buf[len..], offset + len as u64) {
-                Ok(0) => break,
-                Ok(n) => len += n,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return reply.error(os(&e)),
-            }
-        }
-        reply.data(&buf[..len]);
     }
 
     fn write(
@@ -589,91 +516,37 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEmpty,
     ) {
         let s = &self.shared;
-        let result = s.node(ino).and_then(|n| {
-            let (path, name) = (s.xattr_path(&n)?, cstr(Path::new(name))?);
-            // SAFETY: both strings are NUL-terminated, `value` lives through the call.
-            check(unsafe {
-                libc::lsetxattr(
-                    path.as_ptr(),
-                    name.as_ptr(),
-                    value.as_ptr().cast(),
-                    value.len(),
-                    flags,
-                )
-            })
-            .map(|_| ())
-        });
+        let result = s
+            .node(ino)
+            .and_then(|node| s.set_xattr(&node, name, value, flags));
         done(reply, result);
     }
 
     fn access(&self, _req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let s = &self.shared;
-        let result = s.node(ino).and_then(|n| {
-            if n.is_virtual {
-                let refused = mask.intersects(AccessFlags::W_OK | AccessFlags::X_OK);
-                return if refused { Err(Errno::EACCES) } else { Ok(()) };
-            }
-            let path = cstr(&n.path())?;
-            // Only the daemon's own user gets here, see `mount`; so what it may do is what the caller may.
-            let flags = libc::AT_EACCESS | libc::AT_SYMLINK_NOFOLLOW;
-            // SAFETY: the string is NUL-terminated and lives through the call.
-            check(unsafe { libc::faccessat(s.root.as_raw_fd(), path.as_ptr(), mask.bits(), flags) })
-                .map(|_| ())
-        });
+        let result = s.node(ino).and_then(|node| s.access(&node, mask));
         done(reply, result);
     }
 
     fn getxattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let s = &self.shared;
         let mut buf = vec![0_u8; size as usize];
-        let len = s.node(ino).and_then(|n| {
-            let name = cstr(Path::new(name))?;
-            // The kernel asks for capabilities at each first write after a look at the attributes.
-            if let Some(file) = n.open_file() {
-                // SAFETY: the string is NUL-terminated, the buffer has `size` bytes, the descriptor is open.
-                return xattr_len(unsafe {
-                    libc::fgetxattr(
-                        file.as_raw_fd(),
-                        name.as_ptr(),
-                        buf.as_mut_ptr().cast(),
-                        buf.len(),
-                    )
-                });
-            }
-            let path = s.xattr_path(&n)?;
-            // SAFETY: both strings are NUL-terminated, the buffer has `size` bytes.
-            xattr_len(unsafe {
-                libc::lgetxattr(
-                    path.as_ptr(),
-                    name.as_ptr(),
-                    buf.as_mut_ptr().cast(),
-                    buf.len(),
-                )
-            })
-        });
+        let len = s
+            .node(ino)
+            .and_then(|node| s.get_xattr(&node, name, &mut buf));
         xattr_reply(reply, size, &buf, len);
     }
 
     fn listxattr(&self, _req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let s = &self.shared;
         let mut buf = vec![0_u8; size as usize];
-        let len = s.node(ino).and_then(|n| {
-            let path = s.xattr_path(&n)?;
-            // SAFETY: the string is NUL-terminated, the buffer has `size` bytes.
-            xattr_len(unsafe {
-                libc::llistxattr(path.as_ptr(), buf.as_mut_ptr().cast(), buf.len())
-            })
-        });
+        let len = s.node(ino).and_then(|node| s.list_xattrs(&node, &mut buf));
         xattr_reply(reply, size, &buf, len);
     }
 
     fn removexattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let s = &self.shared;
-        let result = s.node(ino).and_then(|n| {
-            let (path, name) = (s.xattr_path(&n)?, cstr(Path::new(name))?);
-            // SAFETY: both strings are NUL-terminated and live through the call.
-            check(unsafe { libc::lremovexattr(path.as_ptr(), name.as_ptr()) }).map(|_| ())
-        });
+        let result = s.node(ino).and_then(|node| s.remove_xattr(&node, name));
         done(reply, result);
     }
 
@@ -688,53 +561,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyCreate,
     ) {
         let s = &self.shared;
-        let who = caller(req);
-        let prepared = s.node(parent).and_then(|p| {
-            let path = p.child(name);
-            s.refuse_virtual(&path)?;
-            s.volume.before(&Op::Create { path: &path }, who)?;
-            let request = OpenRequest {
-                path: &path,
-                writable: writable(flags),
-                create: true,
-                flags,
-                caller: who,
-            };
-            if flags & libc::O_EXCL == 0 && s.volume.opens_once_made(&request) {
-                s.make_only(&request, mode)?;
-                // The kernel looks the name up again, and opens what it finds.
-                return Err(Errno::ESTALE);
-            }
-            let answer = s.volume.open(&request)?;
-            let made = (|| {
-                let existed = s.stat_path(&path).is_ok();
-                let how = libc::O_CREAT | libc::O_RDWR | (flags & libc::O_EXCL);
-                let file = s.open_backing_file(&path, how, mode & 0o7777)?;
-                if !existed {
-                    s.give(&path, mode, who, false)?;
-                }
-                let st = s.stat_path(&path)?;
-                let node = s.inodes.intern(attr::key(&st), &path, st.st_nlink);
-                if !existed {
-                    // The mode is for later opens; this one may write whatever it says.
-                    Shared::<V>::put_file(&mut node.open.lock(), file, true);
-                }
-                let opened = s
-                    .add_handle(&node, answer.serve, &request, |f| reply.open_backing(f))
-                    .inspect_err(|_| s.inodes.forget(node.ino, 1))?;
-                Ok((attr::from_stat(node.ino, &st), opened))
-            })();
-            match made {
-                Ok((attr, opened)) => {
-                    s.volume.after(&Op::Create { path: &path }, who);
-                    Ok((attr, opened, answer.mark))
-                }
-                Err(e) => {
-                    s.volume.released(&path, request.writable, answer.mark);
-                    Err(e)
-                }
-            }
-        });
+        let prepared = s
+            .node(parent)
+            .and_then(|parent| s.create(&parent, name, mode, flags, caller(req), &reply));
         // One time for both: the kernel looks the name up once more when it is over.
         let keep = KEEP_FILE_ATTRIBUTES.min(s.keep_name(name.as_ref()));
         match prepared {
@@ -759,23 +588,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEmpty,
     ) {
         let s = &self.shared;
-        let result = s.node(ino).and_then(|node| {
-            let file = node.open_file().ok_or(Errno::EBADF)?;
-            let path = node.path();
-            let (offset, length) = (
-                i64::try_from(offset).map_err(|_| Errno::EFBIG)?,
-                i64::try_from(length).map_err(|_| Errno::EFBIG)?,
-            );
-            let size = offset
-                .checked_add(length)
-                .ok_or(Errno::EFBIG)?
-                .cast_unsigned();
-            s.with_before(&Op::Truncate { path: &path, size }, caller(req), || {
-                // SAFETY: the descriptor is open.
-                check(unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, length) })
-                    .map(|_| ())
-            })
-        });
+        let result = s
+            .node(ino)
+            .and_then(|node| s.allocate(&node, offset, length, mode, caller(req)));
         done(reply, result);
     }
 
@@ -816,10 +631,6 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         // The kernel then copies through the page cache, where writes are seen like any other.
         reply.error(Errno::EOPNOTSUPP);
     }
-}
-
-fn xattr_len(n: libc::ssize_t) -> Res<usize> {
-    usize::try_from(n).map_err(|_| last())
 }
 
 fn xattr_reply(reply: ReplyXattr, size: u32, buf: &[u8], len: Res<usize>) {

@@ -167,7 +167,7 @@ pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
             let text = format!("no write within {} s after healing", RESUME / 1_000_000);
             all.push(anomaly(GUARANTEE, db, text));
         }
-        for window in &evidence.windows {
+        for window in &evidence.faults.windows {
             let syncs = SYNCS * u64::try_from(window.slowest_sync.as_micros()).unwrap_or(0);
             if window.end - window.begin >= MAJORITY + syncs
                 && !is_written(window.begin + TAKEOVER + syncs, window.end)
@@ -230,7 +230,7 @@ mod tests {
             ];
             let mut run = evidence(operations, vec![holding(&[1, 2])]);
             run.healed = 80_000_000;
-            run.windows = vec![Window {
+            run.faults.windows = vec![Window {
                 fault: "kill".into(),
                 begin: 1_000_000,
                 end: 1_000_000 + length,

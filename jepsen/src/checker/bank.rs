@@ -19,7 +19,7 @@ const PASSING: [&str; 3] = ["DatabaseBusy", "DiskFull", "ReadOnly"];
 /// Whether this is the first that a connection says after the daemon ended that it was opened with.
 fn is_cut_off(evidence: &Evidence, operation: &Operation) -> bool {
     let ended = |o: &Operation| o.end.unwrap_or(o.begin);
-    let restarts = evidence.restarts.iter().filter(|restart| {
+    let restarts = evidence.faults.restarts.iter().filter(|restart| {
         restart.node == operation.node && restart.ended <= ended(operation) && restart.ended > 0
     });
     let Some(last) = restarts.map(|restart| restart.ended).max() else {
@@ -105,7 +105,7 @@ mod tests {
                 ended,
                 begun: ended + 10,
             };
-            run.restarts = vec![restart(0, 0), restart(0, 100), restart(1, 300)];
+            run.faults.restarts = vec![restart(0, 0), restart(0, 100), restart(1, 300)];
             snapshots(&run).len()
         };
         assert_eq!(run(&[("fail DatabaseCorrupt 11: x", 120)]), 1);

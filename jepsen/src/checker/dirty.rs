@@ -65,7 +65,7 @@ mod tests {
                 read(1, 40, 2, shown),
             ];
             let mut run = evidence(history, vec![holding(there)]);
-            run.restarts = restarts.to_vec();
+            run.faults.restarts = restarts.to_vec();
             dirty(&run).len()
         };
         assert_eq!(run(Outcome::Info, 9, &[1], &[]), 1);

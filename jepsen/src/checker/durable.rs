@@ -59,7 +59,7 @@ pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, O
     };
     let apart: Vec<_> = apart.map(|rows| (rows, survives(rows))).collect();
     let excuse = |operation: &Operation, id: i64| {
-        if evidence.durability == Durability::Quorum || evidence.is_gentle {
+        if evidence.durability == Durability::Quorum || evidence.faults.is_gentle {
             return None;
         }
         let has_it = |(rows, survives): &(&BTreeSet<i64>, Option<Micros>)| {
@@ -69,7 +69,7 @@ pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, O
         entry.or_else(|| {
             let acknowledged = operation.end.unwrap_or(operation.begin);
             let since = acknowledged..=acknowledged + BEHIND;
-            let mut lost = evidence.lost_disks.iter();
+            let mut lost = evidence.faults.lost_disks.iter();
             lost.find(|(node, at)| *node == operation.node && since.contains(at))
                 .map(|(node, at)| Excuse::DiskLost(*node, *at))
         })
@@ -232,7 +232,7 @@ mod tests {
         let mut bad = evidence(vec![write(1, 0, 1, Outcome::Ok)], vec![holding(&[])]);
         bad.kept_apart
             .insert("a.db".into(), vec![BTreeSet::from([1])]);
-        bad.lost_disks.push((0, 9));
+        bad.faults.lost_disks.push((0, 9));
         assert_eq!(durable(&bad).len(), 1);
     }
 
@@ -243,15 +243,15 @@ mod tests {
         run.durability = Durability::Async;
         run.kept_apart
             .insert("a.db".into(), vec![BTreeSet::from([1])]);
-        run.lost_disks.push((1, 9));
+        run.faults.lost_disks.push((1, 9));
         assert_eq!(durable(&run), []);
         // The loss of another disk explains nothing, nor does one from before.
-        run.lost_disks = vec![(0, 9), (1, 2)];
+        run.faults.lost_disks = vec![(0, 9), (1, 2)];
         assert_eq!(durable(&run).len(), 1);
         // Nor does one long after it.
-        run.lost_disks = vec![(1, 4 + BEHIND)];
+        run.faults.lost_disks = vec![(1, 4 + BEHIND)];
         assert_eq!(durable(&run), []);
-        run.lost_disks = vec![(1, 5 + BEHIND)];
+        run.faults.lost_disks = vec![(1, 5 + BEHIND)];
         assert_eq!(durable(&run).len(), 1);
     }
 
@@ -262,7 +262,7 @@ mod tests {
         run.kept_apart
             .insert("a.db".into(), vec![BTreeSet::from([1])]);
         assert_eq!(durable(&run), []);
-        run.is_gentle = true;
+        run.faults.is_gentle = true;
         assert_eq!(durable(&run).len(), 1);
     }
 

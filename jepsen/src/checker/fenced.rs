@@ -65,8 +65,12 @@ pub fn fenced(evidence: &Evidence) -> Vec<Anomaly> {
 /// Whether the daemon could have stopped the writer: it had been there for as long as it may take.
 fn is_awake(evidence: &Evidence, late: &Operation) -> bool {
     let since = late.begin.saturating_sub(LATE);
-    let restarts = evidence.restarts.iter().map(|r| (r.node, r.ended, r.begun));
-    let mut away = restarts.chain(evidence.pauses.iter().copied());
+    let restarts = evidence
+        .faults
+        .restarts
+        .iter()
+        .map(|r| (r.node, r.ended, r.begun));
+    let mut away = restarts.chain(evidence.faults.pauses.iter().copied());
     !away.any(|(node, from, to)| {
         node == late.node && from < late.end.unwrap_or(late.begin) && to > since
     })
@@ -90,7 +94,7 @@ mod tests {
         run.durability = Durability::Async;
         run.kept_apart
             .insert("a.db".into(), vec![BTreeSet::from([1, 3])]);
-        run.pauses = pauses.to_vec();
+        run.faults.pauses = pauses.to_vec();
         fenced(&run).len()
     }
 

@@ -115,6 +115,23 @@ pub struct Evidence {
     pub copies: BTreeMap<String, Vec<Final>>,
     /// What commits waited for.
     pub durability: Durability,
+    /// What was broken, and when.
+    pub faults: Faults,
+    /// Versions of a database that was replaced as a file.
+    pub puts: Vec<Put>,
+    /// What readers on other nodes saw of it.
+    pub looks: Vec<Look>,
+    /// Files that litefs wrote over, and of which nothing was kept.
+    pub vanished: Vec<String>,
+    /// When the last fault was taken back.
+    pub healed: Micros,
+    /// What the suite itself saw: a node that ended, a log with a panic.
+    pub troubles: Vec<String>,
+}
+
+/// The faults of a run.
+#[derive(Debug, Default)]
+pub struct Faults {
     /// Nothing was broken.
     pub is_healthy: bool,
     /// Roles were only ever handed over, so that nothing is lost in any mode.
@@ -129,18 +146,8 @@ pub struct Evidence {
     pub lost_disks: Vec<(usize, Micros)>,
     /// Disks that lost a part of a file, after they lost their power: the node, and when.
     pub damaged_disks: Vec<(usize, Micros)>,
-    /// Versions of a database that was replaced as a file.
-    pub puts: Vec<Put>,
-    /// What readers on other nodes saw of it.
-    pub looks: Vec<Look>,
-    /// Files that litefs wrote over, and of which nothing was kept.
-    pub vanished: Vec<String>,
     /// Times in which a majority was there.
     pub windows: Vec<Window>,
-    /// When the last fault was taken back.
-    pub healed: Micros,
-    /// What the suite itself saw: a node that ended, a log with a panic.
-    pub troubles: Vec<String>,
 }
 
 impl Evidence {
@@ -149,7 +156,7 @@ impl Evidence {
     }
 
     fn has_lost_history(&self) -> bool {
-        !self.lost_disks.is_empty() || self.kept_apart.values().any(|all| !all.is_empty())
+        !self.faults.lost_disks.is_empty() || self.kept_apart.values().any(|all| !all.is_empty())
     }
 }
 
@@ -161,7 +168,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
         .iter()
         .map(|text| anomaly("node", "", text))
         .collect();
-    all.extend(evidence.idle.iter().map(|name| {
+    all.extend(evidence.faults.idle.iter().map(|name| {
         let text = format!("no {name} had an effect: this run does not show what it is for");
         anomaly(PROOF, "", text)
     }));
@@ -298,7 +305,7 @@ pub(crate) mod tests {
     #[test]
     fn a_fault_that_never_had_an_effect_is_no_proof() {
         let mut run = evidence(vec![write(1, 0, 1, Outcome::Ok)], vec![holding(&[1])]);
-        run.idle.push("handoff");
+        run.faults.idle.push("handoff");
         assert_eq!(check(&run)[0].guarantee, PROOF);
     }
 }

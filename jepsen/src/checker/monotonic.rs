@@ -45,8 +45,8 @@ pub fn monotonic(evidence: &Evidence) -> Vec<Anomaly> {
                 continue;
             };
             // What a disk lost is fetched anew, and until then the node has an older past, or none.
-            let has_past = !(evidence.lost_disks.iter())
-                .chain(&evidence.damaged_disks)
+            let has_past = !(evidence.faults.lost_disks.iter())
+                .chain(&evidence.faults.damaged_disks)
                 .any(|(lost, at)| *lost == node && (earlier.begin..operation.begin).contains(at));
             let may_go = if undone.is_shown_by(earlier) {
                 i64::try_from(undone.before(earlier).count()).unwrap_or(i64::MAX)
@@ -106,7 +106,7 @@ mod tests {
             let shows = tests::read(node, 30, 5, latest);
             let reads = [in_doubt.clone(), shows, read(node, 50, rows)];
             let mut run = evidence(reads.to_vec(), vec![holding(there)]);
-            run.restarts = vec![Restart {
+            run.faults.restarts = vec![Restart {
                 node: 0,
                 ended: 10,
                 begun: 20,
@@ -122,11 +122,11 @@ mod tests {
     #[test]
     fn only_a_lost_or_damaged_disk_excuses_it() {
         let mut run = evidence(vec![read(0, 10, 5), read(0, 30, 4)], vec![]);
-        run.lost_disks = vec![(1, 20), (0, 5)];
+        run.faults.lost_disks = vec![(1, 20), (0, 5)];
         assert_eq!(monotonic(&run).len(), 1);
-        run.lost_disks = vec![(0, 20)];
+        run.faults.lost_disks = vec![(0, 20)];
         assert_eq!(monotonic(&run), []);
-        run.damaged_disks = std::mem::take(&mut run.lost_disks);
+        run.faults.damaged_disks = std::mem::take(&mut run.faults.lost_disks);
         assert_eq!(monotonic(&run), []);
         // It was where it had been, and then went back.
         run.operations.insert(1, read(0, 25, 5));

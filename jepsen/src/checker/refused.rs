@@ -11,7 +11,10 @@ const REFUSALS: [&str; 2] = ["SystemIoFailure", "CannotOpen"];
 #[must_use]
 pub fn refused(evidence: &Evidence) -> Vec<Anomaly> {
     let is_refused = |error: &String| REFUSALS.iter().any(|word| error.contains(word));
-    let all = evidence.operations.iter().filter(|_| evidence.is_healthy);
+    let all = evidence
+        .operations
+        .iter()
+        .filter(|_| evidence.faults.is_healthy);
     let refused = all.filter_map(|o| Some((o, o.error.as_ref().filter(|e| is_refused(e))?)));
     let say = |(operation, error): (&crate::history::Operation, &String)| Anomaly {
         history: vec![operation.clone()],
@@ -36,7 +39,7 @@ mod tests {
             let mut write = write(1, 0, 10, Outcome::Info);
             write.error = Some(error.into());
             let mut run = evidence(vec![write], vec![holding(&[1])]);
-            run.is_healthy = is_healthy;
+            run.faults.is_healthy = is_healthy;
             refused(&run).len()
         };
         assert_eq!(run("SystemIoFailure 778: disk I/O error", true), 1);

@@ -35,7 +35,7 @@ impl<'a> Undone<'a> {
         writes.copied().filter(|write| {
             // Which node it was that a request through the proxy wrote on is not known.
             let is_here = write.node == read.node || write.level.is_some();
-            let mut restarts = self.evidence.restarts.iter();
+            let mut restarts = self.evidence.faults.restarts.iter();
             is_here
                 && restarts.any(|restart| {
                     restart.node == read.node
@@ -91,7 +91,7 @@ mod tests {
                 read(1, 500, List(1, Some(vec![1, 3])), 3),
             ];
             let mut run = evidence(history, vec![holding(there)]);
-            run.restarts = vec![RESTART];
+            run.faults.restarts = vec![RESTART];
             serializable(&run).len()
         };
         let list = || List(1, Some(vec![1, 99]));
@@ -119,7 +119,7 @@ mod tests {
                 answer(write(10, 1, 400, Outcome::Ok), Level::Session, Some(8)),
             ];
             let mut run = evidence(history, vec![holding(&[10])]);
-            run.restarts = restarts.to_vec();
+            run.faults.restarts = restarts.to_vec();
             sessions(&run).len()
         };
         assert_eq!(run(Level::Session, 9, &[RESTART]), 0);

@@ -77,7 +77,7 @@ fn whole(cluster: &mut Cluster, name: &str, file: &Path) -> Option<Content> {
 }
 
 fn litefs(cluster: &Cluster, node: usize, what: &str, name: &str, file: &Path) -> Result<()> {
-    let mut command = cluster.nodes[node].command(&cluster.settings.litefs);
+    let mut command = cluster.nodes[node].command(&cluster.settings.daemon.litefs);
     command.args([what, "-name", name]).arg(file);
     command
         .stdin(Stdio::null())

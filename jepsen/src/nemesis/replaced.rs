@@ -39,11 +39,12 @@ pub(super) fn replace(cluster: &mut Cluster, dice: &mut Dice) -> Result<(String,
         done.push(put_next(cluster, primary, how, dice)?);
     }
     // The checker judges what they have by then.
-    let last = cluster.puts.last().map_or(0, |put| put.version);
+    let last = cluster.replaced.puts.last().map_or(0, |put| put.version);
     let patience = Duration::from_micros(SOON) + Duration::from_secs(1);
     let count = readers.len();
     let _ = cluster.wait("readers to see the last version", patience, |c| {
-        c.looks
+        c.replaced
+            .looks
             .lock()
             .is_ok_and(|looks| have_seen(&looks, last, count))
     });
@@ -76,8 +77,8 @@ fn have_seen(looks: &[Look], version: i64, readers: usize) -> bool {
 }
 
 fn start_reader(cluster: &mut Cluster, node: usize) -> Result<Child> {
-    let reader = cluster.readers_of_files;
-    cluster.readers_of_files += 1;
+    let reader = cluster.replaced.reader_count;
+    cluster.replaced.reader_count += 1;
     let mut command = cluster.nodes[node].command(&std::env::current_exe()?);
     command
         .arg("look")
@@ -86,7 +87,7 @@ fn start_reader(cluster: &mut Cluster, node: usize) -> Result<Child> {
     os::die_with_us(&mut command);
     let mut child = command.spawn().context("start a reader")?;
     let said = child.stdout.take().context("a reader's output")?;
-    let looks = cluster.looks.clone();
+    let looks = cluster.replaced.looks.clone();
     std::thread::spawn(move || {
         for line in BufReader::new(said).lines().map_while(Result::ok) {
             if let Ok(look) = serde_json::from_str::<Look>(&line)
@@ -105,11 +106,15 @@ fn start_reader(cluster: &mut Cluster, node: usize) -> Result<Child> {
 
 /// Puts the next version in place. Returns whether the program says so.
 fn put_next(cluster: &mut Cluster, node: usize, how: How, dice: &mut Dice) -> Result<bool> {
-    let version = cluster.puts.last().map_or(1, |put| put.version + 1);
+    let version = cluster
+        .replaced
+        .puts
+        .last()
+        .map_or(1, |put| put.version + 1);
     let from = cluster.settings.dir.join("version.db");
     make(&from, version)?;
     let begin = now();
-    cluster.puts.push(Put {
+    cluster.replaced.puts.push(Put {
         version,
         rows: rows_of(version),
         begin,
@@ -119,7 +124,7 @@ fn put_next(cluster: &mut Cluster, node: usize, how: How, dice: &mut Dice) -> Re
     let done = put(cluster, node, how, &from, dice.below(1 << 32));
     let text = format!("version {version} by {how:?}: {done:?}");
     cluster.note(text);
-    if let (Ok(()), Some(put)) = (&done, cluster.puts.last_mut()) {
+    if let (Ok(()), Some(put)) = (&done, cluster.replaced.puts.last_mut()) {
         put.end = now();
     }
     Ok(done.is_ok())
@@ -181,7 +186,7 @@ fn encrypt(cluster: &mut Cluster, node: usize, dice: &mut Dice) -> Result<String
         let text = format!(
             "n{node}: a file that was no database took the place of one, and after {what} nothing has its bytes"
         );
-        cluster.vanished.push(text);
+        cluster.replaced.vanished.push(text);
     }
     // The next version is one of a database that is there, or of none.
     let mut remove = cluster.nodes[node].command(Path::new("rm"));

@@ -1,11 +1,11 @@
 //! The errors of the log.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use ltx::{Pos, Txid};
 
-use super::Fault;
+use super::{Fault, RecordMeta};
 use crate::base::disk::Step;
 
 /// An error of somebody else's that is passed on.
@@ -103,5 +103,23 @@ impl Error {
             source.kind(),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
         ))
+    }
+}
+
+impl Error {
+    pub(super) fn io(step: Step, path: &Path, source: io::Error) -> Error {
+        Error::Io {
+            step,
+            path: path.to_owned(),
+            source,
+        }
+    }
+
+    pub(super) fn invalid(meta: &RecordMeta, ltx_len: usize) -> Error {
+        Error::InvalidRecord {
+            min_txid: meta.min_txid,
+            max_txid: meta.max_txid,
+            ltx_len,
+        }
     }
 }

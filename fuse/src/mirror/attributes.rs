@@ -1,0 +1,107 @@
+//! Changes of a file's owner, mode, length and times.
+
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use fuser::{Errno, FileAttr, TimeOrNow};
+
+use super::Shared;
+use super::sys::{Res, check, cstr};
+use crate::attr;
+use crate::inode::Node;
+use crate::volume::{Caller, Flow, Op, Volume};
+
+/// The attributes that a SETATTR sets.
+pub(super) struct Change {
+    pub(super) mode: Option<u32>,
+    pub(super) uid: Option<u32>,
+    pub(super) gid: Option<u32>,
+    pub(super) size: Option<u64>,
+    pub(super) atime: Option<TimeOrNow>,
+    pub(super) mtime: Option<TimeOrNow>,
+}
+
+impl<V: Volume> Shared<V> {
+    pub(super) fn set_attributes(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
+        if node.is_virtual {
+            return Err(Errno::EPERM);
+        }
+        let path = node.path();
+        let open = node.open_file();
+        let name = cstr(&path)?;
+        let root = self.root.as_raw_fd();
+        if c.mode.is_some() || c.uid.is_some() || c.gid.is_some() {
+            let (uid, gid) = (c.uid.unwrap_or(u32::MAX), c.gid.unwrap_or(u32::MAX));
+            if uid != u32::MAX || gid != u32::MAX {
+                // SAFETY: the string is NUL-terminated and lives through the call, the descriptor is open.
+                check(unsafe {
+                    match &open {
+                        Some(f) => libc::fchown(f.as_raw_fd(), uid, gid),
+                        None => {
+                            libc::fchownat(root, name.as_ptr(), uid, gid, libc::AT_SYMLINK_NOFOLLOW)
+                        }
+                    }
+                })?;
+            }
+            if let Some(mode) = c.mode {
+                // SAFETY: as above.
+                check(unsafe {
+                    match &open {
+                        Some(f) => libc::fchmod(f.as_raw_fd(), mode & 0o7777),
+                        None => libc::fchmodat(root, name.as_ptr(), mode & 0o7777, 0),
+                    }
+                })?;
+            }
+        }
+        if let Some(size) = c.size {
+            let op = Op::Truncate { path: &path, size };
+            if self.volume.before(&op, caller)? == Flow::Proceed {
+                let size = i64::try_from(size).map_err(|_| Errno::EFBIG)?;
+                let file = match &open {
+                    Some(f) if node.open.lock().file_writable => f.clone(),
+                    _ => Arc::new(self.open_backing_file(&path, libc::O_WRONLY, 0)?),
+                };
+                // SAFETY: the descriptor is open.
+                let cut = check(unsafe { libc::ftruncate(file.as_raw_fd(), size) });
+                cut.map_err(|e| self.volume.failed(&op).unwrap_or(e))?;
+            }
+            self.volume.after(&op, caller);
+        }
+        if c.atime.is_some() || c.mtime.is_some() {
+            let times = [timespec(c.atime), timespec(c.mtime)];
+            // SAFETY: the array has two elements, the string is NUL-terminated, both live through the call.
+            check(unsafe {
+                match &open {
+                    Some(f) => libc::futimens(f.as_raw_fd(), times.as_ptr()),
+                    None => libc::utimensat(
+                        root,
+                        name.as_ptr(),
+                        times.as_ptr(),
+                        libc::AT_SYMLINK_NOFOLLOW,
+                    ),
+                }
+            })?;
+        }
+        Ok(attr::from_stat(node.ino, &self.stat_node(node)?))
+    }
+}
+
+fn timespec(t: Option<TimeOrNow>) -> libc::timespec {
+    let (tv_sec, tv_nsec) = match t {
+        None => (0, libc::UTIME_OMIT),
+        Some(TimeOrNow::Now) => (0, libc::UTIME_NOW),
+        Some(TimeOrNow::SpecificTime(t)) => match t.duration_since(SystemTime::UNIX_EPOCH) {
+            Ok(d) => (
+                i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
+                i64::from(d.subsec_nanos()),
+            ),
+            // What fuser makes of a time before 1970: both parts away from the epoch.
+            Err(e) => (
+                -i64::try_from(e.duration().as_secs()).unwrap_or(i64::MAX),
+                i64::from(e.duration().subsec_nanos()),
+            ),
+        },
+    };
+    libc::timespec { tv_sec, tv_nsec }
+}

@@ -1,0 +1,75 @@
+//! Directory listings.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use fuser::{Errno, FileType};
+
+use super::Shared;
+use super::sys::Res;
+use crate::inode::Node;
+use crate::volume::Volume;
+
+/// First directory cookie of virtual names; ext4, whose cookies are the largest, ends below it.
+const VIRTUAL_COOKIES: u64 = 0x7fff_ffff_0000_0000;
+
+impl<V: Volume> Shared<V> {
+    /// Lists a directory from a cookie on, until `add` says that the reply is full.
+    ///
+    /// The cookies are those of the backing directory, which stay right while names come and go, so that no handle
+    /// is needed. Virtual names come last, with cookies that no file system uses.
+    pub(super) fn list(
+        &self,
+        node: &Node,
+        offset: u64,
+        mut add: impl FnMut(u64, u64, FileType, &OsStr) -> bool,
+    ) -> Res<()> {
+        let path = node.path();
+        if offset < VIRTUAL_COOKIES {
+            let dir = self.open_backing_file(&path, libc::O_RDONLY | libc::O_DIRECTORY, 0)?;
+            let errno = |e: rustix::io::Errno| Errno::from_i32(e.raw_os_error());
+            rustix::fs::seek(&dir, rustix::fs::SeekFrom::Start(offset)).map_err(errno)?;
+            let mut buf = Vec::with_capacity(32 * 1024);
+            let mut entries = rustix::fs::RawDir::new(&dir, buf.spare_capacity_mut());
+            while let Some(entry) = entries.next() {
+                let entry = entry.map_err(errno)?;
+                let name = OsStr::from_bytes(entry.file_name().to_bytes());
+                let kind = entry_kind(entry.file_type());
+                if add(
+                    entry.ino(),
+                    entry.next_entry_cookie().min(VIRTUAL_COOKIES),
+                    kind,
+                    name,
+                ) {
+                    return Ok(());
+                }
+            }
+        }
+        let names = self.volume.virtual_names(&path);
+        // A cookie past every name is the backing directory's own mark of its end.
+        let first = usize::try_from(offset.saturating_sub(VIRTUAL_COOKIES)).unwrap_or(usize::MAX);
+        for (i, name) in names.iter().enumerate().skip(first) {
+            if add(
+                u64::MAX,
+                VIRTUAL_COOKIES + i as u64 + 1,
+                FileType::RegularFile,
+                name,
+            ) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn entry_kind(kind: rustix::fs::FileType) -> FileType {
+    match kind {
+        rustix::fs::FileType::Directory => FileType::Directory,
+        rustix::fs::FileType::Symlink => FileType::Symlink,
+        rustix::fs::FileType::Fifo => FileType::NamedPipe,
+        rustix::fs::FileType::Socket => FileType::Socket,
+        rustix::fs::FileType::CharacterDevice => FileType::CharDevice,
+        rustix::fs::FileType::BlockDevice => FileType::BlockDevice,
+        _ => FileType::RegularFile,
+    }
+}

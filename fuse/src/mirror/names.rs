@@ -1,0 +1,238 @@
+//! Names in directories: lookup, creation, links, renaming and removal.
+
+use std::ffi::OsStr;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr, INodeNo};
+
+use super::sys::{Res, check, cstr, is_dir};
+use super::{KEEP, NO_KEEP, Shared};
+use crate::attr;
+use crate::inode::{Moved, Node};
+use crate::volume::{Caller, Op, Volume};
+
+impl<V: Volume> Shared<V> {
+    /// Finds a name, counting one lookup: the entry, and how long the kernel may keep the name.
+    pub(super) fn lookup(&self, parent: INodeNo, name: &OsStr) -> Res<(FileAttr, Duration)> {
+        let path = self.node(parent)?.child(name);
+        if self.volume.is_virtual_name(&path) {
+            return match self.volume.virtual_file(&path) {
+                Some(file) => {
+                    let node = self.inodes.intern_virtual(&path);
+                    Ok((attr::of_virtual(node.ino, &file), NO_KEEP))
+                }
+                None => Ok((attr::negative(), NO_KEEP)),
+            };
+        }
+        match self.stat_path(&path) {
+            Ok(st) => Ok((
+                attr::from_stat(
+                    self.inodes.intern(attr::key(&st), &path, st.st_nlink).ino,
+                    &st,
+                ),
+                self.keep_name(&path),
+            )),
+            Err(e) if e.code() == libc::ENOENT => Ok((attr::negative(), self.keep_name(&path))),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Returns how long the kernel may keep a name: not at all if a virtual file may take it.
+    pub(super) fn keep_name(&self, path: &Path) -> Duration {
+        match self.volume.may_appear(path) {
+            true => NO_KEEP,
+            false => KEEP,
+        }
+    }
+
+    /// Interns what was just made at a path.
+    fn made(&self, path: &Path) -> Res<FileAttr> {
+        let st = self.stat_path(path)?;
+        Ok(attr::from_stat(
+            self.inodes.intern(attr::key(&st), path, st.st_nlink).ino,
+            &st,
+        ))
+    }
+
+    pub(super) fn refuse_virtual(&self, path: &Path) -> Res<()> {
+        if self.volume.is_virtual_name(path) {
+            Err(Errno::EPERM)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses a file of the type in `mode` at a path where the volume needs a regular one.
+    fn refuse_special(&self, path: &Path, mode: u32) -> Res<()> {
+        let is_plain = matches!(mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFDIR);
+        match !is_plain && self.volume.needs_regular_file(path) {
+            true => Err(Errno::EPERM),
+            false => Ok(()),
+        }
+    }
+
+    /// The same for the file at `from`, if there is one.
+    pub(super) fn refuse_special_from(&self, from: &Path, to: &Path) -> Res<()> {
+        self.stat_path(from)
+            .map_or(Ok(()), |st| self.refuse_special(to, st.st_mode))
+    }
+
+    /// Creates a file of any type, without opening it.
+    pub(super) fn make_node(
+        &self,
+        parent: &Node,
+        name: &OsStr,
+        mode: u32,
+        rdev: u32,
+        caller: Caller,
+    ) -> Res<FileAttr> {
+        let path = parent.child(name);
+        self.refuse_virtual(&path)?;
+        self.refuse_special(&path, mode)?;
+        let make = || {
+            let c = cstr(&path)?;
+            // SAFETY: `c` is NUL-terminated and lives through the call.
+            check(unsafe {
+                libc::mknodat(self.root.as_raw_fd(), c.as_ptr(), mode, u64::from(rdev))
+            })?;
+            self.give(&path, mode, caller, false)?;
+            self.made(&path)
+        };
+        if mode & libc::S_IFMT != libc::S_IFREG {
+            // A pipe, a socket or a device: nothing that the volume could read, and a pipe it would wait for.
+            return make();
+        }
+        self.with_before(&Op::Create { path: &path }, caller, make)
+    }
+
+    /// Creates a directory.
+    pub(super) fn make_dir(
+        &self,
+        parent: &Node,
+        name: &OsStr,
+        mode: u32,
+        caller: Caller,
+    ) -> Res<FileAttr> {
+        let path = parent.child(name);
+        self.refuse_virtual(&path)?;
+        self.with_before(&Op::Mkdir { path: &path }, caller, || {
+            let c = cstr(&path)?;
+            // SAFETY: `c` is NUL-terminated and lives through the call.
+            check(unsafe { libc::mkdirat(self.root.as_raw_fd(), c.as_ptr(), mode & 0o7777) })?;
+            self.give(&path, mode, caller, false)?;
+            self.made(&path)
+        })
+    }
+
+    /// Creates a symbolic link.
+    pub(super) fn make_symlink(
+        &self,
+        parent: &Node,
+        name: &OsStr,
+        target: &Path,
+        caller: Caller,
+    ) -> Res<FileAttr> {
+        let path = parent.child(name);
+        self.refuse_virtual(&path)?;
+        self.refuse_special(&path, libc::S_IFLNK)?;
+        let (t, c) = (cstr(target)?, cstr(&path)?);
+        // SAFETY: both strings are NUL-terminated and live through the call.
+        check(unsafe { libc::symlinkat(t.as_ptr(), self.root.as_raw_fd(), c.as_ptr()) })?;
+        self.give(&path, 0, caller, true)?;
+        self.made(&path)
+    }
+
+    /// Gives a file another name.
+    pub(super) fn link(
+        &self,
+        node: &Node,
+        parent: INodeNo,
+        name: &OsStr,
+        caller: Caller,
+    ) -> Res<FileAttr> {
+        let (from, to) = (node.path(), self.node(parent)?.child(name));
+        if node.is_virtual {
+            return Err(Errno::EPERM);
+        }
+        self.refuse_virtual(&to)?;
+        self.refuse_special_from(&from, &to)?;
+        self.with_before(
+            &Op::Link {
+                from: &from,
+                to: &to,
+            },
+            caller,
+            || {
+                let (a, b) = (cstr(&from)?, cstr(&to)?);
+                let root = self.root.as_raw_fd();
+                // SAFETY: both strings are NUL-terminated and live through the call.
+                check(unsafe { libc::linkat(root, a.as_ptr(), root, b.as_ptr(), 0) })?;
+                self.made(&to)
+            },
+        )
+    }
+
+    pub(super) fn unlink(&self, path: &Path, caller: Caller, flags: i32) -> Res<()> {
+        self.refuse_virtual(path)?;
+        let st = self.stat_path(path)?;
+        let op = if flags == 0 {
+            Op::Unlink { path }
+        } else {
+            Op::Rmdir { path }
+        };
+        self.with_before(&op, caller, || {
+            let c = cstr(path)?;
+            // SAFETY: `c` is NUL-terminated and lives through the call.
+            check(unsafe { libc::unlinkat(self.root.as_raw_fd(), c.as_ptr(), flags) })?;
+            self.name_is_gone(&st, path);
+            Ok(())
+        })
+    }
+
+    /// Learns that a name no longer leads to a file that was as `st` says.
+    fn name_is_gone(&self, st: &libc::stat, path: &Path) {
+        let key = attr::key(st);
+        if st.st_nlink <= 1 || is_dir(st) {
+            return self.inodes.orphan(key);
+        }
+        self.inodes.lost_name(key, path, |other| {
+            self.stat_path(other).is_ok_and(|st| attr::key(&st) == key)
+        });
+    }
+
+    pub(super) fn rename(&self, from: &Path, to: &Path, flags: u32, caller: Caller) -> Res<()> {
+        self.refuse_virtual(from)?;
+        self.refuse_virtual(to)?;
+        let exchange = flags & libc::RENAME_EXCHANGE != 0;
+        let replaced = self.stat_path(to).ok();
+        let moved = self.stat_path(from)?;
+        self.with_before(&Op::Rename { from, to, exchange }, caller, || {
+            let (a, b) = (cstr(from)?, cstr(to)?);
+            let root = self.root.as_raw_fd();
+            // SAFETY: both strings are NUL-terminated and live through the call.
+            check(unsafe { libc::renameat2(root, a.as_ptr(), root, b.as_ptr(), flags) })?;
+            match replaced {
+                Some(other) if exchange => {
+                    let (a, b) = (moved_file(&moved), moved_file(&other));
+                    self.inodes.exchanged((&a, from), (&b, to));
+                    return Ok(());
+                }
+                Some(other) if attr::key(&other) != attr::key(&moved) => {
+                    self.name_is_gone(&other, to);
+                }
+                _ => {}
+            }
+            self.inodes.renamed(&moved_file(&moved), from, to);
+            Ok(())
+        })
+    }
+}
+
+fn moved_file(st: &libc::stat) -> Moved {
+    Moved {
+        key: attr::key(st),
+        is_dir: is_dir(st),
+    }
+}

@@ -1,0 +1,91 @@
+//! Owners and modes of new files, and the access checks that the kernel leaves to the daemon.
+
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use fuser::{AccessFlags, Errno};
+
+use super::Shared;
+use super::sys::{Res, check, cstr, is_dir};
+use crate::inode::Node;
+use crate::volume::{Caller, OpenRequest, Volume};
+
+impl<V: Volume> Shared<V> {
+    /// Returns the mode of a new file. In a mount that is open to all users (mode 0777), a file
+    /// that all may read is one that all may write. They could replace it anyway.
+    fn shared_mode(&self, mode: u32, parent: &libc::stat) -> Res<u32> {
+        let is_open = |dir: &libc::stat| dir.st_mode & 0o7777 == 0o777;
+        let is_ordinary = mode & 0o7644 == 0o644;
+        let is_shared = self.allow_other
+            && is_ordinary
+            && is_open(parent)
+            && is_open(&self.stat_path(Path::new(""))?);
+        Ok(if is_shared { mode | 0o022 } else { mode })
+    }
+
+    /// Gives a new file or directory to whoever asked for it, as a file system would.
+    pub(super) fn give(&self, path: &Path, mode: u32, caller: Caller, is_link: bool) -> Res<()> {
+        let c = cstr(path)?;
+        let root = self.root.as_raw_fd();
+        // What a directory with the setgid bit hands down is there already.
+        let parent = self.stat_path(path.parent().unwrap_or(Path::new("")))?;
+        let inherits = parent.st_mode & libc::S_ISGID != 0;
+        if self.is_root && (caller.uid, caller.gid) != (0, 0) {
+            let gid = if inherits { u32::MAX } else { caller.gid };
+            // SAFETY: `c` is NUL-terminated and lives through the call.
+            check(unsafe {
+                libc::fchownat(root, c.as_ptr(), caller.uid, gid, libc::AT_SYMLINK_NOFOLLOW)
+            })?;
+        }
+        let (asked, mode) = (mode, self.shared_mode(mode, &parent)?);
+        if !is_link && (mode != asked || mode & self.umask != 0) {
+            let made = self.stat_path(path)?;
+            let inherited = if is_dir(&made) {
+                made.st_mode & libc::S_ISGID
+            } else {
+                0
+            };
+            let mode = (mode & 0o7777) | inherited;
+            // SAFETY: as above.
+            check(unsafe { libc::fchmodat(root, c.as_ptr(), mode, 0) })?;
+        }
+        Ok(())
+    }
+
+    /// Checks an open where the kernel does not: what is open already may have been opened before the mode changed.
+    pub(super) fn check_access(
+        &self,
+        node: &Node,
+        request: &OpenRequest<'_>,
+        flags: i32,
+    ) -> Res<()> {
+        if self.is_root || node.open_file().is_none() {
+            return Ok(());
+        }
+        let path = cstr(request.path)?;
+        let mode = match flags & libc::O_ACCMODE {
+            libc::O_RDONLY => libc::R_OK,
+            libc::O_WRONLY => libc::W_OK,
+            _ => libc::R_OK | libc::W_OK,
+        };
+        // SAFETY: the string is NUL-terminated and lives through the call.
+        let may = unsafe {
+            libc::faccessat(self.root.as_raw_fd(), path.as_ptr(), mode, libc::AT_EACCESS)
+        };
+        check(may).map(|_| ())
+    }
+
+    /// Answers `access(2)`.
+    pub(super) fn access(&self, node: &Node, mask: AccessFlags) -> Res<()> {
+        if node.is_virtual {
+            let refused = mask.intersects(AccessFlags::W_OK | AccessFlags::X_OK);
+            return if refused { Err(Errno::EACCES) } else { Ok(()) };
+        }
+        let path = cstr(&node.path())?;
+        // Only the daemon's own user gets here, see `mount`; so what it may do is what the caller may.
+        let flags = libc::AT_EACCESS | libc::AT_SYMLINK_NOFOLLOW;
+        // SAFETY: the string is NUL-terminated and lives through the call.
+        check(unsafe { libc::faccessat(self.root.as_raw_fd(), path.as_ptr(), mask.bits(), flags) })
+            .map(|_| ())
+    }
+}

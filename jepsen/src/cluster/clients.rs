@@ -1,0 +1,149 @@
+//! Starts and ends the programs that use the mounts.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+
+use super::{Cluster, END};
+use crate::client::PROGRAMS;
+use crate::history::Event;
+use crate::os;
+use crate::workload::Content;
+
+impl Cluster {
+    /// Starts those of a node's programs that do not run.
+    pub(crate) fn start_clients(&mut self, index: usize) -> Result<()> {
+        // A program behind the proxy is there once.
+        let programs = if self.settings.workload.is_http() {
+            1
+        } else {
+            PROGRAMS
+        };
+        (0..programs).try_for_each(|program| self.start_client(index, program))
+    }
+
+    fn start_client(&mut self, index: usize, program: u64) -> Result<()> {
+        let node = &mut self.nodes[index];
+        if node.clients.contains_key(&program) {
+            return Ok(());
+        }
+        let (start_no, log) = node.next_client();
+        let settings = &self.settings;
+        let mut command = node.command(&std::env::current_exe()?);
+        if settings.workload.is_http() {
+            command.args(["program", "--dir"]).arg(node.mount());
+        } else {
+            command
+                .args(["client", "--node", &index.to_string()])
+                .args(["--incarnation", &start_no.to_string()])
+                .args(["--program", &program.to_string()])
+                .arg("--dir")
+                .arg(node.mount())
+                .args(["--workload", &settings.workload.to_string()])
+                .args(["--seed", &settings.seed.to_string()])
+                .args(["--pace-ms", &settings.pace_ms.to_string()]);
+        }
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log)?);
+        os::die_with_us(&mut command);
+        let mut child = command.spawn().context("start a client")?;
+        let said = child.stdout.take().context("a client's output")?;
+        let events = self.events.clone();
+        self.readers.push(std::thread::spawn(move || {
+            // A last line that the killed client did not finish is no event: its operation stays open.
+            for line in BufReader::new(said)
+                .lines()
+                .map_while(std::result::Result::ok)
+            {
+                if let Ok(event) = serde_json::from_str::<Event>(&line)
+                    && let Ok(mut events) = events.lock()
+                {
+                    events.push(event);
+                }
+            }
+        }));
+        node.clients.insert(program, (child, log));
+        Ok(())
+    }
+
+    /// Ends all clients, each once what it does is done.
+    pub(crate) fn stop_clients(&mut self) {
+        for node in &mut self.nodes {
+            for (child, _) in node.clients.values_mut() {
+                drop(child.stdin.take());
+            }
+        }
+        let clients = self.nodes.iter_mut().flat_map(|node| {
+            let index = node.index;
+            let clients = std::mem::take(&mut node.clients).into_values();
+            clients.map(move |client| (index, client))
+        });
+        for (index, (mut child, log)) in clients {
+            let status = os::wait_end(&mut child, Duration::from_secs(25));
+            if status.is_none() {
+                os::signal(&child, libc::SIGKILL);
+                os::wait_end(&mut child, END);
+            }
+            if !status.is_some_and(|status| status.success()) {
+                let said = fs::read_to_string(log).unwrap_or_default();
+                let last = said.lines().last().unwrap_or_default();
+                let how = status.map_or("cannot be ended".into(), |s| format!("ended with {s}"));
+                self.troubles
+                    .push(format!("a client of n{index} {how}: {last}"));
+            }
+        }
+        // Those of clients that hang would never end.
+        let deadline = Instant::now() + END;
+        while !self
+            .readers
+            .iter()
+            .all(std::thread::JoinHandle::is_finished)
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Reads all of a database, in a process of its own.
+    pub(crate) fn content(&self, path: &Path) -> Result<Content> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg("content")
+            .arg(path)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
+        command.stderr(Stdio::piped());
+        os::die_with_us(&mut command);
+        let mut child = command.spawn()?;
+        let (mut out, mut err) = (
+            child.stdout.take().context("no output")?,
+            child.stderr.take().context("no output")?,
+        );
+        let text = std::thread::spawn(move || {
+            let (mut text, mut error) = (String::new(), String::new());
+            let _ = std::io::Read::read_to_string(&mut out, &mut text);
+            let _ = std::io::Read::read_to_string(&mut err, &mut error);
+            (text, error)
+        });
+        let Some(status) = os::wait_end(&mut child, Duration::from_secs(60)) else {
+            os::signal(&child, libc::SIGKILL);
+            bail!("reading {} hangs", path.display());
+        };
+        let (text, error) = text
+            .join()
+            .map_err(|_| anyhow::anyhow!("the thread panicked"))?;
+        anyhow::ensure!(
+            status.success(),
+            "read {}: {}",
+            path.display(),
+            error.trim()
+        );
+        Ok(serde_json::from_str(&text)?)
+    }
+}

@@ -1,0 +1,273 @@
+//! Nodes on machines of their own: a network namespace, a disk, a daemon, and a client that uses the mount.
+
+mod clients;
+mod faults;
+mod node;
+mod settings;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+
+use self::faults::{Injected, Replacements};
+use self::node::Overview;
+use crate::history::{Event, Micros, now};
+use crate::os::{self, NetNs};
+use crate::relay::{self, Delays};
+use crate::roles::{self, Roles};
+
+pub(crate) use node::{Node, faketime};
+pub(crate) use settings::{Daemon, Settings};
+
+/// In the node's own network; nobody else is there.
+pub(crate) const PORT: u16 = 20202;
+/// Where others reach a node whose links can be slow.
+const RELAY_PORT: u16 = 20302;
+/// How long the kernel may take to end what was killed.
+const END: Duration = Duration::from_secs(5);
+/// How long a node may take to be ready when a majority is there.
+pub(crate) const READY: Duration = Duration::from_secs(60);
+
+/// Something that must not be, found while the cluster ran.
+pub(crate) type Trouble = String;
+
+/// What clients said so far.
+pub(crate) type Events = Arc<std::sync::Mutex<Vec<Event>>>;
+
+/// All machines, and the network between them.
+pub(crate) struct Cluster {
+    pub(crate) settings: Settings,
+    pub(crate) nodes: Vec<Node>,
+    /// The bridge that all are on; clients of the proxy are there.
+    pub(crate) hub: NetNs,
+    pub(crate) delays: Arc<Delays>,
+    pub(crate) roles: Roles,
+    /// Ends relays and watchers.
+    is_over: Arc<AtomicBool>,
+    pub(crate) events: Events,
+    pub(crate) troubles: Vec<Trouble>,
+    /// Packets from the first are not heard by the second.
+    cut: BTreeSet<(usize, usize)>,
+    /// Nodes whose vote was taken.
+    removed: BTreeSet<usize>,
+    pub(crate) injected: Injected,
+    pub(crate) replaced: Replacements,
+    /// What was done, for people.
+    pub(crate) diary: Vec<(Micros, String)>,
+    readers: Vec<std::thread::JoinHandle<()>>,
+}
+
+pub(crate) fn address(index: usize) -> String {
+    format!("10.0.0.{}", index + 1)
+}
+
+impl Cluster {
+    /// Starts all nodes, and returns once all of them vote.
+    pub(crate) fn start(settings: Settings) -> Result<Cluster> {
+        let hub = NetNs::new().context("network namespace")?;
+        hub.run("ip link add br0 type bridge")?;
+        hub.run("ip link set br0 up")?;
+        hub.run("ip addr add 10.0.0.250/24 dev br0")?;
+        let delays = Arc::new(Delays::new(settings.nodes));
+        let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
+        let mut nodes = Vec::new();
+        for index in 0..settings.nodes {
+            let dir = settings.dir.join(format!("n{index}"));
+            fs::create_dir_all(dir.join("mnt"))?;
+            let net = NetNs::new().context("network namespace")?;
+            let path = net.path();
+            hub.run(&format!(
+                "ip link add v{index} type veth peer name eth0 netns {path}"
+            ))?;
+            hub.run(&format!("ip link set v{index} master br0 up"))?;
+            net.run("ip link set lo up")?;
+            net.run(&format!("ip addr add {}/24 dev eth0", address(index)))?;
+            net.run("ip link set eth0 up")?;
+            if settings.has_relays {
+                relay::start(
+                    &net,
+                    index,
+                    [RELAY_PORT, PORT],
+                    delays.clone(),
+                    is_over.clone(),
+                )
+                .context("relay")?;
+            }
+            roles::watch(&net, index, PORT, roles.clone(), is_over.clone());
+            nodes.push(Node::new(index, dir, net)?);
+        }
+        let mut cluster = Cluster {
+            settings,
+            nodes,
+            hub,
+            delays,
+            roles,
+            is_over,
+            events: Arc::default(),
+            troubles: Vec::new(),
+            cut: BTreeSet::new(),
+            removed: BTreeSet::new(),
+            injected: Injected::default(),
+            replaced: Replacements::default(),
+            diary: Vec::new(),
+            readers: Vec::new(),
+        };
+        for node in &mut cluster.nodes {
+            node.start(&cluster.settings)?;
+        }
+        cluster.wait("all nodes to vote", READY, Cluster::all_vote)?;
+        Ok(cluster)
+    }
+
+    pub(crate) fn note(&mut self, what: impl Into<String>) {
+        let what = what.into();
+        self.diary.push((now(), what));
+    }
+
+    /// Waits for something, and sees to the daemons meanwhile.
+    pub(crate) fn wait(
+        &mut self,
+        what: &str,
+        patience: Duration,
+        is_so: impl Fn(&Cluster) -> bool,
+    ) -> Result<()> {
+        let deadline = Instant::now() + patience;
+        while !is_so(self) {
+            crate::interrupt::check()?;
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "timed out after {patience:?} waiting for {what}"
+            );
+            self.see_to_daemons();
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(())
+    }
+
+    /// Sleeps, and sees to the daemons meanwhile.
+    pub(crate) fn sleep(&mut self, how_long: Duration) -> Result<()> {
+        let deadline = Instant::now() + how_long;
+        while Instant::now() < deadline {
+            crate::interrupt::check()?;
+            self.see_to_daemons();
+            let left = deadline.saturating_duration_since(Instant::now());
+            std::thread::sleep(left.min(Duration::from_millis(50)));
+        }
+        Ok(())
+    }
+
+    /// Starts again what has ended by itself, and remembers that it has.
+    fn see_to_daemons(&mut self) {
+        for node in &mut self.nodes {
+            let Some(what) = node.take_unexpected_end() else {
+                continue;
+            };
+            self.diary.push((now(), what.clone()));
+            self.troubles.push(what);
+            if let Err(error) = node.start(&self.settings) {
+                self.troubles.push(format!("n{}: {error:#}", node.index));
+            }
+        }
+    }
+
+    fn all_vote(&self) -> bool {
+        let overviews: Vec<Option<Overview>> = self.nodes.iter().map(Node::overview).collect();
+        let Some(primary) = overviews.iter().flatten().find(|o| o.is_primary) else {
+            return false;
+        };
+        overviews.iter().all(|overview| {
+            let id = overview.as_ref().map(|o| &o.node.id);
+            primary.voters.iter().any(|voter| Some(&voter.id) == id)
+        }) && primary.voters.len() == self.nodes.len()
+    }
+
+    /// Returns the node that takes writes.
+    pub(crate) fn primary(&self) -> Option<usize> {
+        self.nodes
+            .iter()
+            .position(|node| node.overview().is_some_and(|o| o.is_primary))
+    }
+
+    /// Returns the node that takes writes, once there is one; or any that runs.
+    pub(crate) fn primary_soon(&mut self) -> Result<usize> {
+        let _ = self.wait("a primary", Duration::from_secs(10), |c| {
+            c.primary().is_some()
+        });
+        crate::interrupt::check()?;
+        let some = self.nodes.iter().position(Node::is_running);
+        Ok(self.primary().or(some).unwrap_or(0))
+    }
+
+    /// Starts a node, and those of its programs that do not run.
+    pub(crate) fn start_node(&mut self, index: usize) -> Result<()> {
+        let node = &mut self.nodes[index];
+        if node.is_dark {
+            node.is_dark = false;
+        }
+        node.start(&self.settings)?;
+        self.start_clients(index)
+    }
+
+    /// Whether all daemons have said that they are ready.
+    pub(crate) fn all_ready(&self) -> bool {
+        self.nodes.iter().all(Node::is_ready)
+    }
+
+    /// Waits until all nodes are voters that have all the primary has, as far as writes go on meanwhile.
+    pub(crate) fn settle(&mut self) -> Result<()> {
+        self.wait("all nodes to be ready", READY, Cluster::all_ready)?;
+        self.wait("all nodes to vote", READY, Cluster::all_vote)
+    }
+
+    /// The same; that it is not so is a trouble after a fault, and the checkers see what is left.
+    pub(crate) fn settled(&mut self, after: &str) -> Result<bool> {
+        let settled = self.settle();
+        crate::interrupt::check()?;
+        if let Err(error) = &settled {
+            self.troubles.push(format!("{after}: {error:#}"));
+        }
+        Ok(settled.is_ok())
+    }
+
+    /// Positions of a database, as the nodes show them.
+    pub(crate) fn positions(&self, db: &str) -> Vec<Option<String>> {
+        self.nodes
+            .iter()
+            .map(|node| node.read(&format!("{db}-pos")))
+            .collect()
+    }
+
+    /// How long a sync takes where it takes longest.
+    pub(crate) fn slowest_sync(&self) -> Duration {
+        let all = self.nodes.iter().map(|node| node.syncs.how_long());
+        all.max().unwrap_or_default()
+    }
+
+    pub(crate) fn is_level(&self, db: &str) -> bool {
+        let positions = self.positions(db);
+        positions[0].is_some() && positions.iter().all(|pos| *pos == positions[0])
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Release);
+        for node in &mut self.nodes {
+            node.resume();
+            node.plug_out();
+        }
+        for node in &mut self.nodes {
+            node.gone_dark();
+            // A daemon that was killed at the wrong moment leaves the bare directory immutable.
+            let _ = os::run(Command::new("chattr").arg("-i").arg(node.mount()));
+            if let Err(error) = node.disk.unmount() {
+                eprintln!("{error:#}");
+            }
+        }
+    }
+}

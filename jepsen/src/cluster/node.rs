@@ -1,0 +1,408 @@
+//! One machine: its daemon, its disk and its clocks.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use serde::Deserialize;
+
+use super::{END, PORT, Settings, Trouble, address};
+use crate::checker::Restart;
+use crate::history::{Micros, now};
+use crate::os::{self, Disk, NetNs};
+use crate::syncs::Syncs;
+use crate::{http, workload};
+
+const DISK_BYTES: u64 = 512 << 20;
+
+/// How long a daemon may take to stop when asked.
+const STOP: Duration = Duration::from_secs(40);
+
+const ASK: Duration = Duration::from_secs(5);
+
+/// One machine.
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) index: usize,
+    dir: PathBuf,
+    net: NetNs,
+    pub(crate) disk: Disk,
+    pub(crate) syncs: Syncs,
+    daemon: Option<Child>,
+    /// Programs that use the mount, each with its log; more than one, since locks are between programs.
+    pub(super) clients: BTreeMap<u64, (Child, PathBuf)>,
+    client_starts: u64,
+    starts: u64,
+    /// When its daemon was last seen to be there.
+    alive: Micros,
+    pub(crate) restarts: Vec<Restart>,
+    /// Whether the daemon ought to run.
+    should_run: bool,
+    pub(crate) is_stopped: bool,
+    stopped_at: Micros,
+    /// When it stood still, as checkers want it.
+    pub(crate) pauses: Vec<(usize, Micros, Micros)>,
+    /// So are its programs.
+    is_suspended: bool,
+    /// The power was cut, or the disk is out.
+    pub(crate) is_dark: bool,
+    /// How far its monotonic clock is ahead at the next start.
+    pub(crate) ahead: Duration,
+    /// Its next daemon is the other version.
+    pub(crate) runs_other: bool,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Peer {
+    pub(crate) id: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Overview {
+    pub(crate) node: Peer,
+    pub(crate) is_primary: bool,
+    pub(crate) voters: Vec<Peer>,
+}
+
+impl Node {
+    /// Makes a machine with an empty disk. Nothing runs on it yet.
+    pub(super) fn new(index: usize, dir: PathBuf, net: NetNs) -> Result<Node> {
+        let node = Node {
+            index,
+            syncs: Syncs::default(),
+            disk: Disk::new(&dir, DISK_BYTES.max(workload::most_mib() << 24))?,
+            dir,
+            net,
+            daemon: None,
+            clients: BTreeMap::new(),
+            client_starts: 0,
+            starts: 0,
+            alive: 0,
+            restarts: Vec::new(),
+            should_run: false,
+            is_stopped: false,
+            stopped_at: 0,
+            pauses: Vec::new(),
+            is_suspended: false,
+            is_dark: false,
+            ahead: Duration::ZERO,
+            runs_other: false,
+        };
+        node.set_clock("+0")?;
+        fs::write(node.secret_file(), crate::nemesis::secrets::FIRST)?;
+        Ok(node)
+    }
+
+    pub(crate) fn mount(&self) -> PathBuf {
+        self.dir.join("mnt")
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.disk.at.join("data")
+    }
+
+    fn log_path(&self, start: u64) -> PathBuf {
+        self.dir.join(format!("log.{start}"))
+    }
+
+    /// All that its daemons said.
+    pub(crate) fn logs(&self) -> String {
+        let read = |n| fs::read(self.log_path(n)).unwrap_or_default();
+        let text = (1..=self.starts).flat_map(read).collect::<Vec<u8>>();
+        String::from_utf8_lossy(&text).into_owned()
+    }
+
+    /// Counts the start of a client. Returns its number, and the path of its log.
+    pub(super) fn next_client(&mut self) -> (u64, PathBuf) {
+        self.client_starts += 1;
+        let log = self.dir.join(format!("client.{}", self.client_starts));
+        (self.client_starts, log)
+    }
+
+    pub(crate) fn secret_file(&self) -> PathBuf {
+        self.dir.join("secret")
+    }
+
+    fn clock_file(&self) -> PathBuf {
+        self.dir.join("clock")
+    }
+
+    /// Sets its wall clock off.
+    pub(crate) fn set_clock(&self, offset: &str) -> Result<()> {
+        Ok(fs::write(self.clock_file(), format!("{offset}\n"))?)
+    }
+
+    /// A program that will run in its network.
+    pub(crate) fn command(&self, program: &Path) -> Command {
+        self.net.command(program)
+    }
+
+    /// Its network loses one packet in so many, or none.
+    pub(crate) fn lose_packets(&self, one_in: Option<u64>) -> Result<()> {
+        self.net.lose_packets(one_in)
+    }
+
+    /// Its network loses all packets from these addresses.
+    pub(super) fn drop_packets_from(&self, addresses: &[String]) -> Result<()> {
+        self.net.drop_from(addresses)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.daemon.is_some()
+    }
+
+    pub(crate) fn ask(
+        &self,
+        method: &str,
+        path: &str,
+        patience: Duration,
+    ) -> Result<(u16, String)> {
+        self.net.ask(PORT, method, path, patience)
+    }
+
+    pub(crate) fn overview(&self) -> Option<Overview> {
+        if self.daemon.is_none() || self.is_stopped {
+            return None;
+        }
+        let (_, body) = self.ask("GET", "/v1/cluster", ASK).ok()?;
+        serde_json::from_str(&body).ok()
+    }
+
+    fn config(&self, settings: &Settings) -> String {
+        let url = |i| format!("\"http://{}:{}\"", address(i), settings.port());
+        let peers: Vec<String> = (0..settings.nodes).map(url).collect();
+        // A retry would hide the errors of replicas. The other version may not know the key.
+        let no_retry = match self.runs_other {
+            true => "",
+            false => ", retry-on-primary: []",
+        };
+        let proxy = match settings.workload.is_http() {
+            true => format!(
+                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}}}\n",
+                http::PROXY_PORT,
+                http::PROGRAM_PORT,
+                settings.workload.names().join(" ")
+            ),
+            false => String::new(),
+        };
+        let security = match settings.has_secret {
+            true => format!(
+                "security: {{secret-file: {}}}\n",
+                self.secret_file().display()
+            ),
+            false => String::new(),
+        };
+        format!(
+            "{security}{proxy}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
+             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]}}\n",
+            data = self.data().display(),
+            mount = self.mount().display(),
+            fuse = settings.options.fuse(),
+            top = settings.options.top(),
+            durability = settings.durability,
+            i = self.index,
+            me = url(self.index),
+            peers = peers.join(", "),
+        )
+    }
+
+    /// Starts the daemon; it may take a while until it is ready.
+    pub(crate) fn start(&mut self, settings: &Settings) -> Result<()> {
+        if self.daemon.is_some() {
+            return Ok(());
+        }
+        self.starts += 1;
+        let config = self.dir.join("litefs.yml");
+        fs::write(&config, self.config(settings))?;
+        let log = File::create(self.log_path(self.starts))?;
+        let other = settings.daemon.other.as_ref().filter(|_| self.runs_other);
+        let litefs = other.unwrap_or(&settings.daemon.litefs);
+        let mut command = self.net.command(litefs);
+        command.arg("mount").arg("-config").arg(&config);
+        if settings.daemon.debug {
+            command.arg("-debug");
+        }
+        command.env("NO_COLOR", "1").env("RUST_BACKTRACE", "1");
+        if let Some(mutant) = &settings.daemon.mutant {
+            command.env("LITEFS_MUTANTS", mutant);
+        }
+        if settings.fake_clocks
+            && let Some(library) = faketime()
+        {
+            command
+                .env("LD_PRELOAD", library)
+                .env("FAKETIME_TIMESTAMP_FILE", self.clock_file())
+                .env("FAKETIME_NO_CACHE", "1")
+                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        if !self.ahead.is_zero() {
+            os::with_monotonic_ahead(&mut command, self.ahead);
+        }
+        os::die_with_us(&mut command);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        let listener = match settings.has_slow_disks {
+            true => Some(self.syncs.ask_before(&mut command)?),
+            false => None,
+        };
+        let spawned = command.spawn();
+        self.daemon = Some(spawned.with_context(|| format!("start {}", litefs.display()))?);
+        if let Some(listener) = listener {
+            listener.answer().context("slow disks")?;
+        }
+        self.restarts.push(Restart {
+            node: self.index,
+            ended: std::mem::replace(&mut self.alive, now()),
+            begun: now(),
+        });
+        self.should_run = true;
+        self.is_stopped = false;
+        Ok(())
+    }
+
+    /// Looks whether the daemon is there. Returns how it ended, if it has.
+    fn see(&mut self) -> Option<ExitStatus> {
+        let status = self.daemon.as_mut()?.try_wait().ok()?;
+        if status.is_none() {
+            self.alive = now();
+        }
+        status
+    }
+
+    /// Forgets a daemon that has ended. Describes its end, if it ought to run.
+    pub(super) fn take_unexpected_end(&mut self) -> Option<Trouble> {
+        let status = self.see()?;
+        self.daemon = None;
+        self.should_run.then(|| {
+            let log = self.last_log();
+            let last = log.lines().last().unwrap_or_default();
+            format!("n{} ended by itself ({status}): {last}", self.index)
+        })
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_running() && self.last_log().contains(": ready ")
+    }
+
+    fn last_log(&self) -> String {
+        fs::read_to_string(self.log_path(self.starts)).unwrap_or_default()
+    }
+
+    /// Kills the daemon. One that the kernel cannot end at once is left to it.
+    pub(crate) fn kill(&mut self) {
+        self.should_run = false;
+        self.note_pause();
+        self.see();
+        if let Some(mut child) = self.daemon.take() {
+            os::signal(&child, libc::SIGKILL);
+            os::wait_end(&mut child, END);
+        }
+    }
+
+    /// Asks the daemon to stop, and waits for it.
+    pub(crate) fn stop(&mut self) -> Result<Option<ExitStatus>> {
+        self.should_run = false;
+        self.see();
+        let Some(mut child) = self.daemon.take() else {
+            return Ok(None);
+        };
+        os::signal(&child, libc::SIGTERM);
+        if let Some(status) = os::wait_end(&mut child, STOP) {
+            return Ok(Some(status));
+        }
+        os::signal(&child, libc::SIGKILL);
+        os::wait_end(&mut child, END);
+        bail!("n{} did not stop within {STOP:?} of SIGTERM", self.index)
+    }
+
+    pub(crate) fn pause(&mut self) {
+        if let Some(child) = &self.daemon {
+            os::signal(child, libc::SIGSTOP);
+            self.is_stopped = true;
+            self.stopped_at = now();
+        }
+    }
+
+    /// Stops the whole machine: the daemon and its programs.
+    pub(crate) fn suspend(&mut self) {
+        for (child, _) in self.clients.values() {
+            os::signal(child, libc::SIGSTOP);
+        }
+        self.pause();
+        self.is_suspended = true;
+    }
+
+    /// Has the daemon go on, and its programs before it, if they were stopped too: they write at
+    /// once.
+    pub(crate) fn resume(&mut self) {
+        let is_suspended = std::mem::take(&mut self.is_suspended);
+        let clients = self.clients.values().filter(|_| is_suspended);
+        for child in clients.map(|(child, _)| child).chain(&self.daemon) {
+            os::signal(child, libc::SIGCONT);
+        }
+        self.note_pause();
+    }
+
+    fn note_pause(&mut self) {
+        if std::mem::take(&mut self.is_stopped) {
+            self.pauses.push((self.index, self.stopped_at, now()));
+        }
+    }
+
+    /// Kills some of its programs: all, or only the one with a number.
+    pub(crate) fn kill_clients(&mut self, only: Option<u64>) {
+        let is_meant = |program: &u64, _: &mut _| only.is_none_or(|only| only == *program);
+        for (_, (mut child, _)) in self.clients.extract_if(.., is_meant) {
+            os::signal(&child, libc::SIGKILL);
+            os::wait_end(&mut child, END);
+        }
+    }
+
+    /// The plug is pulled: nothing that runs here runs on. The disk is next.
+    pub(super) fn plug_out(&mut self) {
+        self.is_dark = true;
+        self.should_run = false;
+        self.see();
+        let clients = self.clients.values().map(|(child, _)| child);
+        for child in clients.chain(&self.daemon) {
+            os::signal(child, libc::SIGKILL);
+        }
+    }
+
+    /// What ran has ended, and what was mounted is gone.
+    pub(super) fn gone_dark(&mut self) {
+        os::abort_fuse(&self.mount());
+        self.kill();
+        self.kill_clients(None);
+        os::detach(&self.mount());
+    }
+
+    /// Reads a file in the mount, if the daemon answers.
+    pub(crate) fn read(&self, name: &str) -> Option<String> {
+        let path = self.mount().join(name);
+        let (send, receive) = mpsc::channel();
+        std::thread::spawn(move || {
+            let _ = send.send(fs::read_to_string(path).ok());
+        });
+        receive.recv_timeout(ASK).ok().flatten()
+    }
+}
+
+/// The library that sets wall clocks off, if it is installed.
+pub(crate) fn faketime() -> Option<PathBuf> {
+    let machine = std::env::consts::ARCH;
+    let places = [
+        format!("/usr/lib/{machine}-linux-gnu/faketime"),
+        "/usr/lib64/faketime".into(),
+        "/usr/lib/faketime".into(),
+    ];
+    let library = |dir: &String| Path::new(dir).join("libfaketimeMT.so.1");
+    places.iter().map(library).find(|path| path.exists())
+}
