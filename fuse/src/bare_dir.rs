@@ -2,7 +2,7 @@
 //!
 //! Some programs find it in place of the mount: those that come while nothing is mounted, and those
 //! in a mount namespace that began before the mount (a container without mount propagation). A
-//! database that they made there would be a second one, which nobody sees. So the directory is
+//! database that they made there would be a second one, which no node sees. So the directory is
 //! immutable from before the mount until after it, where the file system and our rights allow.
 //!
 //! An attribute beside the flag says that the flag is ours: it is taken back also if the daemon was
@@ -22,7 +22,7 @@ use rustix::mount::OpenTreeFlags;
 /// Says that the flag is ours.
 const OURS: &CStr = c"user.litefs.mount-point";
 
-/// The directory below a mount. What protects it ends with [`BareDir::release`], or when this is
+/// The directory below a mount. Its protection ends with [`BareDir::release`], or when this is
 /// dropped.
 #[derive(Debug)]
 pub struct BareDir {
@@ -31,9 +31,8 @@ pub struct BareDir {
 }
 
 impl BareDir {
-    /// Makes the directory immutable, whatever is mounted on it. Where that cannot be done (not
-    /// root, or a file system without such a flag), or where somebody else did it, nothing is
-    /// changed.
+    /// Makes the directory immutable, even below a mount. Where that cannot be done (not root, or a
+    /// file system without such a flag), or where another process did it, nothing is changed.
     #[must_use]
     pub fn hold(path: &Path) -> BareDir {
         let dir = open(path).inspect_err(|error| {
@@ -129,7 +128,7 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::openat(&tree, name, how, Mode::empty())?.into())
 }
 
-/// Makes a directory immutable; `false` if somebody else did.
+/// Makes a directory immutable; `false` if another process did.
 fn protect(dir: &File) -> io::Result<bool> {
     let flags = ioctl_getflags(dir)?;
     if flags.contains(IFlags::IMMUTABLE) {

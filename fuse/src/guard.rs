@@ -3,14 +3,16 @@
 //! The daemon opens and maps files in its own mount. When it is killed, one of its threads may wait
 //! for an answer from another. Its last thread also closes those files, and waits for that. The
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
-//! hang for ever. A small process, the guard, therefore watches the daemon and aborts the connection.
+//! hang for ever. A small process, the guard, therefore watches the daemon and aborts the
+//! connection.
 //!
-//! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex before
-//! it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A parent-death
-//! signal or a pidfd would come after those steps, and so never.
+//! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
+//! before it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A
+//! parent-death signal or a pidfd would come after those steps, and so never.
 //!
-//! The guard opens the connection's `abort` file at the start, because the kernel reuses the numbers
-//! of connections. It also releases the directory below the mount ([`BareDir`](crate::BareDir)).
+//! The guard opens the connection's `abort` file at the start, because the kernel reuses the
+//! numbers of connections. It also releases the directory below the mount
+//! ([`BareDir`](crate::BareDir)).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -44,7 +46,8 @@ impl Guard {
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => {
-                // SAFETY: we are the only thread of a new process, and `abort` is never closed in it.
+                // SAFETY: we are the only thread of a new process, and `abort` is never closed in
+                // it.
                 unsafe { watch(life, abort.as_raw_fd(), bare) }
             }
             pid => Ok(Guard { pid, abort }),
@@ -66,8 +69,8 @@ impl Drop for Guard {
     }
 }
 
-/// Aborts a connection: all its requests fail, and its mount answers `ENOTCONN` from now on. It must be known to be there: numbers
-/// are used again.
+/// Aborts a connection: all its requests fail, and its mount answers `ENOTCONN` from now on. It
+/// must be known to be there: numbers are used again.
 ///
 /// # Errors
 /// When the kernel does not let us.

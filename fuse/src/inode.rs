@@ -1,8 +1,10 @@
-//! The table of inodes: which number the kernel knows a file by, which names it has, and how it is served.
+//! The table of inodes: which number the kernel knows a file by, which names it has, and how it is
+//! served.
 //!
-//! A file's number is that of its backing file where this is free, so that it is the same in a listing, after the
-//! kernel forgot the file, and after a restart. Otherwise (the backing number was used again while the kernel still
-//! holds the file that had it before; a file of another device) it is one that is never used twice.
+//! A file's number is that of its backing file where this is free, so that it is the same in a
+//! listing, after the kernel forgot the file, and after a restart. Otherwise (the backing number
+//! was used again while the kernel still holds the file that had it before; a file of another
+//! device) it is one that is never used twice.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -31,7 +33,7 @@ pub(crate) struct Node {
     names: RwLock<Names>,
     lookups: AtomicU64,
     pub(crate) is_virtual: bool,
-    /// Whoever has it open gets an I/O error for everything that the kernel asks us.
+    /// Every request of the kernel about the file is answered with an I/O error.
     pub(crate) is_cut_off: AtomicBool,
     pub(crate) open: Mutex<OpenState>,
 }
@@ -46,7 +48,7 @@ struct Names {
     is_gone: bool,
 }
 
-/// What the open handles of an inode share (INV-FUSE-1).
+/// The state that the open handles of an inode share (INV-FUSE-1).
 #[derive(Debug, Default)]
 pub(crate) struct OpenState {
     pub(crate) handle_count: u32,
@@ -215,7 +217,8 @@ impl Inodes {
         }
     }
 
-    /// Forgets which backing file a node stood for: its last name is gone, and the number may be used again.
+    /// Forgets which backing file a node stood for: its last name is gone, and the number may be
+    /// used again.
     pub(crate) fn orphan(&self, key: BackingKey) {
         let mut t = self.tables.write();
         if let Some(node) = t.of_backing(key) {
@@ -224,7 +227,8 @@ impl Inodes {
         }
     }
 
-    /// Learns that a file has lost one of several names; `is_same` tells whether another still leads to it.
+    /// Learns that a file has lost one of several names; `is_same` tells whether another still
+    /// leads to it.
     pub(crate) fn lost_name(&self, key: BackingKey, path: &Path, is_same: impl Fn(&Path) -> bool) {
         let Some(node) = self.find_backing(key) else {
             return;
@@ -244,7 +248,7 @@ impl Inodes {
         names.is_gone = true;
     }
 
-    /// Gives a file another path, and what is below it if it is a directory.
+    /// Gives a file another path. The contents of a directory move with it.
     pub(crate) fn renamed(&self, moved: &Moved, from: &Path, to: &Path) {
         self.on_moved(moved, from, |node| node.moved(from, to));
     }
@@ -265,7 +269,7 @@ impl Inodes {
             }
             return;
         }
-        // What a virtual file is depends on its path, which the kernel looks up each time.
+        // The meaning of a virtual file depends on its path, which the kernel looks up each time.
         for node in self.tables.read().by_ino.values() {
             if !node.is_virtual && node.names.read().is_below(from) {
                 act(node);

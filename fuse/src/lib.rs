@@ -1,21 +1,23 @@
 //! `fuse`: turns kernel requests on a mirrored directory into calls on a [`Volume`].
 //!
-//! The mount shows a backing directory. This crate knows inodes, names, handles and the kernel's rules of
-//! passthrough; what a file means (a database, its WAL, an ordinary file) is the [`Volume`]'s business.
+//! The mount shows a backing directory. This crate knows inodes, names, handles and the kernel's
+//! rules of passthrough. The [`Volume`] knows whether a file is a database, its WAL or an ordinary
+//! file.
 //!
 //! ```text
-//! app -> kernel -> [fuser threads] -> MirrorFs --Op--> Volume (may refuse, may act before and after)
+//! app -> kernel -> [fuser threads] -> MirrorFs --Op--> Volume (may refuse, or act)
 //!          |                              \-> backing file (read, write, truncate, ...)
 //!          \-> backing file directly, where the Volume chose passthrough
 //! ```
 //!
-//! What holds:
-//! - All opens of an inode are served one way ([`Serve`]) until its last handle is gone (INV-FUSE-1); the kernel
-//!   answers EIO otherwise.
-//! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`] asks for them. Then the
-//!   volume learns of a lock before it is granted ([`Volume::before_lock`]) and after it has ended ([`Volume::unlocked`]).
-//! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]; whoever changes the backing
-//!   directory otherwise than through the mount must say so through [`Invalidator`].
+//! Invariants:
+//! - All opens of an inode are served one way ([`Serve`]) until its last handle is gone
+//!   (INV-FUSE-1); the kernel answers EIO otherwise.
+//! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`]
+//!   asks for them. Then the volume learns of a lock before it is granted ([`Volume::before_lock`])
+//!   and after it has ended ([`Volume::unlocked`]).
+//! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]. Code
+//!   that changes the backing directory directly must report that through [`Invalidator`].
 
 mod attr;
 mod bare_dir;

@@ -1,14 +1,15 @@
-//! Which bytes of which files are locked, by whom, and who waits: POSIX record locks, without I/O.
+//! POSIX record locks, without I/O: the locked bytes of each file, their owners, and the waiters.
 //!
-//! An owner is what the kernel sends as one: a process (its descriptors) for `F_SETLK`, an open file description for
-//! `F_OFD_SETLK`. What holds:
-//! - The locks of one owner on a file do not overlap, whatever handles they were taken through. A new one takes the place
-//!   of what it covers, and becomes one with its neighbours of the same kind.
+//! The kernel names the owner: a process (its descriptors) for `F_SETLK`, an open file description
+//! for `F_OFD_SETLK`. Invariants:
+//! - The locks of one owner on a file do not overlap, even if they came through different handles.
+//!   A new one replaces the locks that it covers, and merges with its neighbours of the same kind.
 //! - Exclusive locks overlap no lock of another owner.
-//! - Nobody waits who could be granted what he waits for. Who comes while others wait may be granted a lock before them,
-//!   as in the kernel.
-//! - INV-FUSE-2: who asked to hear of the end of a lock (`is_reported`) does, in whatever way it ends.
-//! - A wait that would close a circle of owners who wait for each other is refused. (The kernel does so for processes only.)
+//! - A request waits only while it cannot be granted. A new request may overtake waiting ones, as
+//!   in the kernel.
+//! - INV-FUSE-2: the end of a lock with `is_reported` is reported, however it ends.
+//! - A wait that would close a cycle of owners that wait for each other is refused. (The kernel
+//!   does so for processes only.)
 
 use std::collections::HashMap;
 
@@ -18,7 +19,7 @@ use crate::volume::{LockHolder, LockKind, LockRange};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) owner: u64,
-    /// Handle through which the owner has locked last: what the kernel forgets to unlock goes with it.
+    /// The handle of the owner's last lock. Its release ends the locks that the kernel leaves.
     pub(crate) handle: u64,
     pub(crate) range: LockRange,
     pub(crate) kind: LockKind,
@@ -27,16 +28,16 @@ pub(crate) struct Lock {
     pub(crate) is_reported: bool,
 }
 
-/// What a change has brought about, to be told once the table is free again.
+/// The results of a change. The caller acts on them after it has unlocked the table.
 #[derive(Debug)]
 pub(crate) struct Effects<W> {
-    /// Who has waited for a lock, and has it now.
+    /// The waiters that have their lock now.
     pub(crate) granted: Vec<W>,
-    /// What ended of locks whose end is reported.
+    /// The ranges that were unlocked, of locks whose end is reported.
     pub(crate) ended: Vec<LockRange>,
 }
 
-/// The locks of all files of a mount; `W` is whatever the caller needs to answer someone who waits.
+/// The locks of all files of a mount. The caller uses `W` to answer a waiter.
 #[derive(Debug)]
 pub(crate) struct LockTable<W> {
     /// By inode. A file whose locks are all gone keeps its place until a handle of it is released.
@@ -71,7 +72,8 @@ impl<W> LockTable<W> {
         Some(effects)
     }
 
-    /// Queues a request that `try_lock` has just refused; gives the waiter back if the wait would never end.
+    /// Queues a request that `try_lock` has just refused; gives the waiter back if the wait would
+    /// never end.
     pub(crate) fn wait(&mut self, file: u64, lock: Lock, waiter: W) -> Result<(), W> {
         if self.closes_circle(file, &lock) {
             return Err(waiter);
@@ -90,7 +92,7 @@ impl<W> LockTable<W> {
         effects
     }
 
-    /// Ends the locks of the owners who locked last through a handle that is gone.
+    /// Ends the locks of the owners that locked last through a handle that is gone.
     pub(crate) fn release(&mut self, file: u64, handle: u64) -> Effects<W> {
         let mut effects = Effects::default();
         let Some(held) = self.held.get_mut(&file) else {
@@ -109,7 +111,7 @@ impl<W> LockTable<W> {
         effects
     }
 
-    /// Takes those out of the queue who are to wait no more, with what they wanted.
+    /// Removes the chosen waiters from the queue, and returns them with their requests.
     pub(crate) fn give_up(&mut self, ends: impl Fn(&W) -> bool) -> Vec<(W, Lock)> {
         self.waiting
             .extract_if(.., |waiting| ends(&waiting.waiter))
@@ -121,7 +123,7 @@ impl<W> LockTable<W> {
         self.waiting.iter().map(|waiting| &waiting.waiter)
     }
 
-    /// Returns who has or wants a lock of any byte of a range.
+    /// Returns the holders and waiters of all locks that overlap a range.
     pub(crate) fn holders(&self, file: u64, range: LockRange) -> Vec<LockHolder> {
         let held = self.held.get(&file).into_iter().flatten();
         let wanted = self.waiting.iter().filter(|waiting| waiting.file == file);
@@ -157,12 +159,12 @@ impl<W> LockTable<W> {
             }
             effects.granted.push(self.waiting.remove(at).waiter);
             put(self.held.entry(file).or_default(), lock, &mut effects.ended);
-            // It may have taken the place of a stronger one, for which someone before it waits.
+            // The lock may have replaced a stronger one that blocked an earlier waiter.
             at = 0;
         }
     }
 
-    /// Returns whether those who stand in the way of a lock wait, by whatever way round, for its owner.
+    /// Returns whether the owners that block a lock wait for its owner, directly or indirectly.
     fn closes_circle(&self, file: u64, wanted: &Lock) -> bool {
         let mut seen = Vec::new();
         let mut next: Vec<u64> = self
@@ -209,7 +211,7 @@ impl<W> Default for Effects<W> {
 /// Adds a lock that conflicts with none.
 fn put(held: &mut Vec<Lock>, mut lock: Lock, ended: &mut Vec<LockRange>) {
     if lock.is_reported {
-        // What it covers goes on.
+        // The covered bytes stay locked, so no end is reported.
         carve(held, lock.owner, lock.range, &mut Vec::new());
     } else {
         carve(held, lock.owner, lock.range, ended);

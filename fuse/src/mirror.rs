@@ -53,7 +53,7 @@ pub(crate) struct MirrorFs<V: Volume> {
     shared: Arc<Shared<V>>,
 }
 
-/// What session threads and the threads of blocking opens share.
+/// The state that session threads and the threads of blocking opens share.
 pub(crate) struct Shared<V: Volume> {
     volume: Arc<V>,
     root: Arc<OwnedFd>,
@@ -177,8 +177,8 @@ impl<V: Volume> Shared<V> {
         }
     }
 
-    /// Returns a name by which a file can be reached. `ESTALE` if another file has taken it, which makes the kernel look
-    /// the name up anew and try once more; `ENOENT` if none has.
+    /// Returns a name by which a file can be reached. `ESTALE` if another file has taken it, which
+    /// makes the kernel look the name up again and retry; `ENOENT` if none has.
     fn reach(&self, node: &Node) -> Res<PathBuf> {
         if let Some(path) = node.live_path() {
             return Ok(path);
@@ -217,7 +217,8 @@ impl<V: Volume> Shared<V> {
         }
     }
 
-    /// Does what may wait for other nodes: on this thread if enough are left that serve the mount, else on one of its own.
+    /// Does what may wait for other nodes: on this thread if enough are left that serve the mount,
+    /// else on one of its own.
     fn do_waiting(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let (take, give) = (Ordering::Acquire, Ordering::Release);
         let is_spare = self

@@ -29,9 +29,10 @@ pub struct MountOptions {
     pub passthrough: bool,
     /// Session threads, 2 or more.
     pub threads: usize,
-    /// Whether this process serves file locks, so that the volume is asked before one is granted. Each lock, each unlock and
-    /// each close is a request then: SQLite has about 0.6 of the rate of SELECTs that it has with the kernel's locks, and 0.3 to
-    /// 0.5 of the inserts (WAL, one connection, two busy cores).
+    /// Whether this process serves file locks, so that the volume is asked before one is granted.
+    /// Each lock, each unlock and each close is a request then: SQLite has about 0.6 of the rate of
+    /// SELECTs that it has with the kernel's locks, and 0.3 to 0.5 of the inserts (WAL, one
+    /// connection, two busy cores).
     pub user_space_locks: bool,
 }
 
@@ -47,7 +48,7 @@ pub struct Mounted {
 /// Mounts `options.backing` at `options.mount_point` on behalf of a volume.
 ///
 /// # Errors
-/// Whatever the kernel or the mount helper says, with the mount point named.
+/// The error of the kernel or of the mount helper, with the mount point.
 pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mounted> {
     let thread_count = options.threads.max(2);
     let fs = MirrorFs::new(volume.clone(), options, thread_count)?;
@@ -59,8 +60,8 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
         MountOption::Subtype("litefs".into()),
     ];
     if options.allow_other {
-        // Where only the daemon's own user gets in, the backing files say what it may: the kernel would only ask for
-        // the attributes of directories again after each change.
+        // Where only the daemon's own user gets in, the backing files say what it may: the kernel
+        // would only ask for the attributes of directories again after each change.
         config.mount_options.push(MountOption::DefaultPermissions);
     }
     config.acl = if options.allow_other {
@@ -93,8 +94,8 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
     })
 }
 
-/// Finds out whether the kernel serves files of a directory by itself, as it agreed to. It agrees
-/// whoever asks, and refuses each file: without CAP_SYS_ADMIN, or on a file system that is stacked
+/// Finds out whether the kernel serves files of a directory by itself, as it agreed to. The kernel
+/// always agrees, but refuses each file without CAP_SYS_ADMIN, or on a file system that is stacked
 /// on another (`fuse_backing_open` in fs/fuse/passthrough.c).
 fn try_passthrough(device: &impl AsFd, dir: &Path) -> io::Result<()> {
     let Ok(scratch) = scratch_file(dir) else {
@@ -139,11 +140,11 @@ impl Mounted {
         self.passthrough
     }
 
-    /// Unmounts; a mount that is still in use is detached, so that it goes with its last user. Returns whether nobody
-    /// uses it.
+    /// Unmounts; a mount that is still in use is detached, so that it goes with its last user.
+    /// Returns whether it was unused.
     ///
-    /// Without `may_detach` it stays if it is in use, and is dead once this process ends: whoever uses it then finds no
-    /// bare directory in its place.
+    /// Without `may_detach` it stays if it is in use, and is dead once this process ends. Programs
+    /// then find no bare directory in its place.
     ///
     /// # Errors
     /// When the kernel refuses even to detach it.
@@ -186,7 +187,7 @@ impl Mounted {
                     return fusermount("-uz", &self.mount_point).map(|()| false);
                 }
             }
-            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {} // someone else unmounted it
+            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {} // another process unmounted it
             Err(e) => return Err(e),
         }
         drop(session);
@@ -218,7 +219,7 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     }))
 }
 
-/// Returns whether the mount of a killed daemon stands at a path: whatever is asked there fails.
+/// Returns whether the mount of a killed daemon stands at a path. Every request fails there.
 ///
 /// # Errors
 /// When a live file system is mounted there, or the mount table cannot be read.

@@ -1,4 +1,5 @@
-//! Tells the kernel to forget what it has cached, after the backing directory changed behind its back.
+//! Tells the kernel to forget what it has cached, after the backing directory changed behind its
+//! back.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -15,7 +16,8 @@ use crate::mirror::locks::Locks;
 use crate::mirror::sys::stat_at;
 use crate::volume::{LockHolder, LockRange};
 
-/// Handle for invalidations by path. Never use it on a session thread: the kernel may wait there for us.
+/// Handle for invalidations by path. Never use it on a session thread: the kernel may wait there
+/// for us.
 #[derive(Clone)]
 pub struct Invalidator {
     pub(crate) inodes: Arc<Inodes>,
@@ -24,7 +26,7 @@ pub struct Invalidator {
     pub(crate) notifier: Arc<RwLock<Option<Notifier>>>,
 }
 
-/// A file that the kernel knows, whatever its name is by now.
+/// A file that the kernel knows, even after a rename or a removal.
 #[derive(Debug, Clone)]
 pub struct KnownFile {
     node: Arc<Node>,
@@ -93,10 +95,11 @@ impl Invalidator {
         }
     }
 
-    /// Forgets cached bytes, and makes it known that the file has `len` bytes now, of which `last` is the last.
+    /// Forgets cached bytes, and makes it known that the file has `len` bytes now, of which `last`
+    /// is the last.
     ///
-    /// To forget the attributes alone would not do for a reader: the answer to a question that it asked before is
-    /// dropped then, and the kernel goes by the old length instead of asking again.
+    /// To forget the attributes alone would not do for a reader: the answer to a question that it
+    /// asked before is dropped then, and the kernel goes by the old length instead of asking again.
     pub fn grown(&self, path: &Path, len: u64, last: u8) {
         if let (Some(ino), Some(end)) = (self.find(path), len.checked_sub(1)) {
             self.send(|n| n.inval_inode(INodeNo(ino), 0, 0));
@@ -118,7 +121,7 @@ impl Invalidator {
         self.inodes.find_backing(attr::key(&st)).map(|n| n.ino)
     }
 
-    /// Returns how many handles are open on the file behind a path, whoever has them.
+    /// Returns how many handles are open on the file behind a path, in all processes.
     #[must_use]
     pub fn handle_count(&self, path: &Path) -> u32 {
         let Ok(st) = stat_at(self.root.as_raw_fd(), path) else {
@@ -140,7 +143,8 @@ impl Invalidator {
             .map_or(0, |node| node.open.lock().write_only_count)
     }
 
-    /// Returns whether the file behind a path is open, and the kernel serves it from the backing directory.
+    /// Returns whether the file behind a path is open, and the kernel serves it from the backing
+    /// directory.
     #[must_use]
     pub fn is_passed_through(&self, path: &Path) -> bool {
         let Ok(st) = stat_at(self.root.as_raw_fd(), path) else {
@@ -154,8 +158,8 @@ impl Invalidator {
             })
     }
 
-    /// Returns who has, or waits for, a lock of any byte of a range, where locks are served in user space. This process is
-    /// among them, with what it has locked through the mount.
+    /// Returns the holders and waiters of all locks that overlap a range, where locks are served in
+    /// user space. This process's own locks in the mount are included.
     #[must_use]
     pub fn lock_holders(&self, path: &Path, range: LockRange) -> Vec<LockHolder> {
         let ino = self.find(path).or_else(|| self.inodes.find_virtual(path));
@@ -173,7 +177,8 @@ impl Invalidator {
         })
     }
 
-    /// Learns that the file behind a path is about to be removed or replaced other than through the mount.
+    /// Learns that the file behind a path is about to be removed or replaced other than through the
+    /// mount.
     pub fn forget_file(&self, path: &Path) {
         if let Ok(st) = stat_at(self.root.as_raw_fd(), path) {
             self.inodes.orphan(attr::key(&st));

@@ -1,7 +1,8 @@
 //! Whether a signal waits for a thread that waits for us.
 //!
-//! The kernel tells a daemon by `FUSE_INTERRUPT`, which fuser answers for all file systems: not implemented. From then on a
-//! thread that waits for an answer handles no signal before it has it, not even `SIGKILL`. So we look for ourselves.
+//! The kernel tells a daemon by `FUSE_INTERRUPT`, which fuser answers for all file systems: not
+//! implemented. From then on a thread that waits for an answer handles no signal before it has it,
+//! not even `SIGKILL`. So we look for ourselves.
 
 /// Returns whether a signal is pending that a thread would handle if its system call ended now.
 pub(crate) fn is_interrupted(thread: u32) -> bool {
@@ -9,8 +10,9 @@ pub(crate) fn is_interrupted(thread: u32) -> bool {
         .is_ok_and(|status| has_signal(&status))
 }
 
-/// An answer of `EINTR` to a thread without a signal would reach the program as an errno that does not exist. So a signal
-/// to the whole process counts for its first thread only, which is the one that the kernel wakes for it.
+/// An answer of `EINTR` to a thread without a signal would reach the program as an errno that does
+/// not exist. So a signal to the whole process counts for its first thread only, which is the one
+/// that the kernel wakes for it.
 fn has_signal(status: &str) -> bool {
     let field = |name: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(name))?;

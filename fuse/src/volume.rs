@@ -1,4 +1,4 @@
-//! The port: what a file system must know about its files that the kernel cannot.
+//! The port through which the mount asks its owner about the meaning of files.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -12,7 +12,8 @@ use crate::notify::Invalidator;
 /// How the reads and writes of an inode are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serve {
-    /// By the kernel, straight from the backing file; falls back to `Cached` where the kernel refuses.
+    /// By the kernel, straight from the backing file; falls back to `Cached` where the kernel
+    /// refuses.
     Passthrough,
     /// By this process, through the kernel's page cache (writes go through, reads are kept).
     Cached,
@@ -20,7 +21,7 @@ pub enum Serve {
     Direct,
 }
 
-/// Who asked.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller {
     /// User id of the process.
@@ -42,11 +43,11 @@ pub struct OpenRequest<'a> {
     pub create: bool,
     /// The flags of open(2), as far as the kernel passes them on.
     pub flags: i32,
-    /// Who asked.
+    /// The sender of a request.
     pub caller: Caller,
 }
 
-/// What a [`Volume`] answers to an open.
+/// The answer of a [`Volume`] to an open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenAnswer {
     /// How to serve the inode, if this is its first handle.
@@ -131,11 +132,12 @@ pub enum Flow {
 /// A file without bytes on disk.
 #[derive(Debug, Clone)]
 pub struct VirtualFile {
-    /// What a reader gets.
+    /// The contents.
     pub data: Vec<u8>,
     /// Time of the last change.
     pub mtime: SystemTime,
-    /// Whether it may be opened for writing, as who locks it must; what is written to it is refused.
+    /// Whether it may be opened for writing, which an exclusive lock needs. Writes are still
+    /// refused.
     pub is_lock: bool,
 }
 
@@ -167,7 +169,7 @@ impl LockRange {
     }
 }
 
-/// What others may do with locked bytes.
+/// The kind of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockKind {
     /// `F_RDLCK`: others may have shared locks too.
@@ -181,24 +183,25 @@ pub enum LockKind {
 pub struct LockRequest {
     /// The bytes.
     pub range: LockRange,
-    /// What others may do with them.
+    /// Shared or exclusive.
     pub kind: LockKind,
-    /// Who is to have the lock: a number for a process or, with `F_OFD_SETLK`, for an open file description.
+    /// The owner of the lock: a number for a process or, with `F_OFD_SETLK`, for an open file
+    /// description.
     pub owner: u64,
     /// Process id; zero where the kernel does not say.
     pub pid: u32,
     /// Whether the program waits until the lock is free.
     pub is_blocking: bool,
-    /// Who asked; its `pid` is the thread's.
+    /// The sender of the request; its `pid` is the thread's.
     pub caller: Caller,
 }
 
-/// Someone who has a lock or waits for one.
+/// An owner that has a lock or waits for one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockHolder {
     /// The bytes.
     pub range: LockRange,
-    /// What others may do with them.
+    /// Shared or exclusive.
     pub kind: LockKind,
     /// As in [`LockRequest`].
     pub owner: u64,
@@ -208,10 +211,11 @@ pub struct LockHolder {
     pub is_waiting: bool,
 }
 
-/// What the mount asks of its owner.
+/// The calls from the mount to its owner.
 ///
-/// `before` may refuse an operation by an errno and may block for as long as the operation may take; it runs on a
-/// session thread (see `may_wait`), so it must not touch the mount. `open` may touch the mount if `open_may_block` said so.
+/// `before` may refuse an operation by an errno and may block for as long as the operation may
+/// take; it runs on a session thread (see `may_wait`), so it must not touch the mount. `open` may
+/// touch the mount if `open_may_block` said so.
 pub trait Volume: Send + Sync + 'static {
     /// Returns a virtual file's content, if the path names one.
     fn virtual_file(&self, path: &Path) -> Option<VirtualFile>;
@@ -233,11 +237,13 @@ pub trait Volume: Send + Sync + 'static {
     /// Returns the names of virtual files to list in a directory.
     fn virtual_names(&self, dir: &Path) -> Vec<OsString>;
 
-    /// Returns whether `open` of this path may take long or use the mount, so that it needs a thread of its own.
+    /// Returns whether `open` of this path may take long or use the mount, so that it needs a
+    /// thread of its own.
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool;
 
-    /// Returns whether a file is only to be made by the request that makes it, and opened by one of its own, so that
-    /// `open_may_block` counts: the kernel keeps the directory locked while a file is made. O_EXCL is not asked about.
+    /// Returns whether a file is only to be made by the request that makes it, and opened by one of
+    /// its own, so that `open_may_block` counts: the kernel keeps the directory locked while a file
+    /// is made. O_EXCL is not asked about.
     fn opens_once_made(&self, _request: &OpenRequest<'_>) -> bool {
         false
     }
@@ -245,22 +251,22 @@ pub trait Volume: Send + Sync + 'static {
     /// Decides how to serve a file, or refuses.
     ///
     /// # Errors
-    /// Whatever errno the caller is to see.
+    /// The errno for the program.
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno>;
 
     /// Says whether a program may open a virtual file, which it may take for an ordinary one.
     ///
     /// # Errors
-    /// Whatever errno the caller is to see.
+    /// The errno for the program.
     fn may_open_virtual(&self, _request: &OpenRequest<'_>) -> Result<(), Errno> {
         Ok(())
     }
 
-    /// Learns that a virtual file that is a lock is opened; `open_may_block` is asked about it before. Returns a mark that comes
-    /// back with the release of the handle, if it is not 0.
+    /// Learns that a virtual file that is a lock is opened; `open_may_block` is asked about it
+    /// before. Returns a mark that comes back with the release of the handle, if it is not 0.
     ///
     /// # Errors
-    /// Whatever errno the caller is to see.
+    /// The errno for the program.
     fn open_lock(&self, _request: &OpenRequest<'_>) -> Result<u8, Errno> {
         Ok(0)
     }
@@ -268,8 +274,9 @@ pub trait Volume: Send + Sync + 'static {
     /// Learns that a handle is gone, or never came to be.
     fn released(&self, path: &Path, writable: bool, mark: u8);
 
-    /// Returns whether [`before`](Volume::before) may wait for other nodes when a file is written, cut, synced or removed: a thread
-    /// of its own does it then, if too few would be left to serve the mount.
+    /// Returns whether [`before`](Volume::before) may wait for other nodes when a file is written,
+    /// cut, synced or removed: a thread of its own does it then, if too few would be left to serve
+    /// the mount.
     fn may_wait(&self, _path: &Path) -> bool {
         false
     }
@@ -277,40 +284,43 @@ pub trait Volume: Send + Sync + 'static {
     /// Learns what is about to happen.
     ///
     /// # Errors
-    /// Whatever errno the caller is to see; the operation does not happen.
+    /// The errno for the program. The operation does not happen.
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno>;
 
-    /// Learns that what `before` allowed was not done, or not all of it. Returns what the caller is to see instead of why.
+    /// Learns that an allowed operation failed, or was done only in part. May return another errno
+    /// for the program.
     fn failed(&self, _op: &Op<'_>) -> Option<Errno> {
         None
     }
 
     /// Returns whether [`before_lock`](Volume::before_lock) is to be asked about a lock. Only with
-    /// [`MountOptions::user_space_locks`](crate::MountOptions), and then for each request for a lock: it must be quick, and
-    /// must not use the mount.
+    /// [`MountOptions::user_space_locks`](crate::MountOptions), and then for each request for a
+    /// lock: it must be quick, and must not use the mount.
     fn lock_may_wait(&self, _path: &Path, _request: &LockRequest) -> bool {
         false
     }
 
-    /// Learns that someone wants a lock, before it is looked at whether others have it. It may wait for other nodes and use
-    /// the mount, its locks too; the program cannot be killed meanwhile, so each wait needs a bound.
+    /// Learns that a program wants a lock, before the check for conflicts. It may wait for other
+    /// nodes and use the mount, its locks too. The program cannot be killed meanwhile, so each wait
+    /// needs a bound.
     ///
     /// # Errors
-    /// Whatever errno the caller is to see; he does not get the lock.
+    /// The errno for the program, which does not get the lock.
     fn before_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
         Ok(())
     }
 
-    /// Learns that someone no longer has a lock that `before_lock` allowed, in whatever way it ended, or did not get it after
-    /// all. Someone else may have it by now: [`Invalidator::lock_holders`](crate::Invalidator::lock_holders) tells. It may do
-    /// what `before_lock` may; the program that unlocks waits for it.
+    /// Learns that a lock that `before_lock` allowed has ended, or was not granted. Another owner
+    /// may have it by now: [`Invalidator::lock_holders`](crate::Invalidator::lock_holders) tells.
+    /// It may do what `before_lock` may; the program that unlocks waits for it.
     fn unlocked(&self, _path: &Path, _range: LockRange) {}
 
     /// Learns that the kernel refuses passthrough for some file of the backing directory.
     fn passthrough_refused(&self) {}
 
-    /// Learns that the mount is there, and whether the kernel agreed to passthrough. No request is served before this returns (INV-FUSE-3): what is
-    /// changed behind the kernel's back for the first of them has to be made known by `invalidator` already. Do not use the mount here.
+    /// Learns that the mount is there, and whether the kernel agreed to passthrough. No request is
+    /// served before this returns (INV-FUSE-3), because even the first request may need
+    /// `invalidator`. Do not use the mount here.
     fn mounted(&self, _invalidator: Invalidator, _passthrough: bool) {}
 
     /// Learns what has happened.

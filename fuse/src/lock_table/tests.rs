@@ -17,11 +17,11 @@ enum Step {
     Release(u64),
 }
 
-/// What is right by definition: for each byte, who has it and how.
+/// The model: the owners of each byte, with the kinds of their locks.
 #[derive(Default)]
 struct Model {
     bytes: BTreeMap<(u64, u64), LockKind>,
-    /// Who waits, in order, each with a number.
+    /// The waiters in order, each with a number.
     waiting: Vec<(usize, Lock)>,
 }
 
@@ -255,7 +255,7 @@ fn a_circle_of_owners_is_refused_across_files() {
     assert_eq!(table.wait(1, lock(0, 0, exclusive), "first"), Ok(()));
     assert_eq!(table.wait(2, lock(1, 0, exclusive), "second"), Ok(()));
     assert_eq!(table.wait(0, lock(2, 0, exclusive), "last"), Err("last"));
-    // Who is not in it may wait for them.
+    // An owner outside the cycle may wait for them.
     assert_eq!(table.wait(0, lock(3, 0, exclusive), "other"), Ok(()));
     let granted = table.unlock(2, 2, LockRange::ALL).granted;
     assert_eq!(granted, ["second"]);
@@ -282,7 +282,8 @@ fn a_handle_takes_only_what_was_locked_through_it() {
         ..lock(7, byte, LockKind::Exclusive)
     };
     table.try_lock(FILE, through(1, 0)).unwrap();
-    // The process closes the first handle, which ends its locks, and locks through another; only then the first is released.
+    // The process closes the first handle, which ends its locks, and locks through another; only
+    // then the first is released.
     table.unlock(FILE, 7, LockRange::ALL);
     table.try_lock(FILE, through(2, 0)).unwrap();
     table.release(FILE, 1);

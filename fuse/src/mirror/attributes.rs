@@ -34,7 +34,8 @@ impl<V: Volume> Shared<V> {
         if c.mode.is_some() || c.uid.is_some() || c.gid.is_some() {
             let (uid, gid) = (c.uid.unwrap_or(u32::MAX), c.gid.unwrap_or(u32::MAX));
             if uid != u32::MAX || gid != u32::MAX {
-                // SAFETY: the string is NUL-terminated and lives through the call, the descriptor is open.
+                // SAFETY: the string is NUL-terminated and lives through the call, the descriptor
+                // is open.
                 check(unsafe {
                     match &open {
                         Some(f) => libc::fchown(f.as_raw_fd(), uid, gid),
@@ -70,7 +71,8 @@ impl<V: Volume> Shared<V> {
         }
         if c.atime.is_some() || c.mtime.is_some() {
             let times = [timespec(c.atime), timespec(c.mtime)];
-            // SAFETY: the array has two elements, the string is NUL-terminated, both live through the call.
+            // SAFETY: the array has two elements, the string is NUL-terminated, both live through
+            // the call.
             check(unsafe {
                 match &open {
                     Some(f) => libc::futimens(f.as_raw_fd(), times.as_ptr()),
@@ -96,7 +98,7 @@ fn timespec(t: Option<TimeOrNow>) -> libc::timespec {
                 i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
                 i64::from(d.subsec_nanos()),
             ),
-            // What fuser makes of a time before 1970: both parts away from the epoch.
+            // For a time before 1970, fuser counts both parts backwards.
             Err(e) => (
                 -i64::try_from(e.duration().as_secs()).unwrap_or(i64::MAX),
                 i64::from(e.duration().subsec_nanos()),

@@ -140,8 +140,9 @@ impl<V: Volume> Shared<V> {
     }
 
     fn put_file(state: &mut OpenState, file: File, is_writable: bool) {
-        // A reader of pages asks for thousands in a row, and each would look at the clock.
-        // SAFETY: changes a flag of our own descriptor; refused to who does not own the file, and then nothing is lost.
+        // A reader asks for thousands of pages in a row, and each read would look at the clock.
+        // Only the file's owner may set this flag; a refusal is harmless.
+        // SAFETY: changes a flag of our own descriptor.
         let _ = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, libc::O_NOATIME) };
         state.file = Some(Arc::new(file));
         state.file_writable = is_writable;
@@ -158,7 +159,7 @@ impl<V: Volume> Shared<V> {
         let (want_write, is_write_only) = (request.writable, is_write_only(request.flags));
         let mut state = node.open.lock();
         if state.handle_count == 0 {
-            // Whatever an earlier life of the inode left behind is void.
+            // The state of earlier handles no longer applies.
             state.serve = None;
             state.backing = None;
         }
@@ -186,7 +187,8 @@ impl<V: Volume> Shared<V> {
         state.handle_count += 1;
         state.write_only_count += u32::from(is_write_only);
         let flags = match state.serve {
-            // The kernel lets a handle whose reads and writes come to us be beside those that it serves.
+            // The kernel lets a handle whose reads and writes come to us be beside those that it
+            // serves.
             Some(Serve::Passthrough) if wanted == Serve::Direct => FopenFlags::FOPEN_DIRECT_IO,
             Some(Serve::Passthrough) => FopenFlags::empty(),
             Some(Serve::Direct) => FopenFlags::FOPEN_DIRECT_IO,
@@ -199,7 +201,8 @@ impl<V: Volume> Shared<V> {
         Ok((flags, state.backing.clone()))
     }
 
-    /// Makes a handle that no other open file has: a number, and the mark of the volume in its lowest byte.
+    /// Makes a handle that no other open file has: a number, and the mark of the volume in its
+    /// lowest byte.
     pub(super) fn handle(&self, mark: u8) -> FileHandle {
         let number = self.handles_made.fetch_add(1, Ordering::Relaxed);
         FileHandle(number << 8 | u64::from(mark))

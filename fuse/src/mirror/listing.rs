@@ -16,8 +16,8 @@ const VIRTUAL_COOKIES: u64 = 0x7fff_ffff_0000_0000;
 impl<V: Volume> Shared<V> {
     /// Lists a directory from a cookie on, until `add` says that the reply is full.
     ///
-    /// The cookies are those of the backing directory, which stay right while names come and go, so that no handle
-    /// is needed. Virtual names come last, with cookies that no file system uses.
+    /// The cookies are those of the backing directory, which stay right while names come and go, so
+    /// that no handle is needed. Virtual names come last, with cookies that no file system uses.
     pub(super) fn list(
         &self,
         node: &Node,

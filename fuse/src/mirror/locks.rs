@@ -1,19 +1,21 @@
-//! File locks in user space: what the kernel asks about them, and who waits for an answer.
+//! File locks in user space: the kernel's requests, and the programs that wait for an answer.
 //!
-//! What the kernel (6.18) sends, with `FUSE_POSIX_LOCKS`:
+//! The kernel (6.18) sends these requests with `FUSE_POSIX_LOCKS`:
 //!
 //! | program | request | owner |
 //! |---|---|---|
 //! | `F_SETLK`, `F_SETLKW` | SETLK, SETLKW | the process's table of descriptors |
 //! | `F_OFD_SETLK`, `F_OFD_SETLKW` | the same | the open file description |
-//! | closes a descriptor, or ends | FLUSH | as for `F_SETLK`, whatever was locked |
-//! | has closed the last descriptor | RELEASE, later | none, whatever was locked |
+//! | closes a descriptor, or ends | FLUSH | as for `F_SETLK`, for all kinds of locks |
+//! | has closed the last descriptor | RELEASE, later | none, for all kinds of locks |
 //! | `flock` | nothing: it stays in the kernel | |
 //!
-//! So FLUSH ends the locks of a process, and RELEASE those of an open file description, which we know by the handle. RELEASE
-//! comes in the background: for a moment after `close` the lock is still there. Who cannot have that unlocks first.
+//! So FLUSH ends the locks of a process, and RELEASE those of an open file description, which we
+//! know by the handle. RELEASE comes in the background: for a moment after `close` the lock is
+//! still there. A program avoids that by unlocking first.
 //!
-//! Who waits for a lock holds no thread of ours. While someone does, one thread looks whether they have got a signal.
+//! A waiting program holds no thread of ours. While programs wait, one thread checks them for
+//! signals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,11 +32,11 @@ use crate::volume::{LockKind, LockRange, LockRequest, Volume};
 /// How long a signal may wait for a program that waits for a lock.
 const LOOK_FOR_SIGNALS: Duration = Duration::from_millis(10);
 
-/// The locks of a mount. Nothing is answered, and nobody asked, while its mutex is held.
+/// The locks of a mount. No reply is sent, and the volume is not called, under its mutex.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
     pub(crate) table: LockTable<Waiter>,
-    /// Whether a thread looks for signals of those who wait.
+    /// Whether a thread checks the waiters for signals.
     is_watched: bool,
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct Waiter {
     node: Arc<Node>,
 }
 
-/// What is asked for, of one handle.
+/// A lock request through one handle.
 pub(super) struct Asked {
     pub(super) handle: FileHandle,
     pub(super) request: LockRequest,
@@ -96,7 +98,7 @@ impl Asked {
 }
 
 impl<V: Volume> Shared<V> {
-    /// Says who would be in the way of a lock.
+    /// Replies with the lock that would block a request, if there is one.
     pub(super) fn test_lock(&self, ino: INodeNo, asked: &Asked, reply: ReplyLock) {
         let conflict = {
             let locks = self.locks.lock();
@@ -183,7 +185,7 @@ impl<V: Volume> Shared<V> {
         self.tell(node, effects, then);
     }
 
-    /// Answers those who have got a lock, tells the volume which ended, and then does the rest.
+    /// Answers the granted requests, tells the volume which locks ended, and then continues.
     fn tell(
         self: &Arc<Self>,
         node: Arc<Node>,
@@ -204,7 +206,7 @@ impl<V: Volume> Shared<V> {
         });
     }
 
-    /// Sees to it that those who wait can be interrupted.
+    /// Makes sure that a signal can interrupt the waiters.
     fn watch(self: &Arc<Self>, mut locks: MutexGuard<'_, Locks>) {
         if std::mem::replace(&mut locks.is_watched, true) {
             return;
@@ -221,7 +223,7 @@ impl<V: Volume> Shared<V> {
         });
     }
 
-    /// Returns the threads that wait for locks; nothing, and nobody looks any more, if there are none.
+    /// Returns the threads that wait for locks. If there are none, the check for signals ends.
     fn waiting_threads(&self) -> Option<Vec<u32>> {
         let mut locks = self.locks.lock();
         let threads: Vec<u32> = locks.table.waiters().map(|waiter| waiter.thread).collect();
@@ -229,7 +231,7 @@ impl<V: Volume> Shared<V> {
         locks.is_watched.then_some(threads)
     }
 
-    /// Lets those go without a lock who wait for one in vain.
+    /// Ends the waits of the chosen requests, without a lock.
     pub(super) fn interrupt(self: &Arc<Self>, is_meant: impl Fn(&Waiter) -> bool) {
         let gone = self.locks.lock().table.give_up(is_meant);
         for (Waiter { reply, node, .. }, lock) in gone {
@@ -238,7 +240,7 @@ impl<V: Volume> Shared<V> {
     }
 }
 
-/// What the volume has to know of a lock that it allowed, and that nobody got.
+/// Returns the report to the volume for a lock that it allowed, but that was not granted.
 fn not_granted(lock: &Lock) -> Effects<Waiter> {
     Effects {
         granted: Vec::new(),

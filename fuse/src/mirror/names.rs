@@ -101,7 +101,8 @@ impl<V: Volume> Shared<V> {
             self.made(&path)
         };
         if mode & libc::S_IFMT != libc::S_IFREG {
-            // A pipe, a socket or a device: nothing that the volume could read, and a pipe it would wait for.
+            // A pipe, a socket or a device: nothing that the volume could read, and a pipe it would
+            // wait for.
             return make();
         }
         self.with_before(&Op::Create { path: &path }, caller, make)

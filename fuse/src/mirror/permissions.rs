@@ -23,11 +23,11 @@ impl<V: Volume> Shared<V> {
         Ok(if is_shared { mode | 0o022 } else { mode })
     }
 
-    /// Gives a new file or directory to whoever asked for it, as a file system would.
+    /// Gives a new file or directory to the caller, as a file system would.
     pub(super) fn give(&self, path: &Path, mode: u32, caller: Caller, is_link: bool) -> Res<()> {
         let c = cstr(path)?;
         let root = self.root.as_raw_fd();
-        // What a directory with the setgid bit hands down is there already.
+        // The file has already inherited the group of a directory with the setgid bit.
         let parent = self.stat_path(path.parent().unwrap_or(Path::new("")))?;
         let inherits = parent.st_mode & libc::S_ISGID != 0;
         if self.is_root && (caller.uid, caller.gid) != (0, 0) {
@@ -52,7 +52,8 @@ impl<V: Volume> Shared<V> {
         Ok(())
     }
 
-    /// Checks an open where the kernel does not: what is open already may have been opened before the mode changed.
+    /// Checks an open where the kernel does not. The shared backing file may have been opened
+    /// before the mode changed.
     pub(super) fn check_access(
         &self,
         node: &Node,
@@ -82,7 +83,8 @@ impl<V: Volume> Shared<V> {
             return if refused { Err(Errno::EACCES) } else { Ok(()) };
         }
         let path = cstr(&node.path())?;
-        // Only the daemon's own user gets here, see `mount`; so what it may do is what the caller may.
+        // Only the daemon's own user gets here (see `mount`), so the caller has the daemon's
+        // rights.
         let flags = libc::AT_EACCESS | libc::AT_SYMLINK_NOFOLLOW;
         // SAFETY: the string is NUL-terminated and lives through the call.
         check(unsafe { libc::faccessat(self.root.as_raw_fd(), path.as_ptr(), mask.bits(), flags) })

@@ -449,7 +449,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     }
 
     fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        // Listing needs no handle. The kernel then stops asking, which spares two requests in each directory sync.
+        // Listing needs no handle. The kernel then stops asking, which spares two requests in each
+        // directory sync.
         reply.error(Errno::ENOSYS);
     }
 
@@ -605,7 +606,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let at = self.shared.node(ino).and_then(|node| {
             let file = node.open_file().ok_or(Errno::EBADF)?;
-            // SAFETY: the descriptor is open; its own offset is used by nobody.
+            // SAFETY: the descriptor is open, and no other code uses its offset.
             let at = unsafe { libc::lseek(file.as_raw_fd(), offset, whence) };
             if at < 0 { Err(last()) } else { Ok(at) }
         });

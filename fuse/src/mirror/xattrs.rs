@@ -33,7 +33,8 @@ impl<V: Volume> Shared<V> {
         let name = cstr(Path::new(name))?;
         // The kernel asks for capabilities at each first write after a look at the attributes.
         if let Some(file) = node.open_file() {
-            // SAFETY: the string is NUL-terminated, the buffer has this length, the descriptor is open.
+            // SAFETY: the string is NUL-terminated, the buffer has this length, the descriptor is
+            // open.
             return xattr_len(unsafe {
                 libc::fgetxattr(
                     file.as_raw_fd(),
@@ -69,7 +70,8 @@ impl<V: Volume> Shared<V> {
         check(unsafe { libc::lremovexattr(path.as_ptr(), name.as_ptr()) }).map(|_| ())
     }
 
-    /// Returns a path that reaches a node from anywhere, through our own descriptor of the backing directory.
+    /// Returns a path that reaches a node from anywhere, through our own descriptor of the backing
+    /// directory.
     fn xattr_path(&self, node: &Node) -> Res<CString> {
         if node.is_virtual {
             return Err(Errno::EOPNOTSUPP);

@@ -1,7 +1,8 @@
 //! "Database X has moved", from one publisher to many subscribers, coalesced.
 //!
-//! A subscriber holds a set of names, so it is bounded by the number of databases however slow it is;
-//! a name already in the set is not added twice. Names come out in the order they first went in.
+//! A subscriber holds a set of names, so it is bounded by the number of databases however slow it
+//! is; a name already in the set is not added twice. Names come out in the order they first went
+//! in.
 
 use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
@@ -104,12 +105,14 @@ impl Changes {
         state.order.drain(..).collect()
     }
 
-    /// Waits for names; `None` once the hub is gone and nothing is left. Losing the future loses no name.
+    /// Waits for names; `None` once the hub is gone and nothing is left. Losing the future loses no
+    /// name.
     pub async fn recv(&mut self) -> Option<Vec<DbName>> {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    /// Waits on this thread for names, for at most `timeout`; empty when it passed or the hub is gone.
+    /// Waits on this thread for names, for at most `timeout`; empty when it passed or the hub is
+    /// gone.
     #[must_use]
     pub fn recv_timeout(&mut self, timeout: Duration) -> Vec<DbName> {
         let mut state = self.0.state.lock();

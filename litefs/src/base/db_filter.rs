@@ -1,7 +1,7 @@
 //! Which databases a replica follows.
 //!
-//! Both sides match: the primary to send nothing else, the replica to notice if it does. The patterns come from a peer, so
-//! a match takes time in proportion to pattern times name, whatever they are.
+//! Both sides match: the primary to send nothing else, the replica to notice if it does. The
+//! patterns come from a peer, so a match takes time in proportion to pattern times name at most.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -12,8 +12,8 @@ use super::{DbName, MAX_DB_NAME_LEN};
 
 /// Pattern of database names: a path relative to the mount, at most [`MAX_DB_NAME_LEN`] bytes.
 ///
-/// `*` stands for any characters within one directory, `**` for any across directories, `?` for one character other
-/// than `/`. All else stands for itself.
+/// `*` stands for any characters within one directory, `**` for any across directories, `?` for one
+/// character other than `/`. All else stands for itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DbPattern(Arc<str>);
 

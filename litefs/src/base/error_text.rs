@@ -1,6 +1,6 @@
 //! Prints errors for the log.
 
-/// Prints an error with everything that caused it, and what to do where that is known.
+/// Prints an error with all its causes, and with the remedy if one is known.
 #[must_use]
 pub fn chain(e: &dyn std::error::Error) -> String {
     let mut text = e.to_string();

@@ -37,7 +37,7 @@ pub fn is_database(path: &Path) -> bool {
         .is_ok_and(|()| DbHeader::parse(&head).is_some())
 }
 
-/// Opens an ordinary file for reading. Whatever else may be at the path, a pipe for one, is not waited for.
+/// Opens an ordinary file for reading. It does not block on a pipe or a device.
 ///
 /// # Errors
 /// As `open`; `InvalidInput` for what is no ordinary file.

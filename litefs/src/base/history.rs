@@ -1,4 +1,5 @@
-//! Whether somebody may come for what the logs hold: a node without replicas need not keep it (adr/0007).
+//! Whether a replica may need the records in the logs. A node without replicas need not keep them
+//! (adr/0007).
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -15,7 +16,8 @@ pub struct History {
 }
 
 impl History {
-    /// Keeps history until `retention` after a replica was here, or for good; `seen_ms` is when the last one was.
+    /// Keeps history until `retention` after a replica was here, or for good; `seen_ms` is when the
+    /// last one was.
     #[must_use]
     pub fn new(retention: Option<Duration>, seen_ms: Option<i64>) -> History {
         History {
@@ -35,7 +37,7 @@ impl History {
         Some(self.seen_ms.load(Ordering::Relaxed)).filter(|ms| *ms > i64::MIN)
     }
 
-    /// Returns whether somebody may come for it.
+    /// Returns whether a replica may need the records.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         let Some(retention) = self.retention else {

@@ -1,4 +1,4 @@
-//! How far behind its primary a node is, and who that is.
+//! The replication lag of a node, and the name of its primary.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -6,10 +6,11 @@ use parking_lot::RwLock;
 
 use crate::base::clock;
 
-/// What `.lag` and `.primary` show.
+/// The values that `.lag` and `.primary` show.
 #[derive(Debug)]
 pub struct Lag {
-    /// Primary's clock when we last had everything, milliseconds since 1970; zero before the first time.
+    /// Primary's clock when we last had everything, milliseconds since 1970; zero before the first
+    /// time.
     level_ms: AtomicI64,
     /// Our clock then.
     level_here_ms: AtomicI64,
@@ -18,7 +19,7 @@ pub struct Lag {
     hostname: RwLock<Option<String>>,
 }
 
-/// What `.lag` says before the first synchronisation, as in LiteFS.
+/// The value of `.lag` before the first synchronisation, as in LiteFS.
 const UNKNOWN_MS: i64 = 2_147_483_647;
 
 impl Default for Lag {
@@ -43,7 +44,7 @@ impl Lag {
         }
     }
 
-    /// Learns who the primary is, or that nobody is known.
+    /// Sets the name of the primary; `None` if it is unknown.
     pub fn set_primary(&self, hostname: Option<String>) {
         *self.hostname.write() = hostname;
     }
@@ -62,7 +63,8 @@ impl Lag {
 
     /// Returns how old our state is at most, in milliseconds: zero on the primary.
     ///
-    /// Heartbeats come every second while nothing happens, so an idle replica that hears its primary is at zero.
+    /// Heartbeats come every second while nothing happens, so an idle replica that hears its
+    /// primary is at zero.
     #[must_use]
     pub fn ms(&self, is_primary: bool) -> i64 {
         self.known_ms(is_primary).unwrap_or(UNKNOWN_MS)
@@ -84,5 +86,6 @@ impl Lag {
     }
 }
 
-/// A level replica that heard its primary so recently is not behind: heartbeats come each second.
+/// A replica that has caught up and heard its primary so recently is not behind: heartbeats come
+/// each second.
 const HEARTBEAT_MS: i64 = 1500;

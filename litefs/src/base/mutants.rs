@@ -1,7 +1,8 @@
 //! Rules that can be switched off in a running node, to see that the chaos suite notices.
 //!
-//! Only a build with the feature `mutants` has the switch: the environment variable `LITEFS_MUTANTS`, names with commas between
-//! them. In every other build [`is_on`] is the constant `false`. docs/TESTING.md says what finds each, and how soon.
+//! Only a build with the feature `mutants` has the switch: the environment variable
+//! `LITEFS_MUTANTS`, names with commas between them. In every other build [`is_on`] is the constant
+//! `false`. docs/TESTING.md says what finds each, and how soon.
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,7 +11,8 @@ pub(crate) enum Mutant {
     SyncSkipped,
     /// The winner of an election asks no other node what it has (INV-ELECT-1).
     FenceSkipped,
-    /// What an older tenure sends is taken, and a tenure does not end with its lease (INV-ELECT-2).
+    /// Records of an older epoch are accepted, and an epoch does not end with its lease
+    /// (INV-ELECT-2).
     EpochIgnored,
     /// The proxy does not wait until this node has what its client saw.
     PositionIgnored,

@@ -48,11 +48,11 @@ pub enum Error {
     /// The disk refused.
     #[error("{step} {}", path.display())]
     Io {
-        /// What was being done.
+        /// The step that failed.
         step: Step,
         /// To which file or directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -93,7 +93,7 @@ pub enum Unusable {
     Io(String),
 }
 
-/// What was on disk.
+/// The result of loading the checksums from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
     /// The table.
@@ -188,8 +188,8 @@ impl PageChecksums {
         self.sums.clone()
     }
 
-    /// Returns what the total will be once the table is truncated to `page_count` and has these pages, ascending and
-    /// none past `page_count`.
+    /// Returns what the total will be once the table is truncated to `page_count` and has these
+    /// pages, ascending and none past `page_count`.
     #[must_use]
     pub fn total_after(&self, page_count: u32, pages: &[(Pgno, Checksum)]) -> Checksum {
         let known = |pgno: Pgno| self.get(pgno).unwrap_or(Checksum::EMPTY);
@@ -236,7 +236,7 @@ impl PageChecksums {
     /// Computes the table of a database file with up to so many threads.
     ///
     /// # Errors
-    /// As `pread(2)`. What is past the end of the file is zeros: a WAL may have those pages.
+    /// As `pread(2)`. Bytes past the end of the file read as zeros: a WAL may have those pages.
     pub fn scan(
         file: &File,
         page_size: PageSize,

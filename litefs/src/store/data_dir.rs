@@ -23,7 +23,7 @@ pub mod steps {
     }
 }
 
-/// How long to wait for a daemon that was killed to let go of the directory.
+/// How long to wait for a daemon that was killed to release the directory.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 /// How long to wait for the programs of a daemon that was killed.
@@ -42,7 +42,8 @@ struct Session {
     mount_id: u64,
     /// Everything was synced and nothing has been written since.
     is_clean: bool,
-    /// The node followed another: it logs transactions first, so that its files may lack what its log has.
+    /// The node followed another: it logs transactions first, so that its files may lack what its
+    /// log has.
     #[serde(default)]
     is_replica: bool,
 }
@@ -212,8 +213,8 @@ impl DataDir {
 
     /// Looks how the last session ended.
     ///
-    /// What it says stays until [`begin_session`](DataDir::begin_session), for the next start, should this one
-    /// die before that.
+    /// The record stays until [`begin_session`](DataDir::begin_session), for the next start, should
+    /// this one die before that.
     pub(crate) fn last_session(&self) -> LastSession {
         let (boot_id, mount_id) = (boot_id(), mount_id(&self.root));
         let last = self.read_session();
@@ -248,8 +249,8 @@ impl DataDir {
         session.ok()
     }
 
-    /// Begins the session: the files are known from now on, as long as the page cache lives; or nothing is believed at the next start,
-    /// if not all `are_compared`.
+    /// Begins the session: the files are known from now on, as long as the page cache lives; or
+    /// nothing is believed at the next start, if not all `are_compared`.
     pub(crate) fn begin_session(&self, is_primary: bool, are_compared: bool) -> anyhow::Result<()> {
         let mount_id = if are_compared {
             mount_id(&self.root)
@@ -317,7 +318,8 @@ impl DataDir {
         })
     }
 
-    /// Returns the newest tenure of which this node has all that its primary began with; zero if that is not known.
+    /// Returns the newest epoch in which this node has caught up with its primary's start; zero if
+    /// that is unknown.
     pub(crate) fn accepted_epoch(&self) -> u64 {
         fs::read_to_string(self.root.join("accepted-epoch"))
             .ok()
@@ -449,8 +451,8 @@ impl DataDir {
 }
 
 /// Writes a small text over another, which takes one sync, and no room on a full disk: a sector is
-/// written whole or not at all. What is left of a longer one becomes blanks, which none of these
-/// texts minds.
+/// written whole or not at all. Blanks replace the rest of a longer text, and all readers ignore
+/// them.
 fn write_over(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     const SECTOR: usize = 512;
     let file = File::options().write(true).open(path);
@@ -472,7 +474,8 @@ fn boot_id() -> String {
         .to_owned()
 }
 
-/// Returns a number that no other mount since boot has had, or zero where the kernel (before 6.8) does not tell.
+/// Returns a number that no other mount since boot has had, or zero where the kernel (before 6.8)
+/// does not tell.
 fn mount_id(path: &Path) -> u64 {
     const STATX_MNT_ID_UNIQUE: u32 = 0x4000;
     let Ok(dir) = File::open(path) else { return 0 };

@@ -1,8 +1,8 @@
-//! What is kept of histories that lost, as an operator sees it: over all databases of a data directory.
+//! The diverged transactions of all databases in a data directory, as an operator sees them.
 //!
-//! Besides the entries of `db::diverged` there are files that no entry describes: whole databases that an earlier version kept in
-//! `quarantine`, and what else lies there. They are listed too, with the reason [`Reason::Unknown`]. An entry is found by its
-//! id, or by how that begins.
+//! Besides the entries of `db::diverged` there are files that no entry describes: whole databases
+//! that an earlier version kept in `quarantine`, and any other files there. They are listed too,
+//! with the reason [`Reason::Unknown`]. An entry is found by its id, or by a prefix of it.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -27,9 +27,10 @@ const MIN_ID_LEN: usize = 4;
 /// One entry, and where it is.
 #[derive(Debug, Clone)]
 pub struct Kept {
-    /// What is known of it.
+    /// Its description.
     pub entry: Entry,
-    /// Its directory; of a file without an entry, that file; of several, the directory that they are in.
+    /// Its directory; of a file without an entry, that file; of several, the directory that they
+    /// are in.
     pub path: PathBuf,
     /// All its files.
     pub files: Vec<PathBuf>,
@@ -37,9 +38,9 @@ pub struct Kept {
     pub database: Option<PathBuf>,
     /// Records of the log.
     pub transactions: Option<PathBuf>,
-    /// What all that takes on disk, in bytes.
+    /// The size of its files on disk, in bytes.
     pub bytes: u64,
-    /// What is wrong with it, in words.
+    /// Its damage, in words.
     pub problem: Option<String>,
     /// It has a directory of its own.
     is_entry: bool,
@@ -52,7 +53,7 @@ pub enum FindError {
     /// None.
     #[error("{dir}/*/{DIR} has no entry {id:?}")]
     None {
-        /// What was asked for.
+        /// The requested id.
         id: String,
         /// Where it was looked for.
         dir: String,
@@ -60,7 +61,7 @@ pub enum FindError {
     /// Several begin so.
     #[error("{id:?} matches several entries: {all}")]
     Several {
-        /// What was asked for.
+        /// The requested id.
         id: String,
         /// Their ids.
         all: String,
@@ -79,7 +80,8 @@ pub enum FindError {
     },
 }
 
-/// Returns all entries of a node, oldest first. `metas` is the directory of what is kept about databases.
+/// Returns all entries of a node, oldest first. `metas` is the directory of what is kept about
+/// databases.
 ///
 /// # Errors
 /// It cannot be read.
@@ -101,7 +103,8 @@ pub fn list(metas: &Path) -> io::Result<Vec<Kept>> {
     Ok(all)
 }
 
-/// Returns how many entries there are of one database, by its directory. Files without an entry do not count.
+/// Returns how many entries there are of one database, by its directory. Files without an entry do
+/// not count.
 #[must_use]
 pub fn count(meta: &Path) -> usize {
     let paths = dirs(&meta.join(DIR)).unwrap_or_default();
@@ -157,8 +160,8 @@ impl Kept {
         }
     }
 
-    /// Returns the pages that differ from a database by its checksums; `None` if there is no copy, or the pages of the two
-    /// are not of one size.
+    /// Returns the pages that differ from a database by its checksums; `None` if there is no copy,
+    /// or the pages of the two are not of one size.
     ///
     /// # Errors
     /// The copy cannot be read.
@@ -265,7 +268,7 @@ fn read_entry(path: PathBuf, name: &str) -> Kept {
         ));
         unknown(&id, name, &files)
     });
-    // What it is called here is what finds it.
+    // Lookups use this id, so it replaces the stored one.
     entry.id = id;
     let len = |path: &PathBuf| fs::metadata(path).map_or(0, |m| m.len());
     let lacks = |is_there: bool, wanted: u64, path: &Option<PathBuf>| {

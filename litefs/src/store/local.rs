@@ -1,6 +1,8 @@
-//! Databases that only this node has: files that were copied or renamed into the mount while another node was the primary.
+//! Databases that only this node has: files that were copied or renamed into the mount while
+//! another node was the primary.
 //!
-//! They are named in the log and in `litefs status`, and become the cluster's once this node is the primary.
+//! They are named in the log and in `litefs status`, and become the cluster's once this node is the
+//! primary.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
 //! All databases of a node, by name.
 //!
 //! ```text
-//! <data>/files/<path>          what the mount shows: databases with their companions, and ordinary files
-//! <data>/dbs/<id>/name         path of the database that this directory is about, then a line `crc32 <8 hex digits>` of it
+//! <data>/files/<path>          the contents of the mount: databases, companions, other files
+//! <data>/dbs/<id>/name         the database's path, then a line `crc32 <8 hex digits>` of it
 //! <data>/dbs/<id>/{log,ltx,lost,quarantine,checksums-*}
 //! <data>/removed               where databases ended of which nothing else is left (`removed`)
 //! ```
@@ -74,7 +74,8 @@ impl Store {
     /// Opens every database that the node knows, and those it does not know yet among the files.
     ///
     /// # Errors
-    /// When the directories cannot be read. A database that cannot be opened is left alone with its error.
+    /// When the directories cannot be read. A database that cannot be opened is left alone with its
+    /// error.
     pub fn open(node: Arc<NodeContext>, trust: Trust) -> Result<Store, DbError> {
         let removed = Removed::open(node.disk.clone(), node.dirs.metas.with_file_name("removed"));
         let store = Store {
@@ -115,7 +116,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Returns the database that a directory is about; a damaged name is found again in its page checksums.
+    /// Returns the database that a directory is about; a damaged name is found again in its page
+    /// checksums.
     fn name_of(&self, meta: &Path) -> Option<DbName> {
         let path = meta.join("name");
         let why = match read_name(&path) {
@@ -169,7 +171,7 @@ impl Store {
         }
     }
 
-    /// Finds databases among the files that nobody told us of.
+    /// Adopts the databases below a directory that the store does not know yet.
     fn adopt_all(&self, dir: &Path) -> Result<(), DbError> {
         let path = self.node.dirs.files.join(dir);
         for entry in fs::read_dir(&path)
@@ -233,8 +235,8 @@ impl Store {
             .map(|broken| broken.why.clone())
     }
 
-    /// Opens a database again that could not be opened, now that its primary sends it. If that is in vain, it begins anew, and what
-    /// is here is kept in its directory.
+    /// Opens a database again that could not be opened, now that its primary sends it. If that
+    /// fails too, the database is reset, and its local files go to quarantine.
     ///
     /// # Errors
     /// Disk; nothing is given up for what may pass, as a full one does.
@@ -284,7 +286,8 @@ impl Store {
         Ok(())
     }
 
-    /// Makes replicas' databases of those that were opened as a primary's. One with which that fails is left alone with its error.
+    /// Makes replicas' databases of those that were opened as a primary's. One with which that
+    /// fails is left alone with its error.
     pub fn settle_as_replicas(&self) {
         for db in self.all() {
             if let Err(error) = db.settle_as_replica() {
@@ -336,7 +339,7 @@ impl Store {
         let db = Arc::new(opened?);
         self.dbs.write().insert(name.clone(), db.clone());
         self.removed.forget(name);
-        // What opening found was published before anybody could find the database here.
+        // `Db::open` published its position before subscribers could find the database here.
         self.node.hub.publish(name);
         Ok(db)
     }

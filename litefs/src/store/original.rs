@@ -23,7 +23,7 @@ pub(crate) use recovery::recover;
 
 use ltx::{Checksum, Pos};
 
-/// What the original calls a database's file, WAL, rollback journal and directory of LTX files.
+/// The original's names for a database's file, WAL, rollback journal and directory of LTX files.
 pub(crate) const DATABASE: &str = "database";
 pub(crate) const WAL: &str = "wal";
 pub(crate) const JOURNAL: &str = "journal";

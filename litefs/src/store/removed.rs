@@ -1,19 +1,18 @@
-//! What is left of databases that were removed: a line each, in one file, with the position at
-//! which they ended.
+//! The record of removed databases: a line each, in one file, with the position at which they
+//! ended.
 //!
 //! Once `data.retention` has passed since a database was removed, its log, its directory and all
 //! that is kept in memory go. The line stays. Other nodes may still know the name: a replica that
 //! comes back after a week has the old file, and is told to remove it. A new database under that
 //! name goes on after the old one's last position.
 //!
-//! | name | rule |
-//! |---|---|
-//! | INV-REMOVED-1 | the line of a database is on disk before its log goes; so a name that is used again never goes back to an earlier position |
+//! INV-REMOVED-1: the line of a database is on disk before its log is deleted. So a name that is
+//! used again never goes back to an earlier position.
 //!
 //! A database that has a directory needs no line: its log says where it is. Lines that are no
-//! longer needed stay until the file is written anew. Of more than [`MAX_LINES`] databases the
-//! oldest share one line without a name: whatever else is made here begins after the highest of
-//! their positions.
+//! longer needed stay until the file is rewritten. Of more than [`MAX_LINES`] databases the oldest
+//! share one line without a name. A new database without a line begins after the highest of their
+//! positions.
 //!
 //! Format: docs/formats/data-dir.md, `removed`.
 
@@ -70,7 +69,7 @@ struct Lines {
     by_name: HashMap<DbName, Ended>,
     /// The highest position of those without a name.
     rest: Option<Ended>,
-    /// What the file has: zero if it is not there, or damaged.
+    /// The length of the file; zero if it is missing or damaged.
     file_len: u64,
     line_count: usize,
 }
@@ -108,9 +107,8 @@ impl Removed {
         self.lines.lock().by_name.get(name).copied()
     }
 
-    /// Returns after what a database begins that is made under a name; nothing if that is the
-    /// beginning. What a replica makes is about to come from its primary, which knows better than a
-    /// line without a name.
+    /// Returns the end after which a new database with this name begins, if there is one. A replica
+    /// ignores the line without a name, because its primary is about to send the database.
     pub(super) fn before(&self, name: &DbName, is_primary: bool) -> Option<Ended> {
         let lines = self.lines.lock();
         let ended = lines.by_name.get(name).copied();
@@ -155,7 +153,7 @@ impl Removed {
 
     fn append(&self, lines: &mut Lines, text: &str, count: usize) -> io::Result<()> {
         let file = self.disk.open(steps::NOTE, &self.path, OpenMode::Write)?;
-        // What an earlier try left after the last good line is written over.
+        // This overwrites any bytes that a failed attempt left after the last good line.
         self.disk
             .write_all_at(steps::NOTE, &file, text.as_bytes(), lines.file_len)?;
         let end = lines.file_len + text.len() as u64;

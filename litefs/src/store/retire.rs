@@ -1,4 +1,4 @@
-//! Lets go of databases that were removed, once the retention has passed since: see `removed`.
+//! Deletes the logs of removed databases once the retention has passed: see `removed`.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -15,7 +15,7 @@ use crate::base::DbName;
 use crate::base::disk::crash_point;
 use crate::db::{Db, DbError, Ended};
 
-/// Extension of a directory that is about to go, whatever is in it.
+/// Extension of a directory that is about to be deleted with all its contents.
 const RETIRED: &str = "removed";
 
 impl Store {
@@ -53,14 +53,13 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a database out, unless somebody has come for it meanwhile. Returns where its directory
-    /// is now.
+    /// Takes a database out, unless it is in use again. Returns where its directory is now.
     fn take_out(&self, name: &DbName, ended: &Ended) -> Option<PathBuf> {
         let _making = self.making.lock();
         let db = {
             let mut dbs = self.dbs.write();
             let is_free = |db: &Arc<Db>| {
-                // Whoever has it found it here, and nobody can do that now.
+                // Every reference comes from this map, which is locked now.
                 Arc::strong_count(db) == 1 && db.remains() == Some(*ended)
             };
             if !dbs.get(name).is_some_and(is_free) {

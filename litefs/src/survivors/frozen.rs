@@ -1,14 +1,15 @@
-//! Ends reads by programs whose files are no longer those of the database: they would see its past for ever, and no error.
+//! Ends reads by programs whose files are no longer those of the database: they would see its past
+//! for ever, and no error.
 //!
 //! By the kernel's passthrough they read without a daemon. A read transaction under way sees its
 //! snapshot to the end. The next one has to end in an I/O error, or in "unable to open": programs
 //! that repair themselves throw a database away that is "not a database" or "malformed".
 //!
-//! | what SQLite does first | why it fails |
-//! |---|---|
-//! | it asks for the size of the database (`pagerPagecount` in pager.c) | the kernel has to ask the dead mount for it once [`fuse::KEEP_FILE_ATTRIBUTES`] are over: `SQLITE_IOERR_FSTAT` |
-//! | it looks at a wal-index that it has mapped | the header has a version that is none: `SQLITE_CANTOPEN` |
-//! | it reads the first page of the old file, where an older litefs let the kernel keep the size for an hour | see below |
+//! - A program asks for the size of the database (`pagerPagecount` in pager.c). After
+//!   [`fuse::KEEP_FILE_ATTRIBUTES`] the kernel has to ask the dead mount: `SQLITE_IOERR_FSTAT`.
+//! - It looks at a wal-index that it has mapped, and finds an invalid version: `SQLITE_CANTOPEN`.
+//! - It reads the first page of the old file, because an older litefs let the kernel keep the size
+//!   for an hour: see below.
 //!
 //! The header of the old file names another page size and another change counter. The counter makes
 //! SQLite drop what it has cached and mapped (`sqlite3PagerSharedLock` in pager.c), so that it has
@@ -31,7 +32,8 @@ const COUNTER_AGAIN: u64 = 92;
 /// How much of a database has to be there for it to be one.
 pub(super) const DATABASE_HEADER_LEN: usize = 100;
 
-/// Makes a wal-index useless for transactions that begin from now on. A file without a header is left alone.
+/// Makes a wal-index useless for transactions that begin from now on. A file without a header is
+/// left alone.
 pub(super) fn end_by_index(shm: &File) -> io::Result<()> {
     let mut copies = [0; 2 * HEADER_LEN];
     match shm.read_exact_at(&mut copies, 0) {
@@ -59,7 +61,7 @@ pub(super) fn refused_headers(copies: &IndexHeaders) -> Option<IndexHeaders> {
 pub(super) fn end_by_header(old: &File) -> io::Result<()> {
     let mut header = [0; DATABASE_HEADER_LEN];
     old.read_exact_at(&mut header, 0)?;
-    // By one write, so that nobody sees half of it.
+    // One write, so that no program sees half of the change.
     old.write_all_at(&changed(&header)[CHANGED], CHANGED.start as u64)
 }
 
@@ -84,7 +86,8 @@ pub(super) fn repair_header(copy: &File, before: &[u8; DATABASE_HEADER_LEN]) -> 
     copy.sync_all()
 }
 
-/// Returns whether a file holds something else than its copy, what [`end_by_header`] changes aside.
+/// Returns whether a file differs from its copy, except in the bytes that [`end_by_header`]
+/// changes.
 pub(super) fn differ(old: &File, copy: &File) -> io::Result<bool> {
     let len = old.metadata()?.len();
     if copy.metadata()?.len() != len {

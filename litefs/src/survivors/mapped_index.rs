@@ -3,8 +3,8 @@
 //! Such a wal-index is in the page cache of the dead mount, and its backing file no longer matters.
 //! While its header stays the same, SQLite answers from its own cache and never asks the kernel.
 //! Nothing can open or write a file in a dead mount. So litefs copies the program's descriptor
-//! (`pidfd_getfd`, Linux 5.6), maps the file, and changes the header in memory. That takes the right
-//! to trace the program.
+//! (`pidfd_getfd`, Linux 5.6), maps the file, and changes the header in memory. That takes the
+//! right to trace the program.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -6,7 +6,8 @@
 //!
 //! 1. It freezes the old files. A commit through an open descriptor fails with `SQLITE_IOERR`.
 //! 2. It puts copies in their places, and captures from the copies what was committed until then.
-//! 3. It ends reads of the old files (`frozen`, `mapped_index`), which would show old data for ever.
+//! 3. It ends reads of the old files (`frozen`, `mapped_index`), which would show old data for
+//!    ever.
 //!
 //! While such a program keeps a descriptor, it may not remove a WAL or journal in the new mount.
 //! SQLite would do that when it closes the database, by names that now stand for the new files.
@@ -17,7 +18,8 @@
 //! | INV-SURV-2 | the new mount shows every commit that was acknowledged to such a program |
 //! | INV-SURV-3 | once the next mount is there, no read transaction begins on the old files |
 //!
-//! Freezing takes ext4 and CAP_LINUX_IMMUTABLE. Without them the node waits for the programs to end.
+//! Freezing takes ext4 and CAP_LINUX_IMMUTABLE. Without them the node waits for the programs to
+//! end.
 
 mod frozen;
 mod mapped_index;
@@ -46,13 +48,15 @@ pub struct MountRecord {
     /// Process that served it.
     #[serde(default)]
     pub daemon: i32,
-    /// Programs with files of it open are cut off from the databases: copies took the places of what they hold.
+    /// Programs with files of it open are cut off from the databases: copies took the places of
+    /// what they hold.
     #[serde(default)]
     pub is_cut_off: bool,
 }
 
 impl MountRecord {
-    /// Describes the FUSE mount at a path, served by a process (0: not known); nothing if there is none.
+    /// Describes the FUSE mount at a path, served by a process (0: not known); nothing if there is
+    /// none.
     #[must_use]
     pub fn of(mount_point: &Path, boot_id: String, daemon: i32) -> Option<MountRecord> {
         let mount_point = std::path::absolute(mount_point).ok()?;
@@ -76,7 +80,8 @@ impl MountRecord {
         self.device.strip_prefix("0:")?.parse().ok()
     }
 
-    /// Aborts the connection of a daemon that was killed and cannot end, since a thread of it waits for itself.
+    /// Aborts the connection of a daemon that was killed and cannot end, since a thread of it waits
+    /// for itself.
     pub fn abort_if_dead(&self) {
         let daemon = PathBuf::from(format!("/proc/{}", self.daemon));
         let stat = fs::read_to_string(daemon.join("stat")).unwrap_or_default();
@@ -160,8 +165,8 @@ impl Survivors {
         self.known.lock().replaced.insert(main.to_owned());
     }
 
-    /// Learns who made or opened a journal, to write it: a transaction of that program's in the new mount ends by
-    /// removing it.
+    /// Learns which program opened a journal for writing. That program ends its transaction in the
+    /// new mount by removing the journal.
     pub fn journal_used(&self, path: &Path, thread: u32) {
         let mut known = self.known.lock();
         if !known.is_empty()
@@ -171,8 +176,9 @@ impl Survivors {
         }
     }
 
-    /// Returns the program that a thread is of, if it outlived a daemon, still has a descriptor to show for it, and is
-    /// about to remove a companion of a database that it does not use in the new mount.
+    /// Returns the program that a thread is of, if it outlived a daemon, still has a descriptor to
+    /// show for it, and is about to remove a companion of a database that it does not use in the
+    /// new mount.
     #[must_use]
     pub fn may_not_remove(&self, path: &Path, thread: u32) -> Option<Survivor> {
         let mut known = self.known.lock();
@@ -317,7 +323,8 @@ fn files_of(
     found
 }
 
-/// Returns the ids by which a process knows the mounts: a detached one keeps its id, but is in no table.
+/// Returns the ids by which a process knows the mounts: a detached one keeps its id, but is in no
+/// table.
 fn ids_in(proc: &Path, mounts: &[MountRecord]) -> BTreeSet<u64> {
     let table = fs::read_to_string(proc.join("mountinfo")).unwrap_or_default();
     let mut ids: BTreeSet<u64> = mounts.iter().map(|m| m.mount_id).collect();
@@ -371,17 +378,17 @@ pub enum CutOffError {
     NotFenceable {
         /// The file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The cause.
         source: io::Error,
     },
     /// A file could not be replaced.
     #[error("{what} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -395,8 +402,8 @@ impl CutOffError {
 
 /// Cuts programs off from the databases that they have open: puts copies in the files' places.
 ///
-/// `marker` names a file that says, while this is under way, which files are immutable; [`resume`] undoes that after
-/// an interruption. With `may_write` the programs may have written.
+/// `marker` names a file that says, while this is under way, which files are immutable; [`resume`]
+/// undoes that after an interruption. With `may_write` the programs may have written.
 ///
 /// # Errors
 /// Nothing is lost by any: at worst a file stays immutable until [`resume`].
@@ -513,7 +520,7 @@ fn replace_all(
         copies.insert(&old.path, made);
     }
     for old in &olds {
-        // Written in the moment in which it could be: nobody uses the copy yet.
+        // A program may have written while the file was not frozen. No program uses the copy yet.
         if stamp(&old.file).map_err(CutOffError::io("stat", &old.path))? != old.stamp
             && let Some(copy) = copies.get(old.path.as_path())
         {

@@ -36,7 +36,7 @@ struct Cursor<'a> {
     page_count: u32,
 }
 
-/// What a sound file is about.
+/// The summary of a verified file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
     /// Its header.

@@ -13,7 +13,7 @@ pub enum LtxError {
         part: &'static str,
         /// Its length.
         need: u64,
-        /// What was left.
+        /// The number of bytes that were left.
         have: u64,
     },
     /// The file does not start with `LTX1`.
@@ -54,7 +54,8 @@ pub enum LtxError {
         /// Second salt.
         salt2: u32,
     },
-    /// The pre-apply checksum is there where it must not be, absent where it must be, or lacks its flag bit.
+    /// The pre-apply checksum is there where it must not be, absent where it must be, or lacks its
+    /// flag bit.
     #[error("pre-apply checksum {raw:016x}, snapshot {snapshot}, tracked {tracked}")]
     PreApplyChecksum {
         /// As stored; 0 is absent.
@@ -124,7 +125,7 @@ pub enum LtxError {
     Decompress {
         /// The page.
         pgno: Pgno,
-        /// What LZ4 said.
+        /// The error of LZ4.
         source: DecompressError,
     },
     /// The data of a page in the older LZ4 frame form is not LZ4.
@@ -132,7 +133,7 @@ pub enum LtxError {
     Frame {
         /// The page.
         pgno: Pgno,
-        /// What LZ4 said.
+        /// The error of LZ4.
         source: std::io::Error,
     },
     /// The data of a page is not one page long.

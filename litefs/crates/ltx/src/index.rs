@@ -48,7 +48,7 @@ pub(super) fn encode_end(start: usize, out: &mut Vec<u8>) {
 /// Reads an index entry by entry, and to its very end.
 #[derive(Debug, Clone)]
 pub(super) struct IndexReader<'a> {
-    /// What is left; empty after the end marker.
+    /// The unread bytes; empty after the end marker.
     rest: &'a [u8],
     prev: u32,
 }

@@ -28,7 +28,7 @@ const SIZE_LEN: usize = 4;
 /// Offset of the LZ4 block in a page of the block form.
 pub(super) const BLOCK_OFFSET: usize = PAGE_HEADER_LEN + SIZE_LEN;
 
-/// What stands where the next page would: the end of the page block.
+/// The end of the page block, which stands in place of the next page.
 pub(super) const END_MARKER: [u8; PAGE_HEADER_LEN] = [0; PAGE_HEADER_LEN];
 
 const FLAG_BLOCK: u16 = 1 << 0;
@@ -45,7 +45,7 @@ pub(super) struct Page<'a> {
 pub(super) enum PageData<'a> {
     /// Exactly the LZ4 block.
     Block(&'a [u8]),
-    /// An LZ4 frame, and whatever follows it.
+    /// An LZ4 frame, and the bytes after it.
     Frame(&'a [u8]),
 }
 

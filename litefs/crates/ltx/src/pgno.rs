@@ -42,7 +42,7 @@ impl fmt::Display for Pgno {
 pub struct PageSize(u32);
 
 impl PageSize {
-    /// What SQLite uses unless told otherwise.
+    /// SQLite's default.
     pub const DEFAULT: PageSize = PageSize(4096);
 
     /// Makes a page size, or nothing if SQLite would not take it.

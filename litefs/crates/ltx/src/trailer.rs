@@ -1,4 +1,4 @@
-//! The last 16 bytes of a file: what the database and the file add up to.
+//! The last 16 bytes of a file: the checksums of the database and of the file.
 //!
 //! | offset | length | field | unit |
 //! |---|---|---|---|

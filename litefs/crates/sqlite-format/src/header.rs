@@ -32,7 +32,7 @@ pub fn is_sqlite(bytes: &[u8]) -> bool {
     bytes.starts_with(DB_MAGIC)
 }
 
-/// What the daemon needs from a database's first 100 bytes.
+/// The fields that the daemon needs from a database's first 100 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DbHeader {
     /// Page size in bytes.
@@ -108,10 +108,11 @@ impl DbHeader {
     }
 }
 
-/// Returns how many pages a database has, by SQLite's rule: the header's count if valid, else the file's size in pages,
-/// where a last, partial page counts.
+/// Returns how many pages a database has, by SQLite's rule: the header's count if valid, else the
+/// file's size in pages, where a last, partial page counts.
 ///
-/// A file shorter than the header says is corrupt to SQLite; the caller compares, this function does not.
+/// A file shorter than the header says is corrupt to SQLite; the caller compares, this function
+/// does not.
 #[must_use]
 pub fn page_count(header: &DbHeader, file_size: u64) -> u32 {
     let of_file = file_size.div_ceil(u64::from(header.page_size.get()));

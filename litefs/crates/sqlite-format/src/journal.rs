@@ -1,35 +1,41 @@
-//! The rollback journal: what the pages of a database were before a transaction.
+//! The rollback journal: the pages of a database as they were before a transaction.
 //!
-//! Segments follow each other, each a header padded to a whole sector, then records. A segment begins at the first sector boundary
-//! after the records before it. Only the first header's sector and page size count.
+//! Segments follow each other, each a header padded to a whole sector, then records. A segment
+//! begins at the first sector boundary after the records before it. Only the first header's sector
+//! and page size count.
 //!
 //! | offset | length | field |
 //! |---|---|---|
-//! | 0 | 8 | d9 d5 05 f9 20 a1 63 d7; zeroes before the segment is synced, and after a PERSIST commit |
+//! | 0 | 8 | d9 d5 05 f9 20 a1 63 d7; zeroes until it is synced, and after a PERSIST commit |
 //! | 8 | 4 | records in the segment; 0xffffffff: as many as the file holds |
 //! | 12 | 4 | nonce of the record checksums |
 //! | 16 | 4 | pages in the database file before the transaction |
 //! | 20, 24 | 4, 4 | sector size, page size |
 //!
-//! Record: page number (4), the page, checksum (4): nonce plus every 200th byte from `page_size - 200` down to above 0.
-//! At the tail there may be the name of a super-journal: the lock page's number (4), name, its length (4), the sum of its
-//! bytes (4), magic (8). Numbers are big-endian. Source: SQLite file format, "The Rollback Journal"; `pager.c`.
+//! Record: page number (4), the page, checksum (4): nonce plus every 200th byte from
+//! `page_size - 200` down to above 0. At the tail there may be the name of a super-journal: the
+//! lock page's number (4), name, its length (4), the sum of its bytes (4), magic (8). Numbers are
+//! big-endian. Source: SQLite file format, "The Rollback Journal"; `pager.c`.
 //!
 //! # Which pages may a transaction have changed?
-//! The journaled pages are not all of them. SQLite gives out a free-list leaf without journaling it, because nobody needs what it
-//! held; it does journal the trunk that listed it. And what SQLite takes for the database's size is the header's count, while
-//! the journal holds the file's, so in a file longer than its database (`SQLITE_FCNTL_CHUNK_SIZE`, or a copy with a tail) some pages
-//! are new to SQLite, hence not journaled, and old by the journal. Hence INV-JOURNAL-1:
+//! The journaled pages are not all of them. SQLite gives out a free-list leaf without journaling
+//! it, because its contents are not needed. It does journal the trunk that listed it. Also, SQLite
+//! takes the database's size from the header, while the journal holds the file's size. So in a file
+//! longer than its database (`SQLITE_FCNTL_CHUNK_SIZE`, or a copy with a tail) some pages are new
+//! to SQLite, hence not journaled, and old by the journal. Hence INV-JOURNAL-1:
 //!
-//! `changed ⊆ journaled ∪ leaves of journaled trunks ∪ pages past min(journal's initial count, old page 1's count)`
+//! `changed ⊆ journaled ∪ leaves of journaled trunks ∪ pages past min(journal's initial count, old
+//! page 1's count)`
 //!
 //! which [`changed_pages`] computes, and `journal_completeness.rs` tests against SQLite.
 //!
-//! - **A rollback changes pages too**: it restores what was journaled, but a leaf that was given out, spilled to the file and
-//!   rolled back keeps its new bytes. At that time the last segment is usually unsynced (no magic), and the trunk's record
-//!   may be in it, so the lenient reader takes it too. After a crash even that may be lost: [`freelist_leaves`] then tells.
+//! - **A rollback changes pages too**: it restores what was journaled, but a leaf that was given
+//!   out, spilled to the file and rolled back keeps its new bytes. At that time the last segment is
+//!   usually unsynced (no magic), and the trunk's record may be in it, so the lenient reader takes
+//!   it too. After a crash even that may be lost: [`freelist_leaves`] then tells.
 //! - A VACUUM that changes the page size obeys the rule in pages of the old size.
-//! - A transaction that shrinks the database truncates the file after the commit point, still under the exclusive lock.
+//! - A transaction that shrinks the database truncates the file after the commit point, still under
+//!   the exclusive lock.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -115,16 +121,18 @@ impl ReadAt for std::fs::File {
     }
 }
 
-/// Tells whether a journal with these first bytes is hot if nobody holds RESERVED and the super-journal it may name exists.
+/// Tells whether a journal with these first bytes is hot if no connection holds RESERVED and the
+/// super-journal it may name exists.
 ///
-/// One byte decides for SQLite: zero, or an empty file, means committed. A hot journal without the magic is played back
-/// as an empty one.
+/// One byte decides for SQLite: zero, or an empty file, means committed. A hot journal without the
+/// magic is played back as an empty one.
 #[must_use]
 pub fn is_hot_header(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|first| *first != 0)
 }
 
-/// Tells whether a write at offset 0 of a journal is PERSIST's commit: 28 zeroes, no more and no less.
+/// Tells whether a write at offset 0 of a journal is PERSIST's commit: 28 zeroes, no more and no
+/// less.
 ///
 /// The header of a transaction that begins is zeroes in its magic and count only, and longer.
 #[must_use]
@@ -150,8 +158,8 @@ pub struct JournalHeader {
 impl JournalHeader {
     /// Parses the header of the first segment.
     /// # Errors
-    /// `NoHeader` without magic or bytes enough; `Sizes` for sizes SQLite would not take (journals written before 2008 have
-    /// page size 0 and are refused as well).
+    /// `NoHeader` without magic or bytes enough; `Sizes` for sizes SQLite would not take (journals
+    /// written before 2008 have page size 0 and are refused as well).
     pub fn parse(bytes: &[u8]) -> Result<JournalHeader, JournalError> {
         let (sector_size, page_size) = match (be32(bytes, 20), be32(bytes, 24)) {
             (Some(sector_size), Some(page_size)) if bytes.starts_with(&JOURNAL_MAGIC) => {
@@ -218,7 +226,7 @@ pub struct JournalReader<'a, F: ?Sized> {
     unsynced: Unsynced,
 }
 
-/// What to do about a last segment that was not synced.
+/// The treatment of a last segment that was not synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unsynced {
     Ignore,
@@ -234,7 +242,8 @@ impl<'a, F: ReadAt + ?Sized> JournalReader<'a, F> {
         JournalReader::open(file, Unsynced::Ignore)
     }
 
-    /// Opens a journal, to read all that was written to it, the last segment included if it was not synced.
+    /// Opens a journal, to read all that was written to it, the last segment included if it was not
+    /// synced.
     /// # Errors
     /// As [`JournalReader::new`].
     pub fn with_unsynced(file: &'a F) -> Result<JournalReader<'a, F>, JournalError> {
@@ -287,7 +296,7 @@ impl<'a, F: ReadAt + ?Sized> JournalReader<'a, F> {
             return Ok(self.stop());
         };
         if self.unsynced == Unsynced::Reading && pgno.get() > self.first.initial_page_count {
-            // What follows is left from an earlier, longer journal.
+            // The rest is left from an earlier, longer journal.
             return Ok(self.stop());
         }
         let record = JournalRecord {
@@ -352,14 +361,17 @@ pub struct JournalPages {
     pub initial_page_count: u32,
     /// Page size in bytes.
     pub page_size: PageSize,
-    /// Each page with the offset of its old bytes in the journal, in file order; a page may come twice, and the first counts.
+    /// Each page with the offset of its old bytes in the journal, in file order; a page may come
+    /// twice, and the first counts.
     pub pages: Vec<(Pgno, u64)>,
 }
 
-/// Lists all pages of a journal, leniently: no checksum is verified, an unsynced last segment is read, a cut tail is not.
+/// Lists all pages of a journal, leniently: no checksum is verified, an unsynced last segment is
+/// read, a cut tail is not.
 ///
-/// Meant for the commit point, and for the end of a rollback, where an unsynced segment is usual. A PERSIST journal may add
-/// pages of earlier transactions; that is harmless to a caller who asks what may have changed.
+/// Meant for the commit point, and for the end of a rollback, where an unsynced segment is usual. A
+/// PERSIST journal may add pages of earlier transactions; that is harmless to a caller that asks
+/// which pages may have changed.
 /// # Errors
 /// As [`JournalReader::new`].
 pub fn journal_pages(file: &(impl ReadAt + ?Sized)) -> Result<JournalPages, JournalError> {
@@ -382,11 +394,11 @@ pub fn journal_pages(file: &(impl ReadAt + ?Sized)) -> Result<JournalPages, Jour
 pub struct ChangedPages {
     /// Journaled pages, and those new to the database: nearly all did change.
     pub journaled_or_new: BTreeSet<Pgno>,
-    /// Free-list leaves nobody journals, disjoint from the others: few did change, and a trunk names them by the
-    /// hundred, so compare each with its checksum.
+    /// Free-list leaves that SQLite does not journal, disjoint from the others. Few of them
+    /// changed, and a trunk names them by the hundred, so compare each with its checksum.
     pub leaves: BTreeSet<Pgno>,
-    /// What the first page was, if it was journaled. Every transaction counts up in it, but those of one connection in
-    /// `locking_mode=EXCLUSIVE` after its first.
+    /// The first page before the transaction, if it was journaled. Every transaction increments a
+    /// counter in it. In `locking_mode=EXCLUSIVE`, only a connection's first transaction does.
     pub old_first_page: Option<Vec<u8>>,
 }
 
@@ -398,10 +410,12 @@ impl ChangedPages {
     }
 }
 
-/// Returns every page up to `final_page_count` that the transaction of this journal may have changed (INV-JOURNAL-1).
+/// Returns every page up to `final_page_count` that the transaction of this journal may have
+/// changed (INV-JOURNAL-1).
 ///
-/// Both at the commit point and after a rollback whose journal is still whole. `final_page_count` is the header's after the transaction:
-/// where it shrinks the database, SQLite truncates the file only after the commit point.
+/// Both at the commit point and after a rollback whose journal is still whole. `final_page_count`
+/// is the header's after the transaction: where it shrinks the database, SQLite truncates the file
+/// only after the commit point.
 /// # Errors
 /// As [`JournalReader::new`]; `NoHeader` means that nothing was changed yet.
 pub fn changed_pages(
@@ -440,11 +454,13 @@ pub fn changed_pages(
     Ok(changed)
 }
 
-/// Iterates over the leaves that a page lists if it is a trunk of the free list, as far as can be told from its bytes.
+/// Iterates over the leaves that a page lists if it is a trunk of the free list, as far as can be
+/// told from its bytes.
 ///
-/// A trunk is: next trunk (4), number of leaves (4), leaves (4 each). Only the number of leaves is required to fit the page; leaves
-/// out of 2..=`initial_page_count` are skipped one by one and the next pointer is not looked at, since SQLite does no
-/// more before it gives a leaf out, even in a damaged database. B-tree pages all but never have a small second word.
+/// A trunk is: next trunk (4), number of leaves (4), leaves (4 each). Only the number of leaves is
+/// required to fit the page; leaves out of 2..=`initial_page_count` are skipped one by one and the
+/// next pointer is not looked at, since SQLite does no more before it gives a leaf out, even in a
+/// damaged database. B-tree pages all but never have a small second word.
 pub fn freelist_leaf_candidates(
     old_page: &[u8],
     initial_page_count: u32,
@@ -465,9 +481,10 @@ pub fn freelist_leaf_candidates(
 
 /// Returns all leaves on the free list of a database, by its file.
 ///
-/// After a rollback, and after playback of a hot journal, these are the pages whose bytes may differ from before the transaction: a
-/// leaf that was given out may reach the file before the record of its trunk reaches the journal's disk, so the journal of a crash
-/// may not tell. A damaged list is followed as far as it goes.
+/// After a rollback, and after playback of a hot journal, these are the pages whose bytes may
+/// differ from before the transaction: a leaf that was given out may reach the file before the
+/// record of its trunk reaches the journal's disk, so the journal of a crash may not tell. A
+/// damaged list is followed as far as it goes.
 /// # Errors
 /// If reading fails.
 pub fn freelist_leaves(db: &(impl ReadAt + ?Sized)) -> io::Result<BTreeSet<Pgno>> {
@@ -493,21 +510,23 @@ pub fn freelist_leaves(db: &(impl ReadAt + ?Sized)) -> io::Result<BTreeSet<Pgno>
     Ok(leaves)
 }
 
-/// What to do with a database to roll a journal back.
+/// The changes to a database that roll a journal back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Playback {
     /// Page size in bytes.
     pub page_size: PageSize,
-    /// Cut or extend the database to this many pages first. SQLite does not extend it by less than a whole page.
+    /// Cut or extend the database to this many pages first. SQLite does not extend it by less than
+    /// a whole page.
     pub page_count: u32,
     /// Then write these pages, each with the offset of its bytes in the journal, in this order.
     pub pages: Vec<(Pgno, u64)>,
 }
 
-/// Reads a hot journal as strictly as SQLite does: up to the first record that is cut or whose checksum fails.
+/// Reads a hot journal as strictly as SQLite does: up to the first record that is cut or whose
+/// checksum fails.
 ///
-/// Pages past the initial count are skipped. Whether the journal is hot is for the caller: [`is_hot_header`], no RESERVED lock, and
-/// [`super_journal`] names none or one that exists.
+/// Pages past the initial count are skipped. Whether the journal is hot is for the caller:
+/// [`is_hot_header`], no RESERVED lock, and [`super_journal`] names none or one that exists.
 /// # Errors
 /// As [`JournalReader::new`]; `NoHeader` and `Sizes` mean there is nothing to roll back.
 pub fn playback(file: &(impl ReadAt + ?Sized)) -> Result<Playback, JournalError> {
@@ -544,8 +563,8 @@ pub fn playback(file: &(impl ReadAt + ?Sized)) -> Result<Playback, JournalError>
 
 /// Returns the name of the super-journal at the journal's tail: a path, as SQLite wrote it.
 ///
-/// A transaction over several databases commits when the super-journal is deleted. The journal of each is then only cleaned up: its
-/// unlink is no commit point and SQLite ignores its failure.
+/// A transaction over several databases commits when the super-journal is deleted. The journal of
+/// each is then only cleaned up: its unlink is no commit point and SQLite ignores its failure.
 /// # Errors
 /// If reading fails; a damaged name is no name.
 pub fn super_journal(file: &(impl ReadAt + ?Sized)) -> Result<Option<Vec<u8>>, JournalError> {
@@ -568,7 +587,8 @@ pub fn super_journal(file: &(impl ReadAt + ?Sized)) -> Result<Option<Vec<u8>>, J
     if !read_or_eof(file, &mut name, name_at)? {
         return Ok(None);
     }
-    // The sum is over C's char, which is signed on x86 and not on ARM; a path with bytes over 127 tells them apart.
+    // The sum is over C's char, which is signed on x86 and not on ARM; a path with bytes over 127
+    // tells them apart.
     let signed = name.iter().fold(0u32, |s, b| {
         s.wrapping_add_signed(i32::from(b.cast_signed()))
     });

@@ -1,8 +1,10 @@
-//! Checks INV-JOURNAL-1 against SQLite: what a transaction changed is among [`changed_pages`] of its journal.
+//! Checks INV-JOURNAL-1 against SQLite: the pages that a transaction changed are among
+//! [`changed_pages`] of its journal.
 //!
-//! SQLite's Unix VFS lets us replace the system calls it makes. Ours look at `unlink`, `ftruncate` and the writes, and
-//! at the commit point of a journal (of any mode) keep a copy of journal and database. One seed decides a run; a failing one
-//! is printed, and `LITEFS_JOURNAL_SEED` replays it alone. `LITEFS_JOURNAL_SEEDS` sets how many are tried.
+//! SQLite's Unix VFS lets us replace the system calls it makes. Ours look at `unlink`, `ftruncate`
+//! and the writes, and at the commit point of a journal (of any mode) keep a copy of journal and
+//! database. One seed decides a run; a failing one is printed, and `LITEFS_JOURNAL_SEED` replays it
+//! alone. `LITEFS_JOURNAL_SEEDS` sets how many are tried.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -20,7 +22,8 @@ use rusqlite::{Connection, ffi};
 use super::header::{DbHeader, page_count};
 use super::journal::*;
 
-/// Journal and database as they were right before a journal was deleted, cut to nothing, or its header zeroed.
+/// Journal and database as they were right before a journal was deleted, cut to nothing, or its
+/// header zeroed.
 struct CommitPoint {
     journal: Vec<u8>,
     db: Vec<u8>,
@@ -116,8 +119,8 @@ fn install() {
             (c"pwrite64", pwrite as *const ()),
             (c"write", write as *const ()),
         ];
-        // SAFETY: the default VFS of Linux has these methods, each name takes a function of the signature above, and
-        // they live as long as the process.
+        // SAFETY: the default VFS of Linux has these methods, each name takes a function of the
+        // signature above, and they live as long as the process.
         unsafe {
             let vfs = ffi::sqlite3_vfs_find(std::ptr::null());
             let set = (*vfs).xSetSystemCall.unwrap();
@@ -317,7 +320,8 @@ impl Run {
         assert_eq!(rc, ffi::SQLITE_OK);
     }
 
-    /// Runs SQL; a statement may fail (constraint, VACUUM in a transaction, no such table), which is part of the game.
+    /// Runs SQL; a statement may fail (constraint, VACUUM in a transaction, no such table), which
+    /// is part of the game.
     fn sql(&mut self, sql: String) -> bool {
         let done = self.conn.execute_batch(&sql).is_ok();
         self.log
@@ -525,7 +529,8 @@ impl Run {
             .unwrap();
     }
 
-    /// Copies database and journal as a crash would leave them, and rolls the copy back with SQLite and with our playback.
+    /// Copies database and journal as a crash would leave them, and rolls the copy back with SQLite
+    /// and with our playback.
     fn crash(&mut self) -> Result<(), String> {
         let dir = tempfile::Builder::new().tempdir_in(scratch()).unwrap();
         let copy = dir.path().join("db");
@@ -630,7 +635,7 @@ fn run_seed(seed: u64) -> Met {
     }
 }
 
-/// Memory is faster, and what is tested does not depend on the disk.
+/// Memory is faster, and the result does not depend on the disk.
 fn scratch() -> PathBuf {
     let shm = PathBuf::from("/dev/shm");
     if shm.is_dir() {
@@ -672,8 +677,8 @@ fn changed_pages_are_among_the_candidates() {
     );
 }
 
-/// The journaled pages and leaves alone are not enough: the file is longer than the database, so its last pages are new to
-/// SQLite but old to the journal, and are not journaled.
+/// The journaled pages and leaves alone are not enough: the file is longer than the database, so
+/// its last pages are new to SQLite but old to the journal, and are not journaled.
 #[test]
 fn a_file_longer_than_its_database_changes_pages_nobody_journals() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,20 +1,21 @@
 //! Which byte is which lock, and record locks that belong to an open file and not to the process.
 //!
-//! | file | bytes | lock | who holds it |
+//! | file | bytes | lock | holder |
 //! |---|---|---|---|
-//! | database | 0x40000000 | PENDING | one who waits for readers to leave |
+//! | database | 0x40000000 | PENDING | a writer that waits for readers to leave |
 //! | database | +1 | RESERVED | the writer of a rollback mode |
-//! | database | +2, 510 long | SHARED | read: every connection in a transaction (in WAL mode: every one); write: EXCLUSIVE |
+//! | database | +2, 510 long | SHARED | read: in a transaction (WAL: always); write: EXCLUSIVE |
 //! | `-shm` | 120 | WRITE | the writer |
 //! | `-shm` | 121 | CKPT | the checkpointer |
-//! | `-shm` | 122 | RECOVER | who rebuilds the wal-index |
-//! | `-shm` | 123..=127 | READ 0 to 4 | read: a reader at that read mark; write: who moves the mark |
+//! | `-shm` | 122 | RECOVER | the connection that rebuilds the wal-index |
+//! | `-shm` | 123..=127 | READ 0 to 4 | read: a reader at that read mark; write: to move it |
 //! | `-shm` | 128 | DMS | read: every connection; without any, the next truncates the file |
 //! | `-lock` | 72 | HALT | a replica that borrows the right to write |
 //!
-//! SQLite takes POSIX locks. The daemon takes open-file-description locks, which conflict with those but belong to the
-//! descriptor: closing another descriptor of the file does not drop them, and two of our own descriptors do conflict.
-//! Source: `os_unix.c`, `wal.c`; fcntl(2); LiteFS for HALT.
+//! SQLite takes POSIX locks. The daemon takes open-file-description locks, which conflict with
+//! those but belong to the descriptor: closing another descriptor of the file does not drop them,
+//! and two of our own descriptors do conflict. Source: `os_unix.c`, `wal.c`; fcntl(2); LiteFS for
+//! HALT.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -71,7 +72,7 @@ pub mod shm {
     pub const WRITE: LockRange = LockRange::byte(120);
     /// The checkpointer.
     pub const CKPT: LockRange = LockRange::byte(121);
-    /// Whoever rebuilds the wal-index.
+    /// Held by the connection that rebuilds the wal-index.
     pub const RECOVER: LockRange = LockRange::byte(122);
     /// The dead man's switch: held shared by all that use the file.
     pub const DMS: LockRange = LockRange::byte(128);
@@ -83,7 +84,7 @@ pub mod shm {
         LockRange::byte(126),
         LockRange::byte(127),
     ];
-    /// WRITE, CKPT, RECOVER and all READ: what recovery excludes everyone by.
+    /// WRITE, CKPT, RECOVER and all READ: recovery holds these to exclude all other connections.
     pub const ALL_BUT_DMS: LockRange = LockRange { start: 120, len: 8 };
 
     const _: () = assert!(READ[4].end() == DMS.start && ALL_BUT_DMS.end() == DMS.start);
@@ -103,9 +104,9 @@ pub enum LockKind {
 
 /// Record locks of one open file.
 ///
-/// None of the calls but `write` and `wait_write` wait. Taking a range again in the other kind converts it, and a refused conversion leaves it
-/// as it was. Locks go when the last duplicate of the descriptor is closed; a write lock needs it writable, a read lock
-/// readable.
+/// None of the calls but `write` and `wait_write` wait. Taking a range again in the other kind
+/// converts it, and a refused conversion leaves it as it was. Locks go when the last duplicate of
+/// the descriptor is closed; a write lock needs it writable, a read lock readable.
 #[derive(Debug, Clone, Copy)]
 pub struct OfdLocks<'fd> {
     fd: BorrowedFd<'fd>,
@@ -118,26 +119,28 @@ impl<'fd> OfdLocks<'fd> {
         OfdLocks { fd }
     }
 
-    /// Takes a range shared; `false` if someone holds part of it exclusively.
+    /// Takes a range shared; `false` if another owner holds part of it exclusively.
     /// # Errors
-    /// Whatever fcntl(2) says but a conflict.
+    /// Any error of fcntl(2) except a conflict.
     pub fn try_read(&self, range: LockRange) -> io::Result<bool> {
         self.set(libc::F_RDLCK, range)
     }
 
-    /// Takes a range exclusively; `false` if someone else holds part of it.
+    /// Takes a range exclusively; `false` if another owner holds part of it.
     /// # Errors
-    /// Whatever fcntl(2) says but a conflict.
+    /// Any error of fcntl(2) except a conflict.
     pub fn try_write(&self, range: LockRange) -> io::Result<bool> {
         self.set(libc::F_WRLCK, range)
     }
 
-    /// Takes a range exclusively, waiting for it until a moment; `false` if someone else holds part of it still.
+    /// Takes a range exclusively, waiting for it until a moment; `false` if another owner still
+    /// holds part of it.
     ///
-    /// The kernel wakes the waiter as the holder lets go. Who only looks again and again meets the pause of a program that
-    /// locks without one by chance: with 20 us between transactions of 0.1 s on a busy machine that took up to 10 s.
+    /// The kernel wakes the waiter when the holder unlocks. Polling finds the short pauses of a
+    /// busy writer only by chance. With 20 us between transactions of 0.1 s, on a busy machine,
+    /// polling took up to 10 s.
     /// # Errors
-    /// Whatever fcntl(2) or timer_create(2) says.
+    /// Any error of fcntl(2) or timer_create(2).
     pub fn wait_write(&self, range: LockRange, until: Instant) -> io::Result<bool> {
         if self.try_write(range)? {
             return Ok(true);
@@ -149,7 +152,8 @@ impl<'fd> OfdLocks<'fd> {
         let lock = flock(libc::F_WRLCK, range)?;
         let _alarm = Alarm::after(left)?;
         loop {
-            // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that outlives the call.
+            // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that
+            // outlives the call.
             let done =
                 unsafe { libc::fcntl(self.fd.as_raw_fd(), libc::F_OFD_SETLKW, &raw const lock) };
             if done != -1 {
@@ -167,21 +171,23 @@ impl<'fd> OfdLocks<'fd> {
 
     /// Gives a range back; one that is not held is no error.
     /// # Errors
-    /// Whatever fcntl(2) says.
+    /// Any error of fcntl(2).
     pub fn unlock(&self, range: LockRange) -> io::Result<()> {
         self.set(libc::F_UNLCK, range).map(drop)
     }
 
-    /// Tells whether, and how, someone else holds part of a range that keeps us from taking it in `wanted`.
+    /// Tells whether, and how, another owner holds part of a range that keeps us from taking it in
+    /// `wanted`.
     /// # Errors
-    /// Whatever fcntl(2) says.
+    /// Any error of fcntl(2).
     pub fn conflict(&self, wanted: LockKind, range: LockRange) -> io::Result<Option<LockKind>> {
         let kind = match wanted {
             LockKind::Read => libc::F_RDLCK,
             LockKind::Write => libc::F_WRLCK,
         };
         let mut lock = flock(kind, range)?;
-        // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that outlives the call.
+        // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that outlives
+        // the call.
         if unsafe { libc::fcntl(self.fd.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) } == -1 {
             return Err(io::Error::last_os_error());
         }
@@ -194,7 +200,7 @@ impl<'fd> OfdLocks<'fd> {
 
     /// Takes a range exclusively, and waits for it as long as that takes.
     /// # Errors
-    /// Whatever fcntl(2) says.
+    /// Any error of fcntl(2).
     pub fn write(&self, range: LockRange) -> io::Result<()> {
         self.set_by(libc::F_OFD_SETLKW, libc::F_WRLCK, range)
             .map(drop)
@@ -207,7 +213,8 @@ impl<'fd> OfdLocks<'fd> {
     fn set_by(&self, how: libc::c_int, kind: libc::c_int, range: LockRange) -> io::Result<bool> {
         let lock = flock(kind, range)?;
         loop {
-            // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that outlives the call.
+            // SAFETY: the descriptor is open while borrowed, and `lock` is a valid flock that
+            // outlives the call.
             let done = unsafe { libc::fcntl(self.fd.as_raw_fd(), how, &raw const lock) };
             if done != -1 {
                 return Ok(true);
@@ -234,7 +241,8 @@ impl Alarm {
         static HANDLED: OnceLock<bool> = OnceLock::new();
         let signal = libc::SIGRTMIN() + 5;
         let is_handled = HANDLED.get_or_init(|| {
-            // SAFETY: sigaction is a C struct for which all zeroes is a value; without SA_RESTART a call that waits ends.
+            // SAFETY: sigaction is a C struct for which all zeroes is a value; without SA_RESTART a
+            // call that waits ends.
             let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
             action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as usize;
             // SAFETY: the handler does nothing, and the struct outlives the call.
@@ -276,14 +284,15 @@ impl Alarm {
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        // SAFETY: the timer is ours, and nobody uses it after this.
+        // SAFETY: the timer is ours, and is not used after this.
         unsafe { libc::timer_delete(self.0) };
     }
 }
 
 fn flock(kind: libc::c_int, range: LockRange) -> io::Result<libc::flock> {
     let invalid = |e| io::Error::new(io::ErrorKind::InvalidInput, e);
-    // SAFETY: flock is a C struct of integers, for which all zeroes is a value; F_OFD_* wants l_pid to be 0.
+    // SAFETY: flock is a C struct of integers, for which all zeroes is a value; F_OFD_* wants l_pid
+    // to be 0.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::c_short::try_from(kind).map_err(invalid)?;
     lock.l_whence = libc::c_short::try_from(libc::SEEK_SET).map_err(invalid)?;

@@ -20,9 +20,10 @@
 //! | 8 | 8 | the log's salts |
 //! | 16 | 8 | running checksum over header, and bytes 0..8 and the page of every frame so far |
 //!
-//! All numbers are big-endian. A frame counts only if its salts are the log's, its running checksum holds, and all frames
-//! before it count; a transaction counts only up to a commit frame (INV-WAL-1). The first frame that does not
-//! count ends the log, whatever follows. Source: SQLite file format, "The WAL File Format"; `wal.c`.
+//! All numbers are big-endian. A frame counts only if its salts are the log's, its running checksum
+//! holds, and all frames before it count; a transaction counts only up to a commit frame
+//! (INV-WAL-1). The first frame that does not count ends the log, even if valid frames follow.
+//! Source: SQLite file format, "The WAL File Format"; `wal.c`.
 
 use ltx::{PageSize, Pgno};
 
@@ -110,7 +111,8 @@ impl WalSalts {
 pub struct WalChecksum(pub u32, pub u32);
 
 impl WalChecksum {
-    /// Continues the checksum over `bytes`, which come in pairs of words; a tail shorter than 8 bytes is not summed.
+    /// Continues the checksum over `bytes`, which come in pairs of words; a tail shorter than 8
+    /// bytes is not summed.
     #[must_use]
     pub fn update(self, order: ByteOrder, bytes: &[u8]) -> WalChecksum {
         debug_assert!(bytes.len().is_multiple_of(8), "{} bytes", bytes.len());
@@ -126,7 +128,8 @@ impl WalChecksum {
         }
     }
 
-    /// One 8-byte load a step; additions are grouped so that only two of them wait for the step before.
+    /// One 8-byte load a step; additions are grouped so that only two of them wait for the step
+    /// before.
     #[inline(always)]
     fn sum(
         self,
@@ -161,7 +164,8 @@ impl WalChecksum {
         WalChecksum(a, b)
     }
 
-    /// Encodes the checksum as it lies in WAL header and frame: big-endian, whatever its byte order.
+    /// Encodes the checksum as it lies in WAL header and frame: big-endian, regardless of its byte
+    /// order.
     #[must_use]
     pub fn encode(self) -> [u8; 8] {
         pair_to_bytes(self.0, self.1)
@@ -229,7 +233,8 @@ impl WalHeader {
 
     /// Decodes the first 32 bytes of a log.
     /// # Errors
-    /// In SQLite's order of checks: short, magic, page size, checksum, version. All but `Version` mean an empty log to SQLite.
+    /// In SQLite's order of checks: short, magic, page size, checksum, version. All but `Version`
+    /// mean an empty log to SQLite.
     pub fn decode(bytes: &[u8]) -> Result<WalHeader, WalHeaderError> {
         let len = bytes.len();
         let bytes: &[u8; WAL_HEADER_LEN] =
@@ -319,7 +324,8 @@ impl WalFrameHeader {
         bytes
     }
 
-    /// Decodes a frame's first 24 bytes, or gives nothing for page 0. The checksum is not checked here.
+    /// Decodes a frame's first 24 bytes, or gives nothing for page 0. The checksum is not checked
+    /// here.
     #[must_use]
     pub fn decode(bytes: &[u8; WAL_FRAME_HEADER_LEN]) -> Option<WalFrameHeader> {
         let [page, salts, checksum] = frame_header_parts(bytes);
@@ -339,7 +345,8 @@ pub const fn frame_len(page_size: PageSize) -> u64 {
     WAL_FRAME_HEADER_LEN as u64 + page_size.get() as u64
 }
 
-/// Returns where a frame begins in the log, in bytes. Frames count from 1; after the last frame it is the log's end.
+/// Returns where a frame begins in the log, in bytes. Frames count from 1; after the last frame it
+/// is the log's end.
 #[must_use]
 pub const fn frame_offset(page_size: PageSize, frame_no: u32) -> u64 {
     debug_assert!(frame_no > 0);
@@ -396,8 +403,9 @@ pub enum WalEnd {
 
 /// Walks the frames of a log, from any cursor, and stops for good at the first that does not count.
 ///
-/// The bytes are those of the log from `cursor.offset(page_size)` on, as many as the caller has. A reader that ended
-/// with [`WalEnd::PartialFrame`] or [`WalEnd::Bytes`] may be made anew from a cursor and more bytes.
+/// The bytes are those of the log from `cursor.offset(page_size)` on, as many as the caller has. A
+/// reader that ended with [`WalEnd::PartialFrame`] or [`WalEnd::Bytes`] may be made again from a
+/// cursor and more bytes.
 #[derive(Debug, Clone)]
 pub struct WalReader<'a> {
     header: WalHeader,
@@ -530,7 +538,8 @@ pub struct WalCommit<'a> {
 }
 
 impl<'a> WalCommit<'a> {
-    /// Iterates over its frames in the order written; a page may come several times, and the last counts.
+    /// Iterates over its frames in the order written; a page may come several times, and the last
+    /// counts.
     pub fn frames(&self) -> impl Iterator<Item = WalFrame<'a>> + use<'a> {
         let (first_no, bytes) = (self.start.frame_no + 1, self.bytes);
         let frames = bytes.chunks_exact(WAL_FRAME_HEADER_LEN + self.page_size.len());

@@ -1,7 +1,9 @@
-//! The wal-index, the `-shm` file: which frame of the log holds which page, shared by all connections through a mapping.
+//! The wal-index, the `-shm` file: which frame of the log holds which page, shared by all
+//! connections through a mapping.
 //!
-//! Blocks of 32 KiB. Each has a page number for every frame it covers and a hash table over them; the first block
-//! gives the room of 34 page numbers to the header, so it covers 4062 frames and every other 4096.
+//! Blocks of 32 KiB. Each has a page number for every frame it covers and a hash table over them;
+//! the first block gives the room of 34 page numbers to the header, so it covers 4062 frames and
+//! every other 4096.
 //!
 //! | offset in the file | length | field |
 //! |---|---|---|
@@ -11,16 +13,18 @@
 //! | 120 | 8 | lock bytes, never read or written (see [`super::locks`]) |
 //! | 128 | 4 | `nBackfillAttempted` |
 //! | 136 | 4062 × 4 | page number of frames 1..=4062 |
-//! | 16384 | 8192 × 2 | hash table of the first block; entry n is the block's nth frame, 0 is empty |
+//! | 16384 | 8192 × 2 | hash table of the first block; entry n is its nth frame, 0 is empty |
 //! | 32768·k | 4096 × 4, 8192 × 2 | block k |
 //!
-//! Header copy: version 3007000, 4 unused, change counter, `isInit` (1 byte), big-endian checksums (1), page size
-//! (2; 1 is 65536, 0 is unknown yet), `mxFrame`, pages in the database, checksum of frame `mxFrame` (8), salts (8, as in the log), checksum
-//! of the 40 bytes before (8). Numbers are of the machine's byte order, but for the salts. Source: `wal.c`.
+//! Header copy: version 3007000, 4 unused, change counter, `isInit` (1 byte), big-endian checksums
+//! (1), page size (2; 1 is 65536, 0 is unknown yet), `mxFrame`, pages in the database, checksum of
+//! frame `mxFrame` (8), salts (8, as in the log), checksum of the 40 bytes before (8). Numbers are
+//! of the machine's byte order, but for the salts. Source: `wal.c`.
 //!
-//! Who may write: the holder of the WAL write lock appends and publishes; of the checkpoint lock, `nBackfill`; of a read
-//! lock, exclusively, that read mark. A reader sees nothing past `mxFrame` of the header it read (INV-WAL-2), so hash
-//! entries are stored first, then the header, second copy before first, with barriers between.
+//! The holder of the WAL write lock appends and publishes. The holder of the checkpoint lock writes
+//! `nBackfill`. The exclusive holder of a read lock writes that read mark. A reader sees nothing
+//! past `mxFrame` of the header it read (INV-WAL-2), so hash entries are stored first, then the
+//! header, second copy before first, with barriers between.
 
 use std::io;
 use std::ops::Range;
@@ -70,8 +74,9 @@ const _: () = assert!(HASH_SLOTS == 2 * BLOCK_FRAMES && HASH_SLOTS.is_power_of_t
 
 /// Shared memory, as SQLite's connections map it.
 ///
-/// Offsets are within the length that `ensure_len` granted, numbers aligned and of the machine's byte order. `u16` and `u32`
-/// accesses must be single, so that a reader never sees half of one; the longer copies need not be.
+/// Offsets are within the length that `ensure_len` granted, numbers aligned and of the machine's
+/// byte order. `u16` and `u32` accesses must be single, so that a reader never sees half of one;
+/// the longer copies need not be.
 pub trait Shm {
     /// Returns the bytes mapped.
     fn len(&self) -> u64;
@@ -114,7 +119,7 @@ pub enum WalIndexError {
     /// The two copies differ: the header is being written, or its writer died.
     #[error("wal-index header copies differ")]
     Torn,
-    /// Nobody initialised it yet.
+    /// It is not initialised yet.
     #[error("wal-index is not initialised")]
     Uninitialised,
     /// The checksum does not hold.
@@ -186,8 +191,8 @@ impl WalIndexHeader {
         self.encode_as(WAL_INDEX_VERSION)
     }
 
-    /// Encodes one copy of a header that every SQLite refuses with `SQLITE_CANTOPEN`, and none takes for a damaged one, which
-    /// it would mend.
+    /// Encodes one copy of a header that every SQLite refuses with `SQLITE_CANTOPEN`, and none
+    /// takes for a damaged one, which it would mend.
     #[must_use]
     pub fn encode_to_be_refused(&self) -> [u8; HEADER_LEN] {
         self.encode_as(u32::MAX)
@@ -313,7 +318,7 @@ pub fn read_pages(file: &std::fs::File, first: u32, last: u32) -> Option<Vec<Pgn
 
 /// A wal-index over shared memory.
 ///
-/// Stateless: what it knows lies in the memory. Which lock must be held is said at each method.
+/// All state is in the shared memory. Each method says which lock must be held.
 #[derive(Debug)]
 pub struct WalIndex<S> {
     shm: S,
@@ -352,7 +357,8 @@ impl<S: Shm> WalIndex<S> {
         WalIndexHeader::decode_copies(&bytes)
     }
 
-    /// Publishes a header: second copy, barrier, first copy. Needs the write lock; frames up to `mx_frame` are appended.
+    /// Publishes a header: second copy, barrier, first copy. Needs the write lock; frames up to
+    /// `mx_frame` are appended.
     /// # Errors
     /// `Grow`.
     pub fn publish(&mut self, header: &WalIndexHeader) -> Result<(), WalIndexError> {
@@ -366,7 +372,8 @@ impl<S: Shm> WalIndex<S> {
         Ok(())
     }
 
-    /// Makes the header one that no reader takes for valid, until the next [`publish`](Self::publish).
+    /// Makes the header one that no reader takes for valid, until the next
+    /// [`publish`](Self::publish).
     pub fn invalidate(&mut self) {
         self.shm.zero(0..HEADER_LEN);
         self.shm.barrier();
@@ -374,8 +381,8 @@ impl<S: Shm> WalIndex<S> {
 
     /// Builds the whole index from nothing, as recovery does: frame 1 holds the first of `pages`.
     ///
-    /// Needs the write, checkpoint and recover lock, and every read lock, for read marks are set too.
-    /// `header.mx_frame` is overwritten with the number of pages.
+    /// Needs the write, checkpoint and recover lock, and every read lock, for read marks are set
+    /// too. `header.mx_frame` is overwritten with the number of pages.
     /// # Errors
     /// `Grow`.
     pub fn build(
@@ -410,10 +417,11 @@ impl<S: Shm> WalIndex<S> {
         Ok(header)
     }
 
-    /// Enters a frame that was written to the log. Needs the write lock; frame numbers come in order.
+    /// Enters a frame that was written to the log. Needs the write lock; frame numbers come in
+    /// order.
     ///
-    /// No reader finds it before a header with `mx_frame >= frame_no` is published. What a writer that died left at and
-    /// past `frame_no` in its block is cleaned first.
+    /// No reader finds it before a header with `mx_frame >= frame_no` is published. Entries that a
+    /// dead writer left at and past `frame_no` in its block are cleared first.
     /// # Errors
     /// `Grow`, or `HashFull` for a table with garbage in it.
     pub fn append(&mut self, frame_no: u32, pgno: Pgno) -> Result<(), WalIndexError> {
@@ -440,7 +448,8 @@ impl<S: Shm> WalIndex<S> {
 
     /// Finds the last frame up to `mx_frame` that holds a page, as SQLite's readers do.
     /// # Errors
-    /// `HashFull` for a table with garbage in it; `Short` if the memory lacks a block that `mx_frame` needs.
+    /// `HashFull` for a table with garbage in it; `Short` if the memory lacks a block that
+    /// `mx_frame` needs.
     pub fn find(&self, pgno: Pgno, mx_frame: u32) -> Result<Option<u32>, WalIndexError> {
         if mx_frame == 0 {
             return Ok(None);
@@ -471,7 +480,8 @@ impl<S: Shm> WalIndex<S> {
                 return Ok(found);
             }
             let frame_no = frames_before(block).saturating_add(u32::from(nth));
-            // Later frames of a page lie further along its probe, so the last one met is the newest.
+            // Later frames of a page lie further along its probe, so the last one met is the
+            // newest.
             if frame_no <= mx_frame
                 && block_of(frame_no) == block
                 && self.shm.load_u32(page_at(frame_no)) == pgno.get()
@@ -492,9 +502,11 @@ impl<S: Shm> WalIndex<S> {
         Pgno::new(self.shm.load_u32(page_at(frame_no)))
     }
 
-    /// Forgets the frames after `mx_frame` in its block, after a rollback or the death of a writer. Needs the write lock.
+    /// Forgets the frames after `mx_frame` in its block, after a rollback or the death of a writer.
+    /// Needs the write lock.
     ///
-    /// Later blocks are zeroed when their first frame is appended; an empty log (0) needs nothing for the same reason.
+    /// Later blocks are zeroed when their first frame is appended; an empty log (0) needs nothing
+    /// for the same reason.
     pub fn truncate_hash_to(&mut self, mx_frame: u32) {
         if mx_frame == 0 || self.shm.len() < index_len(mx_frame) {
             return;
@@ -511,8 +523,8 @@ impl<S: Shm> WalIndex<S> {
 
     /// Restarts the log: publishes an empty one with new salts, and frees the read marks.
     ///
-    /// Needs the write lock, read locks 1 to 4 exclusively, and `backfill() == mx_frame`. The log's header with the new salts is
-    /// written before the next frame. Returns what was published.
+    /// Needs the write lock, read locks 1 to 4 exclusively, and `backfill() == mx_frame`. The log's
+    /// header with the new salts is written before the next frame. Returns what was published.
     /// # Errors
     /// `Grow`.
     pub fn restart(
@@ -551,7 +563,8 @@ impl<S: Shm> WalIndex<S> {
         self.word(BACKFILL_ATTEMPTED_AT)
     }
 
-    /// Sets how many frames a checkpoint sets out to copy, before it does. Needs the checkpoint lock.
+    /// Sets how many frames a checkpoint sets out to copy, before it does. Needs the checkpoint
+    /// lock.
     pub fn set_backfill_attempted(&mut self, frame_no: u32) {
         self.shm.store_u32(BACKFILL_ATTEMPTED_AT, frame_no);
     }
@@ -623,7 +636,8 @@ const fn block_at(block: u32) -> usize {
     block as usize * BLOCK_LEN
 }
 
-/// Returns where the page number of a frame lies. The first block's begin 34 words late, which are the 34 frames it lacks.
+/// Returns where the page number of a frame lies. The first block's begin 34 words late, which are
+/// the 34 frames it lacks.
 const fn page_at(frame_no: u32) -> usize {
     let prefix = if block_of(frame_no) == 0 {
         PREFIX_LEN

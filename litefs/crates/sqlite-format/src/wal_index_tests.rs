@@ -142,7 +142,7 @@ fn restart_frees_the_read_marks() {
     assert_eq!((index.backfill(), index.backfill_attempted()), (0, 0));
 }
 
-/// What may be done to an index, and what it must find after.
+/// An operation on an index.
 #[derive(Debug, Clone)]
 enum Step {
     /// Frames of a transaction, which is published or left by a writer that dies.
@@ -228,7 +228,8 @@ proptest! {
     }
 }
 
-/// Opens files as the daemon does, and holds the dead man's switch, so that SQLite takes the index as it is.
+/// Opens files as the daemon does, and holds the dead man's switch, so that SQLite takes the index
+/// as it is.
 fn hold_dms(path: &Path) -> File {
     let file = OpenOptions::new()
         .read(true)
@@ -241,7 +242,8 @@ fn hold_dms(path: &Path) -> File {
     file
 }
 
-/// Makes a database in WAL mode whose rows fill pages 2.., and what the same pages hold after an UPDATE of all.
+/// Makes a database in WAL mode whose rows fill pages 2... Also returns the same pages after an
+/// UPDATE of all.
 fn before_and_after(dir: &Path, rows: u32) -> (Vec<u8>, Vec<u8>) {
     let path = dir.join("made");
     let conn = Connection::open(&path).unwrap();
@@ -259,7 +261,8 @@ fn before_and_after(dir: &Path, rows: u32) -> (Vec<u8>, Vec<u8>) {
     (before, std::fs::read(&path).unwrap())
 }
 
-/// Writes a log of `frame_count` frames and its index from nothing; SQLite must read the rows from them.
+/// Writes a log of `frame_count` frames and its index from nothing; SQLite must read the rows from
+/// them.
 fn sqlite_reads_what_we_wrote(frame_count: u32) {
     let dir = tempfile::tempdir().unwrap();
     let (before, after) = before_and_after(dir.path(), frame_count.min(300));
@@ -410,7 +413,8 @@ fn sqlite_reads_10000_frames_of_ours() {
     sqlite_reads_what_we_wrote(10000);
 }
 
-/// A live connection sees a transaction that we append and publish, and a reader keeps its snapshot.
+/// A live connection sees a transaction that we append and publish, and a reader keeps its
+/// snapshot.
 #[test]
 fn a_live_reader_sees_what_is_published_and_keeps_its_snapshot() {
     let dir = tempfile::tempdir().unwrap();

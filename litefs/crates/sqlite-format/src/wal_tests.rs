@@ -208,7 +208,7 @@ fn checksum_equals_the_word_by_word_definition() {
     }
 }
 
-/// What a database looks like after the committed part of a log, by our reader.
+/// Returns the database after the committed part of a log, as our reader sees it.
 fn apply(db: &mut BTreeMap<u32, Vec<u8>>, wal: &[u8]) -> usize {
     let Ok(mut reader) = WalReader::of_file(wal) else {
         return 0;
@@ -246,7 +246,8 @@ fn agrees_with_sqlite(page_size: usize, steps: &[u8], cut: usize, flip: Option<u
             ),
             1 => write!(sql, "DELETE FROM t WHERE id % 3 = {};", n % 3),
             2 => write!(sql, "BEGIN; UPDATE t SET x = randomblob(900); ROLLBACK;"),
-            // The write begins a new round; else cutting the log would leave a database that is ahead of it.
+            // The write begins a new round; else cutting the log would leave a database that is
+            // ahead of it.
             3 => write!(
                 sql,
                 "PRAGMA wal_checkpoint(restart); INSERT INTO t(x) VALUES ({n});"

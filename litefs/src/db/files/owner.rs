@@ -36,7 +36,8 @@ pub(in crate::db) fn as_database(companion: &File, main: &Path) -> io::Result<()
     give(companion, &main, main.mode() & 0o777)
 }
 
-/// Gives a new database the owner and mode of the file whose place it takes, else those of its directory.
+/// Gives a new database the owner and mode of the file whose place it takes, else those of its
+/// directory.
 pub(in crate::db) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()> {
     let made = File::open(made)?;
     match main.metadata() {
@@ -45,7 +46,7 @@ pub(in crate::db) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()>
     }
 }
 
-/// Gives a new file the owner of its directory, and a mode that lets those write it who may write there.
+/// Gives a new file the owner of its directory, and the directory's rights to read and write.
 pub(crate) fn as_directory(made: &File, dir: &Path) -> io::Result<()> {
     let dir = dir.metadata()?;
     give(made, &dir, dir.mode() & 0o666)

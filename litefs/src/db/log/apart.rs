@@ -16,7 +16,7 @@ use crate::encryption::Key;
 /// How much of the log is read at once.
 const CHUNK: usize = 4 << 20;
 
-/// What was written apart.
+/// Describes the records that [`write_apart`] copied out of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Apart {
     /// Records.
@@ -29,18 +29,19 @@ pub struct Apart {
     pub last: Txid,
     /// Length of the file without encryption.
     pub len: u64,
-    /// All that the log has after the position is there; if not, it ends where the log cannot be read, or the file would
-    /// be too long.
+    /// All that the log has after the position is there; if not, it ends where the log cannot be
+    /// read, or the file would be too long.
     pub is_all_there_is: bool,
     /// The log goes back as far as that.
     pub is_from_there: bool,
 }
 
-/// Writes what a log has after a position into a new file, oldest first, and syncs that. A record that begins before the
-/// position is taken whole. The file is not made if there is nothing.
+/// Writes what a log has after a position into a new file, oldest first, and syncs that. A record
+/// that begins before the position is taken whole. The file is not made if there is nothing.
 ///
 /// # Errors
-/// The disk of the new file. What cannot be read of the log is left out: see [`Apart::is_all_there_is`].
+/// The disk of the new file. Unreadable records of the log are left out: see
+/// [`Apart::is_all_there_is`].
 pub fn write_apart(
     log: &Log,
     after: Txid,

@@ -14,7 +14,7 @@ use super::state::{Active, tail_len};
 use super::{Error, Log, Record, RecordMeta, encrypted, record, segment, steps};
 use crate::base::disk::OpenMode;
 
-/// What is written at a time for records to come: more would be felt by the one that waits for the next sync.
+/// The zeros that one write puts ahead of the records. More would delay the next sync.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// How much of it is left when there is more.
@@ -99,8 +99,9 @@ impl Log {
 
     /// Says whether the next record belongs into a new segment, having made sure of INV-LOG-3.
     ///
-    /// A full segment waits for a sync that somebody else needs, until it is twice too long. A tenure begins a segment:
-    /// once that is sealed, what its file has is of one tenure, and where two histories part stays to be found.
+    /// A full segment waits for the next regular sync, until it has twice its length. Each epoch
+    /// begins a new segment. A sealed file then holds one epoch, so the position where two
+    /// histories diverge can still be found.
     fn must_rotate(&self, active: &Active, meta: &RecordMeta) -> Result<bool, Error> {
         let is_other_tenure = active.epoch != meta.epoch;
         let is_full = active.len >= self.options.segment_bytes;
@@ -141,8 +142,9 @@ impl Log {
         Ok((header.len() + ltx.len()) as u64)
     }
 
-    /// Writes zeros where the next records go, if each of them is synced. Of a record in their place nothing but its bytes has to reach the
-    /// disk; one at the end of a file brings along the file's length and the place of its blocks, which takes twice as many writes.
+    /// Writes zeros where the next records go, if each of them is synced. Of a record in their
+    /// place nothing but its bytes has to reach the disk; one at the end of a file brings along the
+    /// file's length and the place of its blocks, which takes twice as many writes.
     fn prepare(&self, writer: &mut Writer, active: &Active, end: u64) {
         let prepared = match writer.prepared {
             (first, prepared) if first == active.first => prepared.max(end),
@@ -169,7 +171,7 @@ impl Log {
     /// Starts a segment with a record.
     fn rotate(&self, meta: &RecordMeta, header: &[u8], ltx: &[u8]) -> Result<Segment, Error> {
         let path = self.paths.segment(meta.min_txid);
-        // Whatever has this name is what an earlier attempt left.
+        // A file with this name can only be left from an earlier attempt.
         let file = self.open_file(steps::ROTATE_OPEN, &path, OpenMode::Truncate)?;
         let segment_header = segment::encode_header(meta.min_txid, meta, self.options.key);
         let mut parts = [

@@ -8,7 +8,7 @@ use ltx::{Pos, Txid};
 use super::{Fault, RecordMeta};
 use crate::base::disk::Step;
 
-/// An error of somebody else's that is passed on.
+/// An error of another module that is passed on.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why the log did not do what it was asked.
@@ -18,11 +18,11 @@ pub enum Error {
     /// The disk refused; unless [`Error::Broken`] follows, the log is as it was and goes on.
     #[error("{step} {}", path.display())]
     Io {
-        /// What was being done.
+        /// The step that failed.
         step: Step,
         /// To which file or directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -34,7 +34,7 @@ pub enum Error {
         /// Position that the record applies to.
         begin: Pos,
     },
-    /// A record of an earlier tenure than the last one.
+    /// A record of an earlier epoch than the last one.
     #[error("log is at epoch {have}, record has epoch {got}")]
     StaleEpoch {
         /// Epoch of the last record.
@@ -59,7 +59,7 @@ pub enum Error {
         path: PathBuf,
         /// Where the bad record starts, in bytes.
         offset: u64,
-        /// What is wrong with it.
+        /// The kind of damage.
         fault: Fault,
     },
     /// An intact file has another key than the log. It stays as it is.
@@ -73,7 +73,7 @@ pub enum Error {
     Compact {
         /// The segment.
         path: PathBuf,
-        /// What the function said.
+        /// The cause.
         #[source]
         source: BoxError,
     },
@@ -82,9 +82,9 @@ pub enum Error {
     Miscompacted {
         /// The segment.
         path: PathBuf,
-        /// What it contains.
+        /// The contents of the segment.
         expected: String,
-        /// What was made of it.
+        /// The contents of the compacted file.
         got: String,
     },
     /// An earlier failure of this step left the disk in doubt: reopen the log.

@@ -14,7 +14,7 @@ use crate::base::disk::OpenMode;
 /// Makes one LTX file of several that follow each other.
 pub type Compact<'a, E> = dyn Fn(&[&[u8]]) -> Result<Vec<u8>, E> + 'a;
 
-/// What one round of upkeep did.
+/// The result of one round of upkeep.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Maintained {
     /// Segments that became LTX files.
@@ -42,16 +42,17 @@ impl Oldest {
 }
 
 impl Log {
-    /// Lets [`maintain`](Log::maintain) leave so many full segments as they are: while a program writes as fast as it can,
-    /// making LTX files of them takes the disk from it.
+    /// Lets [`maintain`](Log::maintain) leave so many full segments as they are: while a program
+    /// writes as fast as it can, making LTX files of them takes the disk from it.
     pub fn leave_segments(&self, count: usize) {
         self.segments_left.store(count, Ordering::Relaxed);
     }
 
     /// Turns full segments into LTX files and removes what retention no longer asks for.
     ///
-    /// Records above `pinned` stay, and so does the newest record. Before any goes, `sync_files` makes durable what they say.
-    /// Also syncs when a segment is full, so that `append` need not. Time comes from the caller, as in [`RecordMeta::timestamp_ms`].
+    /// Records above `pinned` stay, and so does the newest record. Before any goes, `sync_files`
+    /// makes durable what they say. Also syncs when a segment is full, so that `append` need not.
+    /// Time comes from the caller, as in [`RecordMeta::timestamp_ms`].
     ///
     /// # Errors
     /// `Compact`, `Miscompacted` and `Io` leave the segment, and retention is done all the same.
@@ -80,7 +81,8 @@ impl Log {
         if self.state.lock().wants_sync(self.options.segment_bytes) {
             self.sync()?; // INV-LOG-3, INV-LOG-4
         }
-        // Those there are: a program may fill them faster than this goes, and retention has its turn after it.
+        // Those there are: a program may fill them faster than this goes, and retention has its
+        // turn after it.
         let count = self.state.lock().segments.len();
         for _ in 0..count {
             let left = self.segments_left.load(Ordering::Relaxed);
@@ -348,8 +350,8 @@ impl State {
             && (self.segments.len() > 1 || self.segments.back().is_some_and(is_full))
     }
 
-    /// Returns the oldest segment unless records still go there, or a power cut would make it the last (INV-LOG-4): a
-    /// segment that was begun since the last sync may be gone then.
+    /// Returns the oldest segment unless records still go there, or a power cut would make it the
+    /// last (INV-LOG-4): a segment that was begun since the last sync may be gone then.
     fn oldest_full(&self, left: usize) -> Option<SegmentPart> {
         let segment = self.segments.front()?;
         let may_go = self.segments.len() > 1 + left && self.is_durable_after(segment.last.max_txid);

@@ -1,20 +1,20 @@
 //! The captured stream of one database: an append-only local log of transactions.
 //!
 //! ```text
-//! append ──> log/<first txid>.seg ... log/<first txid>.seg      records as captured, the last one grows
+//! append ──> log/<first txid>.seg ... log/<first txid>.seg      the last one grows
 //!                      │ maintain: compact
 //!                      v
 //!            ltx/<min>-<max>.ltx ...                             standard LTX, or encrypted
 //!                      │ maintain: retention
 //!                      v
-//!                   removed          damaged or unreachable files ──> quarantine/, never removed here
+//!                   removed          damaged or unreachable files ──> quarantine/, where they stay
 //! ```
 //!
 //! Invariants, from the oldest file to the newest (sealed files come before segments):
 //!
 //! | name | rule |
 //! |---|---|
-//! | INV-LOG-1 | each record begins where the one before ends: `min_txid = max_txid + 1`, `pre = post` |
+//! | INV-LOG-1 | each record continues the one before: `min_txid = max_txid + 1`, `pre = post` |
 //! | INV-LOG-2 | `base() <= end().max_txid`, and every transaction in between can be read |
 //! | INV-LOG-3 | a segment is durable before the next one gets its first record |
 //! | INV-LOG-4 | before a file is sealed or deleted, a later record is durable in a segment |
@@ -176,7 +176,7 @@ pub struct Log {
     options: LogOptions,
     upkeep: Mutex<()>,
     writer: Mutex<Writer>,
-    /// Held while syncing, so that those who come meanwhile share the next one.
+    /// Held during a sync. Threads that arrive meanwhile share the next sync.
     syncer: Mutex<Syncer>,
     /// Each record or two is synced.
     is_synced_often: std::sync::atomic::AtomicBool,
@@ -188,7 +188,7 @@ pub struct Log {
 impl Log {
     /// Opens the log in a directory, made if missing.
     ///
-    /// A torn tail is cut; whatever is damaged or no longer connected to the end is moved to
+    /// A torn tail is cut. Files that are damaged or no longer connected to the end are moved to
     /// `quarantine/` and listed in [`Opened::findings`].
     ///
     /// # Errors
@@ -255,12 +255,12 @@ impl Log {
     /// Closes the files of a log that has been idle for a while. They are opened again when there
     /// is something to write or to read.
     pub fn close_files(&self) {
-        // Whoever appends has the last one in hand.
+        // An append is using the last segment.
         let Some(_writer) = self.writer.try_lock() else {
             return;
         };
         let mut state = self.state.lock();
-        // An error of writing back is told to those who have the file open.
+        // The kernel reports a failed writeback reliably only while the file stays open.
         if state.durable == state.appended {
             for segment in &mut state.segments {
                 segment.file = None;

@@ -12,18 +12,18 @@ use super::{
 };
 use crate::base::disk::{Disk, OpenMode, Step};
 
-/// What was found when a log was opened.
+/// The state in which a log was found when it was opened.
 #[derive(Debug)]
 pub struct Opened {
     /// As [`Log::end`](super::Log::end).
     pub end: Option<RecordMeta>,
     /// As [`Log::base`](super::Log::base).
     pub base: Txid,
-    /// What was not as a clean stop leaves it, in the order it was met.
+    /// The differences from a clean stop, in the order in which they were found.
     pub findings: Vec<Finding>,
 }
 
-/// Something in a log that was not as it should be, and what was done.
+/// A fault in a log, with its repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
@@ -42,7 +42,7 @@ pub enum Finding {
         path: PathBuf,
         /// Where the bad bytes begin.
         offset: u64,
-        /// What is wrong with them.
+        /// The kind of damage.
         fault: Fault,
         /// Where they are kept.
         kept: PathBuf,
@@ -54,7 +54,7 @@ pub enum Finding {
         /// Where it is kept.
         kept: PathBuf,
     },
-    /// What an interrupted step left was removed, or the step finished. Normal after a crash.
+    /// An interrupted step was finished, or its files were removed. Normal after a crash.
     Leftover {
         /// The file.
         path: PathBuf,
@@ -514,7 +514,7 @@ impl Sealed {
         (file.name() == format!("{stem}.ltx")).then_some(file)
     }
 
-    /// Checks that the bytes of a sealed file are good, and what its name says.
+    /// Checks that the bytes of a sealed file are sound, and match its name.
     pub(super) fn verify(
         &self,
         bytes: &[u8],

@@ -14,7 +14,7 @@ use super::{Error, Fault, Log, Record, Sealed, State, encrypted, steps};
 use crate::base::disk::OpenMode;
 use crate::encryption::Key;
 
-/// What [`Log::read_after`] found.
+/// The result of [`Log::read_after`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadAfter {
     /// At least one record; the first may begin at or before the position asked for.
@@ -28,7 +28,7 @@ pub enum ReadAfter {
     },
 }
 
-/// A position that a history has been through, and the tenure in which it got there.
+/// A position that a history has been through, and the epoch in which it got there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Milestone {
     /// The position.
@@ -40,7 +40,7 @@ pub struct Milestone {
 /// Sealed files that are read for milestones at most; each is read whole.
 const MAX_SEALED: usize = 16;
 
-/// Where the records are that somebody asked for.
+/// The location of the requested records.
 enum Plan {
     Done(ReadAfter),
     Segment(SegmentPart),
@@ -94,10 +94,11 @@ impl Log {
         }
     }
 
-    /// Returns the ends of the records that begin at or before a transaction, newest first, at most `max`; at last, where
-    /// the log begins, if it comes to that.
+    /// Returns the ends of the records that begin at or before a transaction, newest first, at most
+    /// `max`; at last, where the log begins, if it comes to that.
     ///
-    /// Of records in segments only the header is read: a damaged one is the end of no other history either.
+    /// Of records in segments only the header is read: a damaged one is the end of no other history
+    /// either.
     #[must_use]
     pub fn milestones(&self, upto: Txid, max: usize) -> Vec<Milestone> {
         let (parts, sealed, end) = {
@@ -249,7 +250,7 @@ impl Log {
         state.sealed.iter().any(|s| s.max_txid == file.max_txid)
     }
 
-    /// Moves the base past a damaged record, so that nobody meets it again.
+    /// Moves the base past a damaged record, so that no reader meets it again.
     fn condemn(&self, max_txid: Txid, path: &Path, offset: u64, fault: Fault) -> Error {
         let mut state = self.state.lock();
         state.floor = state.floor.max(max_txid.min(state.end_pos().txid)); // INV-LOG-2
@@ -360,7 +361,7 @@ impl Segment {
 #[derive(Debug)]
 pub struct NewestFirst<'a> {
     log: &'a Log,
-    /// What comes next begins before this transaction.
+    /// The next record begins before this transaction.
     before: Txid,
 }
 

@@ -18,10 +18,10 @@ const FLAG_WAL: u32 = 1;
 const FLAG_BASE: u32 = 2;
 const FLAG_REMOVE_OLDER: u32 = 4;
 
-/// What is known of a range of transactions without looking into its LTX bytes.
+/// Describes a range of transactions, so that its LTX bytes need not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordMeta {
-    /// Tenure of the primary that committed it.
+    /// Epoch of the primary that committed it.
     pub epoch: u64,
     /// First transaction of the range.
     pub min_txid: Txid,
@@ -79,7 +79,7 @@ pub struct WalCursor {
 /// A range of transactions with its LTX bytes; cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
-    /// What is known of the range.
+    /// The description of the range.
     pub meta: RecordMeta,
     /// The LTX file.
     pub ltx: Bytes,
@@ -94,7 +94,7 @@ impl fmt::Debug for Record {
     }
 }
 
-/// What is wrong with bytes read back from the log.
+/// A kind of damage in bytes that were read from the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -138,7 +138,7 @@ pub enum Fault {
     Ltx(String),
 }
 
-/// What a record in a segment is.
+/// The kind of a record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// A range of transactions.

@@ -9,7 +9,7 @@ use super::segment::{SEGMENT_HEADER_LEN, Segment};
 use super::{Error, Log, RecordMeta, open, record, segment, steps};
 use crate::base::disk::OpenMode;
 
-/// What becomes of the contents of a log that restarts.
+/// Says where the records go when a log is reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Older {
     /// They are part of the new history: a snapshot of it replaced them.
@@ -19,14 +19,15 @@ pub enum Older {
 }
 
 impl Log {
-    /// Begins the log anew at the position of `meta`, after a snapshot or a change of branch.
+    /// Resets the log to the position of `meta`, after a snapshot or a change of history.
     ///
     /// Nothing before can be served any more. When this returns the new start is durable; a crash
     /// on the way leaves either the old log or the new one.
     ///
     /// # Errors
     /// `Io` leaves the old log in place if it says so by going on; `Broken` follows if the restart
-    /// was decided and then interrupted: [`reopen`](Log::reopen), or opening the log again, finishes it.
+    /// was decided and then interrupted: [`reopen`](Log::reopen), or opening the log again,
+    /// finishes it.
     pub fn restart(&self, meta: &RecordMeta, older: Older) -> Result<(), Error> {
         let _upkeep = self.upkeep.lock();
         let mut writer = self.writer.lock();
@@ -40,7 +41,7 @@ impl Log {
         let segment = self.decide_restart(meta, kind)?;
         let first = segment.first;
         *writer = Writer::default();
-        self.state.lock().become_base(segment); // readers let go of the old files first
+        self.state.lock().become_base(segment); // readers release the old files first
         open::finish_restart(&*self.disk, &self.paths, first, older)
             .inspect_err(|e| self.break_at(e))
     }

@@ -99,7 +99,7 @@ pub(super) fn key_of(header: &[u8; SEGMENT_HEADER_LEN]) -> Option<KeyId> {
     (u32_at(header, 8) == ENCRYPTED_VERSION).then(|| KeyId(u64_at(header, 32).to_be_bytes()))
 }
 
-/// What a segment file contains, as far as it can be trusted.
+/// The contents of a segment file, as far as they can be trusted.
 #[derive(Debug)]
 pub(super) struct Scan {
     /// The key that the header names, if that is good.
@@ -214,8 +214,8 @@ impl Scan {
         }
     }
 
-    /// Says whether what follows the fault may be the remains of one interrupted write: it is cut short by the end of the file, or some
-    /// of it was never written, and it holds no whole record.
+    /// Says whether what follows the fault may be the remains of one interrupted write: it is cut
+    /// short by the end of the file, or some of it was never written, and it holds no whole record.
     pub(super) fn fault_is_torn_write(&self, disk: &dyn Disk, file: &File) -> io::Result<bool> {
         let mut input = Window::new(disk, file, self.file_len);
         let at = self.good_len;
@@ -242,7 +242,7 @@ struct Window<'a> {
 }
 
 const WINDOW_LEN: usize = 256 << 10;
-/// What a disk writes all of, or nothing.
+/// A disk writes this many bytes atomically.
 const SECTOR_LEN: u64 = 512;
 /// Fewer zeros may well be a record's own.
 const LEAST_UNWRITTEN: usize = 4;
@@ -316,8 +316,8 @@ impl<'a> Window<'a> {
             .map(|(meta, kind)| (meta, kind, prefix.record_len())))
     }
 
-    /// Returns whether a part of the record at an offset is as it was before anything was written there: zeros, as far as a sector
-    /// goes. Without its lengths, that is the part with those.
+    /// Returns whether a part of the record at an offset is as it was before anything was written
+    /// there: zeros, as far as a sector goes. Without its lengths, that is the part with those.
     fn has_unwritten(&mut self, mut offset: u64) -> io::Result<bool> {
         let lengths = self.header::<RECORD_HEADER_LEN>(offset)?;
         let prefix = lengths.and_then(|header| Prefix::parse(&header).ok());

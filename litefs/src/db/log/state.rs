@@ -23,14 +23,14 @@ pub(super) struct State {
     pub(super) end: Option<RecordMeta>,
     /// Nothing up to here can be read, because something in between is damaged.
     pub(super) floor: Txid,
-    /// Counts appends; what is durable is counted by the same number.
+    /// Counts appends. `durable` uses the same count.
     pub(super) appended: u64,
     pub(super) durable: u64,
     pub(super) durable_txid: Txid,
     /// The name of the last segment is not durable yet.
     pub(super) dir_is_dirty: bool,
     pub(super) broken: Option<Step>,
-    /// What `maintain` found and has not told yet.
+    /// The findings that `maintain` has not returned yet.
     pub(super) findings: Vec<Finding>,
 }
 
@@ -50,12 +50,12 @@ impl Sealed {
     }
 }
 
-/// What `append` must know of the last segment while it holds no lock on the state.
+/// A view of the last segment, which `append` uses without the lock of the state.
 pub(super) struct Active<F = Arc<File>> {
     pub(super) file: F,
     pub(super) first: Txid,
     pub(super) len: u64,
-    /// Tenure of its last record.
+    /// Epoch of its last record.
     pub(super) epoch: u64,
     pub(super) has_records: bool,
     pub(super) is_durable: bool,
@@ -149,7 +149,7 @@ impl State {
         self.dir_is_dirty = false;
     }
 
-    /// Keeps a record in memory and lets the oldest go; without it there is nothing to keep.
+    /// Caches a record and evicts the oldest. `None` empties the cache, which must have no gap.
     pub(super) fn push_tail(&mut self, record: Option<Record>, max_bytes: usize) {
         let Some(record) = record else {
             self.tail.clear();
@@ -166,7 +166,7 @@ impl State {
     }
 }
 
-/// What a record in memory counts for, in bytes.
+/// Returns the size of a cached record, in bytes.
 pub(super) fn tail_len(ltx: &[u8]) -> usize {
     ltx.len() + size_of::<Record>()
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ltx::Txid;
 
-use crate::db::log::Segment;
 use super::append::Writer;
+use super::segment::Segment;
 use super::{Error, Finding, Log, open, steps};
 use crate::base::disk::OpenMode;
 use crate::base::mutants::{self, Mutant};
@@ -45,7 +45,8 @@ impl Log {
     /// Callers that come while another one syncs share one sync after it.
     ///
     /// # Errors
-    /// `Io`, and `Broken` until [`reopen`](Log::reopen): what a failed sync left on disk nobody knows.
+    /// `Io`, and `Broken` until [`reopen`](Log::reopen): after a failed sync, the bytes on disk are
+    /// unknown.
     pub fn sync(&self) -> Result<Txid, Error> {
         let wanted = self.state.lock().appended;
         let mut syncer = self.syncer.lock();
@@ -97,9 +98,10 @@ impl Log {
 
     /// Opens a broken log again in place; does nothing to a sound one.
     ///
-    /// The kernel takes pages for clean whose write failed, so a second sync of the same file would promise what is not
-    /// so. What can be read of the last segment goes into a new file, which is synced and takes its place. All that is
-    /// there afterwards is durable; it may be less than there was: compare [`end`](Log::end).
+    /// The kernel marks pages as clean even if their write failed, so a second sync of the same
+    /// file proves nothing. The readable part of the last segment goes into a new file, which is
+    /// synced and replaces it. All remaining records are then durable. Some may be lost: compare
+    /// [`end`](Log::end).
     ///
     /// # Errors
     /// `Io`; the log is then as broken as before, and this can be tried again.

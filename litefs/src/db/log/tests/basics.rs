@@ -226,7 +226,7 @@ fn a_segment_is_durable_before_the_next_begins() {
     let disk = Arc::new(FailingDisk::new());
     let (log, _) = Log::open(disk.clone(), dir.path(), options()).unwrap();
     let count = |step| disk.steps().iter().find(|s| s.0 == step).map_or(0, |s| s.1);
-    fill(&log, 60); // nobody syncs, so a segment grows to twice its size and syncs itself
+    fill(&log, 60); // without syncs, a segment grows to twice its size and syncs itself
     let begun = count(steps::ROTATE_OPEN);
     assert!(begun > 5);
     assert_eq!(count(steps::SYNC), begun - 1);
@@ -239,7 +239,7 @@ fn restart_begins_at_the_new_position() {
         let (log, _) = open(dir.path());
         fill_synced(&log, 20);
         maintain(&log);
-        // Back to an earlier transaction of another branch.
+        // Back to an earlier transaction of another history.
         let base = other_pos(7);
         log.restart(&base, older).unwrap();
         assert_eq!((log.base(), log.end()), (Txid(7), Some(base)));

@@ -1,7 +1,7 @@
 use super::*;
 use crate::base::disk::Failure;
 
-/// What a run did, as far as it was told.
+/// The operations that the log acknowledged during a run.
 #[derive(Debug, Default)]
 struct Witness {
     /// Appended since the last restart.

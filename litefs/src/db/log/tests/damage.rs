@@ -1,5 +1,5 @@
-use std::path::PathBuf;
 use std::fs;
+use std::path::PathBuf;
 
 use super::*;
 use crate::base::disk::Failure;
@@ -203,7 +203,7 @@ fn every_flipped_bit_of_another_segment_moves_it_aside() {
         assert!(is_kept(scratch.path(), &bad));
         assert_eq!(log.end(), Some(parts[13].meta));
         check(&log, &parts);
-        // What is older does not connect any more; it is kept as well.
+        // Older files no longer connect to the end, and are kept as well.
         assert_eq!(names(&scratch.path().join("ltx")).len(), 0);
         assert!(names(&scratch.path().join("quarantine")).len() > 2);
         drop(log);

@@ -1,9 +1,10 @@
-use std::path::PathBuf;
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::PathBuf;
 
 use super::*;
 use crate::base::disk::Failure;
+use crate::db::log::record::{Kind, RECORD_HEADER_LEN};
 use crate::encryption::Keys;
 use crate::store::rekey::{self, Plan};
 

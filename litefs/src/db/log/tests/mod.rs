@@ -13,10 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ltx::{Checksum, PageSize};
 
 use super::*;
 use crate::base::disk::{FailingDisk, RealDisk};
+use crate::db::log::record::Kind;
 
 /// One record as it was appended.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,7 +34,7 @@ impl std::fmt::Debug for Part {
     }
 }
 
-/// Checksum of the toy database after a transaction of a branch.
+/// Checksum of the toy database after a transaction of a history.
 fn checksum(branch: u64, txid: Txid) -> Checksum {
     match txid {
         Txid::ZERO => Checksum::EMPTY,
