@@ -130,6 +130,49 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// As `readdir(3)`.
     fn list_dir(&self, step: Step, path: &Path) -> io::Result<Vec<OsString>>;
 
+    /// Runs a change that has no method of its own: a copy, a new owner, the removal of a tree.
+    ///
+    /// # Errors
+    /// Those of `change`.
+    fn change(&self, step: Step, change: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        crash_point(step);
+        change()
+    }
+
+    /// Makes a file's bytes and all its metadata survive a power loss.
+    ///
+    /// # Errors
+    /// As `fsync(2)`.
+    fn sync_all(&self, step: Step, file: &File) -> io::Result<()> {
+        self.change(step, &mut || file.sync_all())
+    }
+
+    /// Removes a file, unless it is missing.
+    ///
+    /// # Errors
+    /// As [`remove_file`](Disk::remove_file).
+    fn remove_if_present(&self, step: Step, path: &Path) -> io::Result<()> {
+        ignore_missing(self.remove_file(step, path))
+    }
+
+    /// Removes a directory and its contents, unless it is missing.
+    ///
+    /// # Errors
+    /// As [`fs::remove_dir_all`].
+    fn remove_tree(&self, step: Step, path: &Path) -> io::Result<()> {
+        ignore_missing(self.change(step, &mut || fs::remove_dir_all(path)))
+    }
+
+    /// Writes a whole file and syncs it. Its name is durable only after a sync of the directory.
+    ///
+    /// # Errors
+    /// As `open(2)`, `pwrite(2)` and `fsync(2)`.
+    fn write_synced(&self, step: Step, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.open(step, path, OpenMode::Truncate)?;
+        self.write_all_at(step, &file, bytes, 0)?;
+        self.sync_all(step, &file)
+    }
+
     /// Writes bytes at an offset.
     ///
     /// # Errors
@@ -166,6 +209,13 @@ pub trait Disk: fmt::Debug + Send + Sync {
         let n = self.read_at(step, &file, &mut bytes, 0)?;
         bytes.truncate(n);
         Ok(bytes)
+    }
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
@@ -437,6 +487,10 @@ impl FailingDisk {
 }
 
 impl Disk for FailingDisk {
+    fn change(&self, step: Step, change: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        self.run(step, || self.real.change(step, change))
+    }
+
     fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File> {
         self.run(step, || self.real.open(step, path, mode))
     }

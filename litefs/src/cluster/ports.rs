@@ -208,7 +208,7 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
 fn sink_error(db: &DbName, error: DbError) -> SinkError {
     match error {
         DbError::PosMismatch { have, want } => SinkError::PosMismatch { have, want },
-        DbError::Ltx { .. } | DbError::Corrupt { .. } | DbError::NotForwardable { .. } => {
+        _ if error.is_invalid() => {
             SinkError::Invalid(format!("{db}: {}", chain(&error)))
         }
         DbError::Io { what, path, source } => SinkError::Io {

@@ -12,6 +12,9 @@ use super::log::{Log, Older, RecordMeta};
 use super::page_checksums::PageChecksums;
 use super::{Db, DbError, Inner, NodeContext};
 use crate::base::DbName;
+use crate::db::files::markers::Marker;
+use crate::db::state::LastCommit;
+use crate::db::steps;
 
 /// Where a removed database ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,12 +40,12 @@ impl Db {
         if inner.page_count > 0 {
             self.commit_drop(&mut inner)?;
         }
-        Self::forget_wal(&mut inner);
+        inner.forget_wal();
         (inner.cursor, inner.stamp) = (None, None);
         // Whether its last commit took place or not, this came after it.
-        inner.unseen = None;
-        if inner.in_doubt.take().is_some() {
-            self.remove_healing_mark()?;
+        let last_commit = std::mem::take(&mut inner.writable()?.last_commit);
+        if matches!(last_commit, LastCommit::InDoubt { .. }) {
+            self.files.unmark(Marker::Healing)?;
         }
         Ok(())
     }
@@ -59,7 +62,7 @@ impl Db {
     }
 
     pub(super) fn commit_drop(&self, inner: &mut Inner) -> Result<(), DbError> {
-        crate::base::disk::crash_point(super::steps::DROP_RECORD);
+        crate::base::disk::crash_point(steps::DROP_RECORD);
         let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
         let range = Range {
             page_size,
@@ -90,14 +93,15 @@ impl Db {
             let inner = self.inner.try_lock()?;
             let is_at_rest = inner.page_count == 0
                 && inner.pos == ended.pos
-                && inner.hidden.is_none()
-                && inner.held.is_none()
-                && inner.ahead.is_none()
-                && inner.in_doubt.is_none()
-                && inner.replica_wal.is_none();
-            let gate = self.gate.lock();
-            let is_open =
-                gate.handle_count > 0 || gate.reserved.is_some() || !gate.left_behind.is_empty();
+                && inner.unconfirmed_pos().is_none()
+                && inner.forwarded().is_none()
+                && inner.as_writable().is_none_or(|w| w.oversized.is_none())
+                && inner.in_doubt().is_none()
+                && !self.serves_readers();
+            let is_open = {
+                let handles = self.handles.lock();
+                handles.count > 0 || !handles.left_behind.is_empty()
+            };
             if !is_at_rest || is_open || !self.pins.lock().is_empty() {
                 return None;
             }
@@ -113,7 +117,7 @@ impl Db {
         });
         let is_used = self.index_users.load(std::sync::atomic::Ordering::Acquire) > 0
             || self.handles_in_mount() > 0;
-        (!has_files && !is_kept && !is_used && !self.lent_mark().exists()).then_some(ended)
+        (!has_files && !is_kept && !is_used && !self.files.is_marked(Marker::Lent)).then_some(ended)
     }
 
     /// Begins the log of a database that is about to be made where an earlier one of its name
@@ -147,10 +151,7 @@ impl Db {
                 extra.to_string().as_bytes(),
                 true,
             )
-            .map_err(|e| DbError::Corrupt {
-                what: e.to_string(),
-                path: meta.to_owned(),
-            })?;
+            .map_err(|e| DbError::io("write", meta)(std::io::Error::other(e)))?;
         log.restart(&base_after(ended), Older::Remove)
             .map_err(log_error)
     }

@@ -76,20 +76,144 @@ pub enum DbError {
         /// The database file.
         path: PathBuf,
     },
-    /// A program holds a lock for too long, or the database cannot be written now.
-    #[error("{what} is locked: {}", path.display())]
+    /// The database cannot be used like this now. A later try may succeed.
+    #[error("{} is locked: {why}", path.display())]
     Locked {
-        /// The subject of "is locked": a lock, or a reason that ends in ": the database".
-        what: &'static str,
-        /// Of which file.
+        /// The reason.
+        why: Busy,
+        /// The database file.
         path: PathBuf,
     },
+    /// A program's request came after writes were revoked.
+    #[error("this node is no longer the primary, and may not write the database")]
+    WritesRevoked,
+    /// A write of pages failed, for example on a full disk.
+    #[error("{} lacks pages of its log: {why}", path.display())]
+    BehindLog {
+        /// What kept them from the file.
+        why: String,
+        /// The database file.
+        path: PathBuf,
+    },
+    /// A program without POSIX locks wrote a read-only database (INV-FENCE-2).
+    #[error("{} has pages that a program wrote on this replica", path.display())]
+    WrittenByProgram {
+        /// The database file.
+        path: PathBuf,
+    },
+    /// Another node sent a range or a page that cannot be valid.
+    #[error("another node sent {0}")]
+    InvalidPages(String),
+    /// An oversized transaction has no checksums, so it cannot wait for other nodes.
+    #[error(
+        "{}: a transaction of more than {limit_mib} MiB in which a savepoint was rolled back cannot \
+         wait for other nodes with this version of SQLite, which leaves it without checksums: \
+         commit it in parts",
+        path.display()
+    )]
+    TooLarge {
+        /// The limit.
+        limit_mib: usize,
+        /// The database file.
+        path: PathBuf,
+    },
+    /// The file has no SQLite header, and the log cannot restore it.
+    #[error(
+        "{} is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot \
+         be replicated (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its \
+         place, and start the node again",
+        path.display()
+    )]
+    NotADatabase {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The file has fewer pages than its header says.
+    #[error("{}: {what}", path.display())]
+    Incomplete {
+        /// What is missing, and what to do.
+        what: String,
+        /// The file.
+        path: PathBuf,
+    },
+    /// A snapshot was asked for, and the database is dropped or not created yet.
+    #[error("{} has no pages to copy", path.display())]
+    NoPages {
+        /// The database file.
+        path: PathBuf,
+    },
+    /// A snapshot cannot find the captured version of a page.
+    #[error(
+        "page {pgno} of {} does not have the checksum it had when it was captured: a long \
+         transaction is under way, or the page is damaged",
+        path.display()
+    )]
+    PageChanged {
+        /// The page.
+        pgno: u32,
+        /// The database file.
+        path: PathBuf,
+    },
+    /// The database could not be opened when the node started.
+    #[error("{db} could not be opened at the start: {why}")]
+    NotOpened {
+        /// Name of the database.
+        db: String,
+        /// The error of that time.
+        why: String,
+    },
+}
+
+/// Why a database is [`Locked`](DbError::Locked).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Busy {
+    #[error("a program holds SQLite's {0} lock")]
+    Lock(&'static str),
+    #[error("a program's transaction has a journal")]
+    Journal,
+    #[error("a program's write transaction has not ended")]
+    Writing,
+    #[error("a program writes to a removed WAL")]
+    RemovedWal,
+    #[error("a program is about to write past the WAL that other programs read")]
+    BehindWal,
+    #[error("the file that replaces the database is not complete yet")]
+    BeingReplaced,
+    #[error("its files are not ready for a change of the role")]
+    NotReady,
+    #[error("its programs are being cut off")]
+    CuttingOff,
+    #[error("a commit is in doubt, because no quorum answered")]
+    InDoubt,
+    #[error("a loan that is over has not been given back")]
+    StillBorrowed,
+    #[error("this node is stopping")]
+    Stopping,
 }
 
 impl DbError {
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DbError {
         let path = path.to_owned();
         move |source| DbError::Io { what, path, source }
+    }
+
+    /// Returns whether the pages or the request are at fault, and not the disk or a lock. Trying the
+    /// same again is of no use then.
+    #[must_use]
+    pub fn is_invalid(&self) -> bool {
+        use DbError::{CutOff, Io, Locked, Log, PosMismatch, SpecialFile, WritesRevoked};
+        !matches!(
+            self,
+            Io { .. }
+                | Log { .. }
+                | PosMismatch { .. }
+                | SpecialFile { .. }
+                | CutOff(_)
+                | Locked { .. }
+                | WritesRevoked
+        )
     }
 
     /// Returns the errno that a program in the mount should see.

@@ -314,9 +314,9 @@ impl Store {
             return Ok(db.clone());
         }
         if let Some(broken) = self.broken.read().get(name) {
-            return Err(DbError::Corrupt {
-                what: broken.why.clone(),
-                path: name.as_str().into(),
+            return Err(DbError::NotOpened {
+                db: name.to_string(),
+                why: broken.why.clone(),
             });
         }
         let trust = match self.is_open.load(Ordering::Acquire) {

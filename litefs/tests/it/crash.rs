@@ -767,6 +767,10 @@ const AT_TIMES: &str = "at times: ";
 
 /// Steps of no life of a primary, by their beginnings, and why.
 const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
+    (
+        "files:quarantine",
+        "at times: needs a file that was never captured",
+    ),
     ("apply", "a replica applies"),
     ("copy:", "a replica receives page copies"),
     (
@@ -815,6 +819,10 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
 
 /// Steps of no life of a replica, by their beginnings, and why.
 const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
+    (
+        "files:quarantine",
+        "at times: needs a file that was never captured",
+    ),
     (
         "apply.keep_aside:rename",
         "needs a local file under a replicated name",

@@ -66,7 +66,7 @@ impl Db {
         let encoded = self.encode(std::mem::take(&mut inner.encoded), &meta, &range.pages)?;
         crash_point(steps::COMMIT_ENCODED);
         if range.is_held {
-            inner.held = Some(Held::new(meta, encoded, sums));
+            inner.writable()?.forwarded = Some(Held::new(meta, encoded, sums));
             return Ok(());
         }
         let appended = self.log.append(&meta, &encoded).map_err(self.log_error());
@@ -89,17 +89,8 @@ impl Db {
         meta: &RecordMeta,
         sums: &[(Pgno, Checksum)],
     ) {
-        if inner.checksums.page_size() != meta.page_size {
-            inner.checksums = crate::db::page_checksums::PageChecksums::new(meta.page_size);
-        }
-        inner.checksums.truncate(meta.commit);
-        for (pgno, sum) in sums {
-            inner.checksums.set(*pgno, *sum);
-        }
-        inner.page_size = (meta.commit > 0).then_some(meta.page_size);
-        inner.page_count = meta.commit;
+        inner.advance(meta.pos(), meta.page_size, meta.commit, sums);
         inner.cursor = meta.wal;
-        inner.pos = meta.pos();
         debug_assert_eq!(
             inner.checksums.total(),
             meta.post_apply_checksum,

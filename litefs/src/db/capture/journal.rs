@@ -14,7 +14,7 @@
 
 use std::fs::File;
 
-use ltx::{Pgno, Txid, page_checksum};
+use ltx::{PageSize, Pgno, Txid, page_checksum};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
 
@@ -35,9 +35,9 @@ impl Db {
         if !self.is_writable() {
             return Ok(());
         }
-        if inner.in_doubt.is_some() {
+        if inner.in_doubt().is_some() {
             // The end of what is in doubt itself, or of another transaction: a journal that is kept is opened without us.
-            return match self.is_rolled_back()? {
+            return match self.files.is_rolled_back()? {
                 true => Ok(()),
                 false => self.check_not_in_doubt(&inner),
             };
@@ -63,39 +63,7 @@ impl Db {
         if end.txid.0 == 0 || self.log.base() != end.txid {
             return Ok(());
         }
-        let dir = self.paths.main.parent().unwrap_or(&self.paths.main);
-        File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(DbError::io("sync directory", dir))
-    }
-
-    /// Returns whether the database is as its journal has it.
-    fn is_rolled_back(&self) -> Result<bool, DbError> {
-        let (Ok(journal), Ok(main)) = (
-            File::open(&self.paths.journal),
-            File::open(&self.paths.main),
-        ) else {
-            return Ok(true);
-        };
-        let Ok(plan) = journal::playback(&journal) else {
-            return Ok(true); // nothing was written under its protection
-        };
-        let io = || DbError::io("read", &self.paths.main);
-        let len = u64::from(plan.page_count) * u64::from(plan.page_size.get());
-        if main.metadata().map_err(io())?.len() > len {
-            return Ok(false);
-        }
-        let mut pages = [vec![0; plan.page_size.len()], vec![0; plan.page_size.len()]];
-        for (pgno, offset) in plan.pages {
-            let [old, now] = &mut pages;
-            read_full(&journal, old, offset).map_err(DbError::io("read", &self.paths.journal))?;
-            let n = read_full(&main, now, plan.page_size.offset(pgno)).map_err(io())?;
-            now[n..].fill(0);
-            if old != now {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        self.files.sync_dir()
     }
 
     fn capture_journal_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
@@ -149,11 +117,27 @@ impl Db {
             candidates.extend(journal::freelist_leaves(&main).map_err(io())?);
         }
 
+        self.commit_changed(inner, &main, header.page_size, page_count, candidates)?;
+        inner.stamp = Some(stamp);
+        Ok(())
+    }
+
+    /// Logs those of the `candidates` whose checksums have changed, as one transaction.
+    fn commit_changed(
+        &self,
+        inner: &mut Inner,
+        main: &File,
+        page_size: PageSize,
+        page_count: u32,
+        candidates: impl IntoIterator<Item = Pgno>,
+    ) -> Result<(), DbError> {
+        let io = || DbError::io("read", &self.paths.main);
+        let mut page = vec![0; page_size.len()];
         let mut bytes = Vec::new();
         let mut changed = Vec::new();
         let mut too_large: Option<PageChecksums> = None;
         for pgno in candidates {
-            let n = read_full(&main, &mut page, header.page_size.offset(pgno)).map_err(io())?;
+            let n = read_full(main, &mut page, page_size.offset(pgno)).map_err(io())?;
             page[n..].fill(0);
             let sum = page_checksum(pgno, &page);
             if inner.checksums.get(pgno) == Some(sum) {
@@ -169,10 +153,7 @@ impl Db {
                 // More than a range carries: the log begins anew at the state after it.
                 let mut sums = inner.checksums.clone();
                 sums.truncate(page_count);
-                for (pgno, page) in changed
-                    .iter()
-                    .zip(bytes.chunks_exact(header.page_size.len()))
-                {
+                for (pgno, page) in changed.iter().zip(bytes.chunks_exact(page_size.len())) {
                     sums.set(*pgno, page_checksum(*pgno, page));
                 }
                 bytes = Vec::new();
@@ -183,14 +164,14 @@ impl Db {
             if self.is_borrowed() {
                 return Err(self.not_on_loan("is too large"));
             }
-            self.restart_at(inner, sums, header.page_size, page_count, None)?;
+            self.restart_at(inner, sums, page_size, page_count, None)?;
         } else if !changed.is_empty() || page_count != inner.page_count {
             let pages = changed
                 .into_iter()
-                .zip(bytes.chunks_exact(header.page_size.len()))
+                .zip(bytes.chunks_exact(page_size.len()))
                 .collect();
             let range = Range {
-                page_size: header.page_size,
+                page_size,
                 page_count,
                 tx_count: 1,
                 pages,
@@ -206,7 +187,6 @@ impl Db {
             }
             crash_point(steps::CAPTURE_JOURNAL_DONE);
         }
-        inner.stamp = Some(stamp);
         Ok(())
     }
 }

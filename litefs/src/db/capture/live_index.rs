@@ -151,7 +151,8 @@ impl Db {
         // This waits for a capture that goes by the frames: it must not see the coming write.
         let mut inner = self.lock();
         // The wal-index was built from the frames, so it shows all that was written before.
-        (inner.unseen, inner.ahead, inner.index_change) = (None, None, None);
+        inner.settle_pending();
+        inner.forget_index_change();
         let mut index = self.mounted_index.lock();
         if self.is_index_open() {
             std::mem::swap(&mut *index, &mut opened);

@@ -94,12 +94,6 @@ impl Inner {
 }
 
 impl Db {
-    /// Returns whether a program has the database file open to write it and not to read it.
-    pub(in crate::db) fn is_being_copied(&self) -> bool {
-        let invalidator = self.node.mount.invalidator.lock().clone();
-        invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
-    }
-
     /// Looks at what has the database's name, as SQLite reads it, with the WAL or without.
     pub(in crate::db) fn find(&self, inner: &Inner, with_wal: bool) -> Result<Found, DbError> {
         let len = match std::fs::metadata(&self.paths.main) {
@@ -110,13 +104,13 @@ impl Db {
         if len == 0 {
             return Ok(Found::StandIn(StandIn::Empty));
         }
-        if self.is_being_copied() {
+        if self.files.is_being_copied() {
             return Ok(Found::StandIn(StandIn::Copying));
         }
         let view = View::open(&self.paths, with_wal)?;
         // The WAL may be that of the database which the file replaced, and would make one of the
         // two.
-        let is_readable = |view: &View| !inner.is_replaced || view.has_header_in_file;
+        let is_readable = |view: &View| !inner.file.is_replaced() || view.has_header_in_file;
         match view.filter(is_readable) {
             Some(view) if view.is_whole() => Ok(Found::Whole(view)),
             Some(_) => Ok(Found::StandIn(StandIn::Part)),
@@ -143,7 +137,7 @@ impl Db {
             return Ok(Scanned::Clean);
         }
         let mut since = inner.note_stand_in(what);
-        let next = next(what, since.at.elapsed(), self.is_being_copied());
+        let next = next(what, since.at.elapsed(), self.files.is_being_copied());
         if next == Next::Tell && !since.is_told {
             since.is_told = true;
             tracing::error!(
@@ -191,14 +185,14 @@ impl Db {
     /// transaction.
     pub(in crate::db) fn is_to_be_replaced(&self) -> Result<bool, DbError> {
         let mut inner = self.lock();
-        if inner.page_count == 0 || self.has_hot_journal()? {
+        if inner.page_count == 0 || self.files.has_hot_journal()? {
             return Ok(false);
         }
         let Found::StandIn(what) = self.find(&inner, false)? else {
             return Ok(false);
         };
         inner.note_stand_in(what);
-        if self.node.is_primary() && inner.in_doubt.is_none() {
+        if self.node.is_primary() && inner.in_doubt().is_none() {
             // A handoff takes the locks again and again, which keeps the watcher from doing this.
             let main = &self.paths.main;
             let file = main.metadata().map_err(DbError::io("look at", main))?;
@@ -221,7 +215,7 @@ impl Db {
         let Found::StandIn(_) = self.find(&inner, true)? else {
             return Ok(false);
         };
-        self.move_files_aside()?;
+        self.files.move_files_aside()?;
         self.have_nothing(&mut inner);
         drop(inner);
         // An empty file stays, and no program may fill it (INV-ROLE-4).
@@ -231,7 +225,7 @@ impl Db {
 
     /// Learns that nothing is here of the database that the log is about: the primary sends it.
     pub(in crate::db) fn have_nothing(&self, inner: &mut Inner) {
-        inner.hidden = None;
+        inner.take_unconfirmed();
         inner.stand_in = None;
         inner.page_count = 0;
         inner.page_size = None;

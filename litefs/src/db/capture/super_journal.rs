@@ -17,7 +17,7 @@ use std::path::{Component, Path, PathBuf};
 
 use sqlite_format::journal;
 
-use crate::db::NodeContext;
+use crate::db::{NodeContext, steps};
 
 /// What became of a super-journal that a journal names.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,7 +73,10 @@ impl NodeContext {
     pub(in crate::db) fn end_super_journal(&self, path: &Path) {
         if is_super_journal(path)
             && self.journals_of(path).is_empty()
-            && std::fs::remove_file(self.dirs.files.join(path)).is_ok()
+            && self
+                .disk
+                .remove_file(steps::ROLL_BACK_REMOVE, &self.dirs.files.join(path))
+                .is_ok()
         {
             self.invalidate(|inv| inv.name(path));
         }

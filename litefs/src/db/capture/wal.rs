@@ -23,7 +23,7 @@ use crate::base::files::read_full;
 use crate::db::log::WalCursor;
 use crate::db::quorum_commit::oversized::Frames;
 use crate::db::quorum_commit::pending::UNSIGNED;
-use crate::db::{Db, DbError, Inner};
+use crate::db::{Db, DbError, Inner, steps};
 
 /// Frames are read in pieces of about this many bytes.
 pub(in crate::db) const READ_LEN: usize = 4 << 20;
@@ -49,7 +49,7 @@ impl Db {
     /// Disk or log; the reset must then be refused (INV-DB-2).
     pub fn capture_wal(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt.is_some() {
+        if !self.is_writable() || inner.in_doubt().is_some() {
             return Ok(()); // the frames are ours, or not what is logged
         }
         self.capture_wal_locked(&mut inner)
@@ -67,7 +67,7 @@ impl Db {
 
     /// Learns that the WAL file is gone or another one.
     pub fn wal_replaced(&self) {
-        Self::forget_wal(&mut self.lock());
+        self.lock().forget_wal();
     }
 
     /// Returns whether the WAL holds frames of its generation past what is captured: a commit under way, or the
@@ -75,16 +75,11 @@ impl Db {
     #[must_use]
     pub fn has_unpublished_frames(&self) -> bool {
         let inner = self.lock();
-        if !self.is_writable() {
+        let Some(wal) = inner.as_writable().and_then(|w| w.wal.file.as_ref()) else {
             return false;
-        }
-        let (Some(wal), Some(cursor), Some(page_size)) =
-            (&inner.wal, inner.cursor, inner.page_size)
-        else {
-            return inner
-                .wal
-                .as_ref()
-                .is_some_and(|w| w.metadata().is_ok_and(|m| m.len() > 0));
+        };
+        let (Some(cursor), Some(page_size)) = (inner.cursor, inner.page_size) else {
+            return wal.metadata().is_ok_and(|m| m.len() > 0);
         };
         let mut head = [0; FRAME_HEADER_LEN];
         let at = frame_offset(page_size, cursor.frame_no + 1);
@@ -106,10 +101,10 @@ impl Db {
         let Some(inner) = self.inner.try_lock() else {
             return false;
         };
-        if inner.trouble.is_some() || inner.is_replaced || inner.in_doubt.is_some() {
+        if inner.trouble.is_some() || inner.file.is_replaced() || inner.in_doubt().is_some() {
             return false;
         }
-        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|wal| wal.len() > 0);
+        let has_wal = self.files.has_wal_bytes();
         if !has_wal {
             // Each commit writes the file then, or makes a WAL.
             let main = std::fs::metadata(&self.paths.main);
@@ -120,8 +115,8 @@ impl Db {
         if !self.node.shm_is_shared() {
             return false; // reading the wal-index may wait
         }
-        let Some((cursor, change)) = inner.index_change.filter(|(c, _)| inner.cursor == Some(*c))
-        else {
+        let index_change = inner.as_writable().and_then(|w| w.wal.index_change);
+        let Some((cursor, change)) = index_change.filter(|(c, _)| inner.cursor == Some(*c)) else {
             return false;
         };
         let Ok(LiveHeader::Valid(index)) = self.live_header() else {
@@ -149,12 +144,12 @@ impl Db {
         inner: &mut Inner,
         index: WalIndexHeader,
     ) -> Result<(), DbError> {
-        inner.index_change = None;
+        inner.writable()?.wal.index_change = None;
         while self.capture_wal_with(inner, |header| {
             Ok((index.salts == header.salts).then_some(Extent::Index(index)))
         })? == Step::More
         {}
-        inner.index_change = None;
+        inner.writable()?.wal.index_change = None;
         Ok(())
     }
 
@@ -163,23 +158,23 @@ impl Db {
         inner: &mut Inner,
         extent: impl Fn(&WalHeader) -> Result<Option<Extent>, DbError>,
     ) -> Result<Step, DbError> {
-        if inner.wal.is_none() {
+        if inner.writable()?.wal.file.is_none() {
             if std::fs::metadata(&self.paths.main).map_or(0, |m| m.len()) == 0 {
                 // Left over from a database that was removed: SQLite reads no WAL without a database, and deletes one
                 // beside an empty file.
                 return Ok(Step::Done);
             }
             match File::open(&self.paths.wal) {
-                Ok(file) => inner.wal = Some(file),
+                Ok(file) => inner.writable()?.wal.file = Some(file),
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Step::Done),
                 Err(e) => return Err(DbError::io("open", &self.paths.wal)(e)),
             }
         }
-        let Some(wal) = inner.wal.take() else {
+        let Some(wal) = inner.writable()?.wal.file.take() else {
             return Ok(Step::Done);
         };
         let step = self.capture_frames(inner, &wal, extent);
-        inner.wal = Some(wal);
+        inner.writable()?.wal.file = Some(wal);
         step
     }
 
@@ -205,7 +200,7 @@ impl Db {
         let last = match extent {
             Extent::Index(index)
                 if index.mx_frame < start.frame_no
-                    && inner.unseen.map(|unseen| unseen.frame_no) == Some(start.frame_no) =>
+                    && inner.pending().map(|unseen| unseen.frame_no) == Some(start.frame_no) =>
             {
                 return Ok(Step::Done); // its program is about to publish it
             }
@@ -231,19 +226,19 @@ impl Db {
             }
             return self.read_range(inner, wal, &header, start, None);
         };
-        (inner.unseen, inner.ahead) = (None, None);
+        inner.settle_pending();
         if index.mx_frame == start.frame_no {
             if inner.cursor.is_none() {
                 inner.cursor = Some(start);
             }
-            inner.index_change = Some((start, index.change));
+            inner.writable()?.wal.index_change = Some((start, index.change));
             return Ok(Step::Done);
         }
         if let Some(step) = self.read_latest(inner, wal, start, &index)? {
             return Ok(step);
         }
         let step = self.read_range(inner, wal, &header, start, Some(index.mx_frame))?;
-        inner.index_change = inner
+        inner.writable()?.wal.index_change = inner
             .cursor
             .filter(|c| c.frame_no == index.mx_frame)
             .map(|c| (c, index.change));
@@ -269,7 +264,9 @@ impl Db {
         start: WalCursor,
         index: &WalIndexHeader,
     ) -> Result<Option<Step>, DbError> {
-        let (Some(page_size), Some((known, change))) = (index.page_size, inner.index_change) else {
+        let (Some(page_size), Some((known, change))) =
+            (index.page_size, inner.writable()?.wal.index_change)
+        else {
             return Ok(None);
         };
         let frame_count = index.mx_frame - start.frame_no;
@@ -323,7 +320,7 @@ impl Db {
                     .filter(|(pgno, _)| pgno.get() <= head.commit && **pgno != lock_pgno)
                     .map(|(pgno, frame)| (*pgno, &frame[FRAME_HEADER_LEN..]))
                     .collect();
-                inner.index_change = Some((cursor, index.change));
+                inner.writable()?.wal.index_change = Some((cursor, index.change));
                 let commit = Commit {
                     frame_count: frame_count as usize,
                     tx_count: u64::from(tx_count),
@@ -441,7 +438,7 @@ impl Db {
     ) -> Result<Step, DbError> {
         let mut pages: Vec<(Pgno, &[u8])> = pages;
         let mut summed = Vec::new();
-        if self.has_page_sums(inner) {
+        if self.has_page_sums(inner)? {
             // As a checkpoint writes them into the file: replicas write these pages into theirs.
             summed.extend(pages.iter().flat_map(|(_, page)| page.iter().copied()));
             summed
@@ -471,18 +468,19 @@ impl Db {
         if known == 0 && !filler.is_empty() && !self.is_index_open() {
             self.mark_provisional(inner)?;
         }
-        crate::base::disk::crash_point(crate::db::steps::CAPTURE_WAL);
+        crate::base::disk::crash_point(steps::CAPTURE_WAL);
         self.commit_range(inner, &range)?;
         Ok(Step::More)
     }
 
     /// Returns whether pages of the database file have checksums of their own, which frames of its
     /// WAL lack.
-    pub(in crate::db) fn has_page_sums(&self, inner: &mut Inner) -> bool {
-        *inner.has_page_sums.get_or_insert_with(|| {
+    pub(in crate::db) fn has_page_sums(&self, inner: &mut Inner) -> Result<bool, DbError> {
+        let known = &mut inner.writable()?.wal.has_page_sums;
+        Ok(*known.get_or_insert_with(|| {
             File::open(&self.paths.main)
                 .is_ok_and(|main| crate::db::files::view::has_page_sums(&main))
-        })
+        }))
     }
 
     /// Finds pages of a grown database that no frame carries: SQLite reads them from the file, or as zeros.
@@ -518,11 +516,6 @@ impl Db {
             missing.push((pgno, data));
         }
         Ok(missing)
-    }
-
-    /// Forgets the WAL: it was truncated, reset or removed, all of it captured before (INV-DB-2).
-    pub(in crate::db) fn forget_wal(inner: &mut Inner) {
-        (inner.wal, inner.has_page_sums) = (None, None);
     }
 }
 

@@ -31,6 +31,7 @@ use super::wal::{Step, is_unsigned, start_in};
 use crate::base::files::read_full;
 use crate::db::files::view::View;
 use crate::db::log::WalCursor;
+use crate::db::state::LastCommit;
 use crate::db::{Db, DbError, Inner};
 
 impl Db {
@@ -41,15 +42,15 @@ impl Db {
     /// Disk or log; the checkpoint must then fail (INV-DB-2).
     pub fn capture_at_checkpoint(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt.is_some() {
+        if !self.is_writable() || inner.in_doubt().is_some() {
             return Ok(()); // as `capture_wal`
         }
-        inner.round_end = None;
+        inner.writable()?.wal.round_end = None;
         self.capture_wal_locked(&mut inner)?;
         if self.trusts_index() || self.capture_copied(&mut inner)? {
-            inner.round_end = last_round(&inner);
+            inner.writable()?.wal.round_end = last_round(&inner);
         }
-        match inner.is_provisional {
+        match inner.file.is_provisional() {
             true => self.compare_with_wal(&mut inner),
             false => Ok(()),
         }
@@ -74,11 +75,11 @@ impl Db {
     /// Captures what follows in the WAL as far as the file has it. Returns whether nothing is left
     /// to be captured.
     fn capture_copied(&self, inner: &mut Inner) -> Result<bool, DbError> {
-        let Some(wal) = inner.wal.take() else {
+        let Some(wal) = inner.writable()?.wal.file.take() else {
             return Ok(true);
         };
         let captured = self.capture_copied_of(inner, &wal);
-        inner.wal = Some(wal);
+        inner.writable()?.wal.file = Some(wal);
         captured
     }
 
@@ -113,8 +114,11 @@ impl Db {
     /// Learns that a WAL is removed or emptied, all of it captured.
     pub(in crate::db) fn end_round(&self) {
         let mut inner = self.lock();
-        inner.round_end = last_round(&inner);
-        inner.unseen = None; // the next WAL tells nothing about it
+        let end = last_round(&inner);
+        if let Ok(writable) = inner.writable() {
+            writable.wal.round_end = end;
+        }
+        inner.set_last_commit(LastCommit::Visible); // the next WAL tells nothing about it
     }
 
     /// Learns which round the WAL is in. If a program began it before the old one was known to be
@@ -131,6 +135,8 @@ impl Db {
     ) -> Result<(), DbError> {
         let salts = (header.salts.0, header.salts.1);
         if inner
+            .writable()?
+            .wal
             .round_begin
             .is_some_and(|begin| salts_of(begin) == salts)
         {
@@ -140,11 +146,13 @@ impl Db {
         // SQLite counts resets from 0, and takes new salts for each transaction of a WAL that never
         // had a commit.
         let is_first = header.checkpoint_seq == 0 && old.is_none_or(|old| old.frame_no == 0);
-        let is_ended = old.zip(inner.round_end).is_some_and(|(old, end)| {
-            salts_of(old) == salts_of(end) && old.frame_no <= end.frame_no
-        });
+        let is_ended = old
+            .zip(inner.writable()?.wal.round_end)
+            .is_some_and(|(old, end)| {
+                salts_of(old) == salts_of(end) && old.frame_no <= end.frame_no
+            });
         let is_captured = inner.cursor.is_some_and(|cursor| salts_of(cursor) == salts);
-        let is_compared = inner.is_replaced || inner.page_count == 0;
+        let is_compared = inner.file.is_replaced() || inner.page_count == 0;
         if !(is_first || is_ended || is_captured || is_compared) {
             let is_finished = match old {
                 Some(old) => self.finish_round(inner, wal, header, old)?,
@@ -154,7 +162,7 @@ impl Db {
                 self.compare_after_round(inner)?;
             }
         }
-        inner.round_begin = Some(start_in(header, None));
+        inner.writable()?.wal.round_begin = Some(start_in(header, None));
         Ok(())
     }
 
@@ -208,7 +216,8 @@ fn salts_of(cursor: WalCursor) -> (u32, u32) {
 fn last_round(inner: &Inner) -> Option<WalCursor> {
     let captured = inner.cursor;
     let begun = inner
-        .round_begin
+        .as_writable()
+        .and_then(|writable| writable.wal.round_begin)
         .filter(|begin| captured.map(salts_of) != Some(salts_of(*begin)));
     begun.or(captured)
 }

@@ -27,7 +27,7 @@ pub(crate) mod copy;
 pub(crate) mod lineage;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::{Path, PathBuf};
 
 use ltx::{Checksum, Pos, Txid};
@@ -36,7 +36,8 @@ use serde::{Deserialize, Serialize};
 use super::files::view::View;
 use super::log::{Apart, Milestone, Older, write_apart};
 use super::{Db, DbError, Inner};
-use crate::base::disk::crash_point;
+use crate::base::disk::{OpenMode, crash_point};
+use crate::db::files::markers::Marker;
 
 /// Names of what is done to keep a branch, and to remove one.
 pub mod steps {
@@ -336,33 +337,30 @@ impl Db {
 
     /// Says that what is here is kept, and that the files become what the log is going to say; until then they are nothing.
     pub(super) fn begin_giving_way(&self, target: Pos) -> Result<(), DbError> {
-        let (mark, tmp) = (self.giving_way(), self.paths.meta.join("giving-way.tmp"));
-        fs::write(&tmp, target.to_string())
-            .and_then(|()| File::open(&tmp)?.sync_all())
+        let (mark, tmp) = (
+            self.files.marker_path(Marker::DivergedSaved),
+            self.paths.meta.join("giving-way.tmp"),
+        );
+        self.node
+            .disk
+            .write_synced(steps::MARK, &tmp, target.to_string().as_bytes())
             .and_then(|()| self.node.disk.rename(steps::MARK, &tmp, &mark))
             .map_err(DbError::io("write", &mark))
     }
 
     /// Returns whether the files may be the remains of a branch that is kept, and of what takes its place.
     pub(super) fn is_giving_way(&self) -> bool {
-        fs::read_to_string(self.giving_way())
+        fs::read_to_string(self.files.marker_path(Marker::DivergedSaved))
             .is_ok_and(|target| target == self.log.end_pos().to_string())
     }
 
     /// From now on what the files have is their own.
     pub(super) fn end_giving_way(&self) -> Result<(), DbError> {
-        let mark = self.giving_way();
-        if !mark.exists() {
+        if !self.files.is_marked(Marker::DivergedSaved) {
             return Ok(());
         }
         crash_point(steps::UNMARK);
-        fs::remove_file(&mark)
-            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
-            .map_err(DbError::io("remove", &mark))
-    }
-
-    fn giving_way(&self) -> PathBuf {
-        self.paths.meta.join("giving-way")
+        self.files.unmark(Marker::DivergedSaved)
     }
 
     fn lost_dir(&self) -> PathBuf {
@@ -376,8 +374,10 @@ impl Db {
         };
         for dir in dirs.filter_map(Result::ok).map(|entry| entry.path()) {
             if dir.extension().is_some_and(|e| e == UNFINISHED) {
-                crash_point(steps::CLEAN);
-                fs::remove_dir_all(&dir).map_err(DbError::io("remove", &dir))?;
+                self.node
+                    .disk
+                    .remove_tree(steps::CLEAN, &dir)
+                    .map_err(DbError::io("remove", &dir))?;
             }
         }
         Ok(())
@@ -401,13 +401,15 @@ impl Db {
             Ok(made) => made,
             Err(error) => {
                 // The room is needed; what it is about is where it was.
-                let _ = fs::remove_dir_all(&tmp);
+                let _ = self.node.disk.remove_tree(steps::CLEAN, &tmp);
                 return Err(error);
             }
         };
         if path.exists() {
-            crash_point(steps::REPLACE);
-            fs::remove_dir_all(&path).map_err(DbError::io("remove", &path))?;
+            self.node
+                .disk
+                .remove_tree(steps::REPLACE, &path)
+                .map_err(DbError::io("remove", &path))?;
         }
         self.node
             .disk
@@ -442,17 +444,14 @@ impl Db {
     }
 
     fn make_entry(&self, losing: &Losing, id: &str, tmp: &Path) -> Result<(Entry, Older), DbError> {
-        crash_point(steps::DIR);
-        match fs::remove_dir_all(tmp) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(DbError::io("remove", tmp)(e));
-            }
-            _ => {}
-        }
-        fs::create_dir_all(tmp).map_err(DbError::io("create directory", tmp))?;
+        let disk = &self.node.disk;
+        disk.remove_tree(steps::DIR, tmp)
+            .map_err(DbError::io("remove", tmp))?;
+        disk.create_dir_all(steps::DIR, tmp)
+            .map_err(DbError::io("create directory", tmp))?;
         // The rename makes the entry durable; this, the directory that has it.
-        let sync_dir = |dir: &Path| File::open(dir).and_then(|d| d.sync_all());
-        sync_dir(&self.paths.meta).map_err(DbError::io("sync", &self.paths.meta))?;
+        disk.sync_dir(steps::DIR, &self.paths.meta)
+            .map_err(DbError::io("sync", &self.paths.meta))?;
         // Pages that no log has are copied however many copies there are (INV-FILE-1).
         let is_needed = losing.reason == Reason::NotInLog;
         let (copy, note) = self.copy_database(&tmp.join(DATABASE), is_needed)?;
@@ -506,10 +505,8 @@ impl Db {
             note,
         };
         let path = tmp.join(METADATA);
-        crash_point(steps::METADATA);
-        fs::write(&path, entry.to_bytes())
-            .and_then(|()| File::open(&path)?.sync_all())
-            .and_then(|()| sync_dir(tmp))
+        disk.write_synced(steps::METADATA, &path, &entry.to_bytes())
+            .and_then(|()| disk.sync_dir(steps::METADATA, tmp))
             .map_err(DbError::io("write", &path))?;
         Ok((entry, older(apart.is_all_there_is)))
     }
@@ -533,13 +530,14 @@ impl Db {
             );
             return Ok((None, Some(note)));
         }
-        crash_point(steps::DATABASE);
+        let disk = &self.node.disk;
         let copy = || -> std::io::Result<Checksum> {
             let key = self.node.log_options.key;
-            let file = File::create(path)?;
-            copy::write(&view, &self.paths.main, key, &file)?;
-            crash_point(steps::DATABASE_SYNC);
-            file.sync_all()?;
+            let file = disk.open(steps::DATABASE, path, OpenMode::Truncate)?;
+            disk.change(steps::DATABASE, &mut || {
+                copy::write(&view, &self.paths.main, key, &file)
+            })?;
+            disk.sync_all(steps::DATABASE_SYNC, &file)?;
             let sums = copy::checksums(path, key, view.page_size, view.page_count)?;
             Ok(sums.total())
         };

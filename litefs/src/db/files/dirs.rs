@@ -10,7 +10,8 @@ use std::path::Path;
 
 use rustix::fs::XattrFlags;
 
-use crate::db::{Db, DbError};
+use crate::db::files::DbFiles;
+use crate::db::{DbError, steps};
 
 const MADE: &CStr = c"user.litefs.made";
 
@@ -26,7 +27,7 @@ pub(in crate::db) fn refuse_special_files(files: &Path, relative: &Path) -> Resu
     }
 }
 
-impl Db {
+impl DbFiles {
     /// The same for this database. Programs can take its names while it is removed.
     pub(in crate::db) fn refuse_special_files(&self) -> Result<(), DbError> {
         refuse_special_files(&self.node.dirs.files, &self.paths.relative)
@@ -40,7 +41,11 @@ impl Db {
         if let Some(parent) = dir.parent() {
             self.make_dirs(parent)?;
         }
-        match std::fs::create_dir(dir) {
+        match self
+            .node
+            .disk
+            .change(steps::FILES_CREATE, &mut || std::fs::create_dir(dir))
+        {
             Ok(()) => {
                 super::owner::as_parent(dir).map_err(DbError::io("change the owner of", dir))?;
                 if let Err(error) = rustix::fs::lsetxattr(dir, MADE, b"1", XattrFlags::empty()) {
@@ -69,7 +74,12 @@ impl Db {
             }
             self.node.invalidate(|inv| inv.forget_file(relative));
             // A program may have put something there at this moment.
-            if std::fs::remove_dir(dir).is_err() {
+            if self
+                .node
+                .disk
+                .change(steps::APPLY_REMOVE, &mut || std::fs::remove_dir(dir))
+                .is_err()
+            {
                 return;
             }
             self.node.invalidate(|inv| inv.name(relative));

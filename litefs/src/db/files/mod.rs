@@ -1,7 +1,107 @@
 //! The files of a database: their paths, owners and contents.
 
 pub(super) mod dirs;
+mod fold;
+pub(super) mod inspect;
+pub(super) mod markers;
 pub(super) mod overwrite;
 pub(crate) mod owner;
 pub mod paths;
+pub(super) mod stamp;
 pub(super) mod view;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{DbError, DbPaths, NodeContext, steps};
+use crate::base::disk::{OpenMode, Step};
+use crate::base::files::with_suffix;
+use crate::base::{DbName, parallel};
+
+/// Works on the files of one database. It has no state, and takes no lock of the database.
+#[derive(Debug, Clone)]
+pub(super) struct DbFiles {
+    pub(super) name: DbName,
+    pub(super) paths: Arc<DbPaths>,
+    pub(super) node: Arc<NodeContext>,
+}
+
+impl DbFiles {
+    /// Makes the database file, its WAL and their names durable.
+    pub(super) fn sync(&self) -> Result<(), DbError> {
+        self.sync_each(&[&self.paths.main, &self.paths.wal, self.dir()])
+    }
+
+    /// Makes the bytes of the database file and of its WAL durable.
+    pub(super) fn sync_contents(&self) -> Result<(), DbError> {
+        self.sync_each(&[&self.paths.main, &self.paths.wal])
+    }
+
+    /// Makes the names in the database's directory durable.
+    pub(super) fn sync_dir(&self) -> Result<(), DbError> {
+        self.sync_each(&[self.dir()])
+    }
+
+    fn dir(&self) -> &Path {
+        self.paths.main.parent().unwrap_or(&self.paths.main)
+    }
+
+    fn sync_each(&self, paths: &[&Path]) -> Result<(), DbError> {
+        let mut files = Vec::new();
+        for path in paths {
+            match File::open(path) {
+                Ok(file) => files.push((file, *path)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(DbError::io("open", path)(error)),
+            }
+        }
+        parallel::try_each(&files, |(file, path)| {
+            let synced = match *path == self.dir() {
+                true => self.node.disk.sync_all(steps::FILES_SYNC, file),
+                false => self.node.disk.sync_data(steps::FILES_SYNC, file),
+            };
+            synced.map_err(DbError::io("sync", path))
+        })
+    }
+
+    /// Removes the file with this suffix, and makes the kernel forget its name.
+    pub(super) fn remove(&self, step: Step, suffix: &str) -> Result<(), DbError> {
+        let relative = with_suffix(&self.paths.relative, suffix);
+        let path = with_suffix(&self.paths.main, suffix);
+        self.node.invalidate(|inv| inv.forget_file(&relative));
+        self.node
+            .disk
+            .remove_if_present(step, &path)
+            .map_err(DbError::io("remove", &path))?;
+        self.node.invalidate_name(&relative);
+        Ok(())
+    }
+
+    /// Removes the wal-index and the WAL.
+    pub(super) fn remove_wal(&self, step: Step) -> Result<(), DbError> {
+        self.remove(step, "-shm")?;
+        self.remove(step, "-wal")
+    }
+
+    /// Opens the database file through the mount, to take SQLite's locks on it.
+    pub(super) fn open_for_locks(&self) -> Result<File, DbError> {
+        let path = &self.paths.mounted;
+        let open = || File::options().read(true).write(true).open(path);
+        self.node.in_mount(open).map_err(DbError::io("open", path))
+    }
+
+    /// Opens or creates the WAL or wal-index through the mount, with the database's owner.
+    pub(super) fn open_companion(&self, suffix: &str) -> Result<File, DbError> {
+        let path = with_suffix(&self.paths.mounted, suffix);
+        let open = || {
+            let file = self
+                .node
+                .disk
+                .open(steps::FILES_CREATE, &path, OpenMode::Create)?;
+            owner::as_database(&file, &self.paths.main).map(|()| file)
+        };
+        self.node.in_mount(open).map_err(DbError::io("open", &path))
+    }
+}

@@ -14,30 +14,33 @@ use std::path::{Path, PathBuf};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::base::files::{read_full, with_suffix};
+use crate::db::files::DbFiles;
 use crate::db::{Db, DbError, Inner, steps};
 
 impl Db {
     /// Opens the database file, which may be missing, to write over it; what is there and was not
     /// captured is kept.
     pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<File, DbError> {
-        let file = self.open_main()?;
+        let file = self.files.open_main()?;
         if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
-            self.keep_copy_of_files()?;
+            self.files.keep_copy_of_files()?;
         }
         Ok(file)
     }
 
     /// The same, to write back what a journal saved, as SQLite does whatever the file is.
     pub(in crate::db) fn open_to_roll_back(&self) -> Result<File, DbError> {
-        let file = self.open_main()?;
+        let file = self.files.open_main()?;
         let is_replicated = self.log.end().is_some_and(|end| end.commit > 0);
         if is_replicated && !may_be_database(&file) {
-            self.keep_copy_of_files()?;
+            self.files.keep_copy_of_files()?;
         }
         Ok(file)
     }
+}
 
-    fn open_main(&self) -> Result<File, DbError> {
+impl DbFiles {
+    pub(in crate::db) fn open_main(&self) -> Result<File, DbError> {
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(false);
         how.custom_flags(libc::O_NOFOLLOW);
@@ -53,8 +56,9 @@ impl Db {
             if !fs::symlink_metadata(path).is_ok_and(|m| m.is_file() && m.len() > 0) {
                 continue;
             }
-            let kept = self.place_aside(stamp, suffix)?;
-            copy(path, &kept).map_err(DbError::io("keep a copy of", path))?;
+            let kept = self.in_quarantine(&format!("local-file-{stamp}{suffix}"))?;
+            self.copy(path, &kept)
+                .map_err(DbError::io("keep a copy of", path))?;
             tracing::error!(
                 db = %self.name, file = %path.display(), kept = %kept.display(),
                 "the file has bytes that were never replicated, and is about to be overwritten: a \
@@ -83,7 +87,7 @@ impl Db {
             if suffix.is_empty() && m.is_file() && m.len() == 0 {
                 continue;
             }
-            let kept = self.place_aside(stamp, suffix)?;
+            let kept = self.in_quarantine(&format!("local-file-{stamp}{suffix}"))?;
             let relative = with_suffix(&p.relative, suffix);
             self.node.invalidate(|inv| inv.forget_file(&relative));
             self.node
@@ -99,17 +103,26 @@ impl Db {
         Ok(())
     }
 
-    fn place_aside(&self, stamp: i64, suffix: &str) -> Result<PathBuf, DbError> {
-        let dir = self.paths.meta.join("quarantine");
-        fs::create_dir_all(&dir).map_err(DbError::io("create directory", &dir))?;
-        Ok(dir.join(format!("local-file-{stamp}{suffix}")))
+    /// Returns a new name in `quarantine` for a file of this kind.
+    pub(in crate::db) fn aside(&self, kind: &str) -> Result<PathBuf, DbError> {
+        self.in_quarantine(&format!("{kind}-{}", crate::base::clock::wall_ms()))
     }
-}
 
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    fs::copy(from, to)?;
-    File::open(to)?.sync_all()?;
-    File::open(to.parent().unwrap_or(to))?.sync_all()
+    fn in_quarantine(&self, name: &str) -> Result<PathBuf, DbError> {
+        let dir = self.paths.meta.join("quarantine");
+        self.node
+            .disk
+            .create_dir_all(steps::FILES_QUARANTINE, &dir)
+            .map_err(DbError::io("create directory", &dir))?;
+        Ok(dir.join(name))
+    }
+
+    fn copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (disk, step) = (&self.node.disk, steps::FILES_QUARANTINE);
+        disk.change(step, &mut || fs::copy(from, to).map(drop))?;
+        disk.sync_all(step, &File::open(to)?)?;
+        disk.sync_dir(step, to.parent().unwrap_or(to))
+    }
 }
 
 /// Returns whether a file begins with zeros, as we leave one whose contents are being replaced.

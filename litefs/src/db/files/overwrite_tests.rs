@@ -175,7 +175,7 @@ fn a_start_keeps_the_file_that_it_writes_over_from_the_log() {
 fn a_page_copy_that_a_start_puts_in_place_keeps_the_file_that_it_replaces() {
     let mut fixture = Fixture::new();
     let db = fixture.db();
-    fs::write(db.copy_path(), page(2)).unwrap();
+    fs::write(db.files.copy_path(), page(2)).unwrap();
     db.begin_replacing(db.pos(), None).unwrap();
     drop(db);
     fixture.replace();

@@ -25,7 +25,7 @@ use crate::db::capture::full_scan::MAX_RANGE_LEN;
 use crate::db::capture::wal::{Commit, READ_LEN, Scan, Step};
 use crate::db::log::WalCursor;
 use crate::db::page_checksums::PageChecksums;
-use crate::db::{Db, DbError, Inner, role_steps};
+use crate::db::{Db, DbError, Inner, steps};
 
 /// Where a frame's header has its salts.
 const SALTS_OFFSET: u64 = 8;
@@ -129,7 +129,7 @@ impl Db {
             .zip(scan.start.frame_no + 1..)
             .filter(|(p, _)| p.get() <= commit.page_count && *p != page_size.lock_pgno())
             .collect();
-        let has_page_sums = self.has_page_sums(inner);
+        let has_page_sums = self.has_page_sums(inner)?;
         let read = |frame_no: u32, page: &mut [u8]| {
             let at = frame_offset(page_size, frame_no) + FRAME_HEADER_LEN as u64;
             (frames.read(page, at)).map_err(DbError::io("read", &self.paths.wal))?;
@@ -185,10 +185,7 @@ impl Db {
             return Err(self.not_on_loan("is too large"));
         }
         if !self.node.is_primary() {
-            return Err(DbError::Locked {
-                what: "this node is no longer the primary: the database",
-                path: self.paths.main.clone(),
-            });
+            return Err(DbError::WritesRevoked);
         }
         let coming = (offset, data);
         let frames = Frames { wal, coming };
@@ -197,13 +194,9 @@ impl Db {
             return Ok(None); // the checksums are written anew after this
         };
         if scan.ends_unsigned {
-            return Err(DbError::Corrupt {
-                what: format!(
-                    "a transaction of more than {} MiB in which a savepoint was rolled back cannot wait for other nodes with this version of \
-                     SQLite, which leaves it without checksums: commit it in parts",
-                    MAX_RANGE_LEN >> 20
-                ),
-                path: self.paths.wal.clone(),
+            return Err(DbError::TooLarge {
+                limit_mib: MAX_RANGE_LEN >> 20,
+                path: self.paths.main.clone(),
             });
         }
         let page_size = scan.header.page_size;
@@ -219,29 +212,33 @@ impl Db {
         };
         let before = inner.pos;
         // The log is about to let go of what was acknowledged before, which the files may have without a sync.
-        self.sync_files()?;
+        self.files.sync()?;
         self.commit_large(inner, &frames, &scan, &commit)?;
-        crash_point(role_steps::LARGE_LOGGED);
+        crash_point(steps::role::LARGE_LOGGED);
         self.expect_to_be_shown(inner, commit.cursor, before);
         let end = inner.pos;
-        inner.ahead = Some(Ahead { end, ..ahead });
+        inner.writable()?.oversized = Some(Ahead { end, ..ahead });
         // No log has it, by which it would be there after a power cut.
         let written = (OpenOptions::new().write(true).open(&self.paths.wal))
-            .and_then(|wal| wal.write_all_at(data, offset))
+            .and_then(|wal| {
+                self.node
+                    .disk
+                    .write_all_at(steps::role::PENDING_WRITE, &wal, data, offset)
+            })
             .map_err(DbError::io("write", &self.paths.wal))
-            .and_then(|()| self.sync_files());
+            .and_then(|()| self.files.sync());
         if let Err(error) = written {
             self.doubt_unseen(inner);
             return Err(error);
         }
-        crash_point(role_steps::LARGE_WRITTEN);
+        crash_point(steps::role::LARGE_WRITTEN);
         Ok(Some(before))
     }
 
     /// Takes the last commit, which is in doubt, out of the WAL if it was there before others had it: its program rolls it back, or is gone.
     /// If the log does not have it either, the database is what it was, which is a transaction of its own.
     pub(in crate::db) fn take_back(&self, inner: &mut Inner) {
-        let ahead = inner.ahead.take();
+        let ahead = inner.writable().ok().and_then(|w| w.oversized.take());
         let Some(ahead) = ahead.filter(|ahead| ahead.end == inner.pos) else {
             return;
         };
@@ -260,7 +257,7 @@ impl Db {
         if self.log.base() <= ahead.before.txid {
             return;
         }
-        crash_point(role_steps::LARGE_TAKEN_BACK);
+        crash_point(steps::role::LARGE_TAKEN_BACK);
         let Ahead {
             checksums,
             page_size,
@@ -287,8 +284,13 @@ impl Db {
         if salts[..] != wanted[..] || of_wal.ok() != Some(ahead.salts) {
             return Ok(false);
         }
-        wal.write_all_at(&salts.map(|byte| !byte), at)?;
-        wal.sync_data()?;
+        self.node.disk.write_all_at(
+            steps::role::PENDING_UNDO,
+            &wal,
+            &salts.map(|byte| !byte),
+            at,
+        )?;
+        self.node.disk.sync_data(steps::role::PENDING_UNDO, &wal)?;
         Ok(true)
     }
 }

@@ -36,14 +36,17 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::WalIndexHeader;
 
 use super::oversized::Frames;
+use crate::base::disk::Disk;
 use crate::base::files::read_full;
 use crate::db::capture::full_scan::MAX_RANGE_LEN;
 use crate::db::capture::live_index::LiveHeader;
 use crate::db::capture::wal::{Scan, is_unsigned, start_in};
+use crate::db::files::markers::Marker;
 use crate::db::log::{ReadAfter, WalCursor};
 use crate::db::range::LtxRange;
 use crate::db::replica::apply::Merged;
-use crate::db::{Db, DbError, Inner, Unseen};
+use crate::db::state::LastCommit;
+use crate::db::{Busy, Db, DbError, Inner, steps};
 
 /// Returns whether an open file is the one that has a name now.
 pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
@@ -78,10 +81,7 @@ impl Db {
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
         if !self.is_writable() {
-            return Err(DbError::Locked {
-                what: "this node is no longer the primary: the database",
-                path: self.paths.main.clone(),
-            });
+            return Err(DbError::WritesRevoked);
         }
         if self.is_in_place_of_unseen(&inner, wal, offset, data)? && !is_gone() {
             self.doubt_unseen(&mut inner);
@@ -110,7 +110,7 @@ impl Db {
         let page_size = frame.header.page_size;
         let frame_len = FRAME_HEADER_LEN + page_size.len();
         if let Some(page) = frame.comes_next {
-            spoil(wal, page).map_err(DbError::io("write", &self.paths.wal))?;
+            spoil(&*self.node.disk, wal, page).map_err(DbError::io("write", &self.paths.wal))?;
             return Ok(None);
         }
         let coming = (offset, data);
@@ -167,17 +167,20 @@ impl Db {
         let salts = (commit.salt1, commit.salt2);
         // One in several steps begins where the first did.
         let earlier = inner
-            .unseen
+            .pending()
             .filter(|earlier| earlier.salts == salts && !self.is_shown(*earlier));
-        inner.index_change = None;
-        inner.unseen = Some(Unseen {
+        inner.forget_index_change();
+        inner.set_last_commit(LastCommit::Pending(Unseen {
             frame_no: commit.frame_no,
             salts,
             before: earlier.map_or(before, |earlier| earlier.before),
-        });
-        match (earlier, &mut inner.ahead) {
-            (Some(_), Some(ahead)) => ahead.end = inner.pos,
-            _ => inner.ahead = None,
+        }));
+        let end = inner.pos;
+        if let Ok(writable) = inner.writable() {
+            match (earlier, &mut writable.oversized) {
+                (Some(_), Some(ahead)) => ahead.end = end,
+                _ => writable.oversized = None,
+            }
         }
     }
 
@@ -198,7 +201,7 @@ impl Db {
         offset: u64,
         data: &[u8],
     ) -> Result<bool, DbError> {
-        let (Some(unseen), Some(page_size)) = (inner.unseen, inner.page_size) else {
+        let (Some(unseen), Some(page_size)) = (inner.pending(), inner.page_size) else {
             return Ok(false);
         };
         if offset < WAL_HEADER_LEN as u64 {
@@ -224,8 +227,10 @@ impl Db {
 
     /// Leaves in doubt what was never shown, if there is something: nobody is about to show it.
     pub(in crate::db) fn doubt_unseen(&self, inner: &mut Inner) {
-        if let Some(unseen) = inner.unseen.take() {
-            inner.in_doubt.get_or_insert(unseen.before);
+        if let Some(unseen) = inner.pending() {
+            inner.set_last_commit(LastCommit::InDoubt {
+                before: unseen.before,
+            });
             self.take_back(inner);
             self.node.role.has_doubts.store(true, Ordering::Release);
         }
@@ -340,6 +345,9 @@ impl Db {
     /// Learns that a transaction that is logged did not get its quorum in time. `before` is where the database was.
     pub fn leave_in_doubt(&self, before: Pos) {
         let mut inner = self.lock();
+        if !self.is_writable() {
+            return; // its program was cut off meanwhile, and the files are no longer its own
+        }
         let cursor = inner.cursor;
         let is_last = |unseen: &Unseen| {
             cursor.is_some_and(|c| {
@@ -347,8 +355,8 @@ impl Db {
             })
         };
         // One in several steps began before the last of them.
-        let before = (inner.unseen.take().filter(is_last)).map_or(before, |unseen| unseen.before);
-        inner.in_doubt.get_or_insert(before);
+        let before = (inner.pending().filter(is_last)).map_or(before, |unseen| unseen.before);
+        inner.set_last_commit(LastCommit::InDoubt { before });
         self.take_back(&mut inner);
         if let Err(error) = self.undo_in_file() {
             tracing::error!(db = %self.name, error = crate::base::chain(&error), "undo a transaction in doubt; its program will");
@@ -366,7 +374,7 @@ impl Db {
         if self.written().is_some() && !self.is_index_open() {
             // No wal-index has to show it: who opens the database next finds it by its frames.
             let mut inner = self.lock();
-            (inner.unseen, inner.ahead) = (None, None);
+            inner.settle_pending();
         }
     }
 
@@ -386,10 +394,12 @@ impl Db {
             let Some(inner) = self.inner.try_lock() else {
                 return false;
             };
-            if inner.in_doubt.is_some() || inner.hidden.is_some() && self.node.is_primary() {
+            if inner.in_doubt().is_some()
+                || inner.unconfirmed_pos().is_some() && self.node.is_primary()
+            {
                 return false;
             }
-            inner.unseen
+            inner.pending()
         };
         // Its program shows it once the write has returned, and a sync where it asks for one.
         unseen.is_none_or(|unseen| self.is_shown(unseen))
@@ -398,29 +408,28 @@ impl Db {
     /// Returns whether a logged transaction waits for the cluster's word.
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
-        self.lock().in_doubt.is_some()
+        self.lock().in_doubt().is_some()
     }
 
     /// Tells the next start that the log is right, if a commit is in doubt. Without the WAL, that
     /// start could take the files for newer, and undo a commit that other nodes show (INV-HELD-1).
     pub(in crate::db) fn mark_if_in_doubt(&self) -> Result<(), DbError> {
         let inner = self.lock();
-        inner.in_doubt.map_or(Ok(()), |_| self.begin_healing())
+        inner
+            .in_doubt()
+            .map_or(Ok(()), |_| self.files.mark(Marker::Healing))
     }
 
     pub(in crate::db) fn check_not_in_doubt(&self, inner: &Inner) -> Result<(), DbError> {
-        match inner.in_doubt {
+        match inner.in_doubt() {
             None => Ok(()),
-            Some(_) => Err(DbError::Locked {
-                what: "a commit is in doubt, because no quorum answered: the database",
-                path: self.paths.main.clone(),
-            }),
+            Some(_) => Err(self.busy(Busy::InDoubt)),
         }
     }
 
     /// Reads back what is in doubt, for the files.
     pub(in crate::db) fn doubtful(&self, inner: &Inner) -> Result<Option<Merged>, DbError> {
-        let Some(before) = inner.in_doubt else {
+        let Some(before) = inner.in_doubt() else {
             return Ok(None);
         };
         let (mut records, mut after) = (Vec::new(), before.txid);
@@ -464,10 +473,10 @@ fn is_signed_by(there: &[u8], data: &[u8]) -> bool {
 
 /// Changes a byte of a page that an earlier round of the WAL left behind, and that is about to be
 /// written.
-fn spoil(wal: &File, at: u64) -> std::io::Result<()> {
+fn spoil(disk: &dyn Disk, wal: &File, at: u64) -> std::io::Result<()> {
     let mut byte = [0];
     wal.read_exact_at(&mut byte, at)?;
-    wal.write_all_at(&[!byte[0]], at)
+    disk.write_all_at(steps::role::PENDING_WRITE, wal, &[!byte[0]], at)
 }
 
 /// A commit frame that is whole.
@@ -486,3 +495,13 @@ const MAX_RESETS: u32 = 1 << 12;
 
 /// The checksum of a frame that has none.
 pub(in crate::db) const UNSIGNED: (u32, u32) = (0, 0);
+
+/// A commit that is captured, and that its program may not have shown by the wal-index yet.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::db) struct Unseen {
+    /// Its last frame, in the WAL whose salts these are.
+    pub(in crate::db) frame_no: u32,
+    salts: (u32, u32),
+    /// Where the database was before it.
+    pub(in crate::db) before: Pos,
+}

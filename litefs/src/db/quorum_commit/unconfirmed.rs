@@ -20,10 +20,12 @@ use std::time::Duration;
 use ltx::{Checksum, Pgno, Pos, page_checksum};
 
 use crate::db::diverged::{Losing, Reason};
+use crate::db::files::markers::Marker;
 use crate::db::log::{Older, RecordMeta};
 use crate::db::page_checksums::PageChecksums;
 use crate::db::range::LtxRange;
 use crate::db::replica::apply::Merged;
+use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Db, DbError, Inner};
 
@@ -75,7 +77,7 @@ impl Db {
         hides_last: bool,
     ) -> Result<(), DbError> {
         let (Some(hidden), Some(first), Some(last)) = (
-            inner.hidden.as_ref().map(|hidden| hidden.end),
+            inner.unconfirmed_pos(),
             records.first().map(|record| &record.meta),
             records.last().map(|record| record.meta.post_pos()),
         ) else {
@@ -115,7 +117,7 @@ impl Db {
         sync: bool,
     ) -> Result<Pos, DbError> {
         let (end, begin) = (record.meta.post_pos(), record.meta.pre_pos());
-        let is_hidden = inner.hidden.as_ref().is_some_and(|h| h.end == end);
+        let is_hidden = inner.unconfirmed_pos() == Some(end);
         if !is_hidden {
             let logged = self.log.end_pos();
             let is_other_size = inner.page_count > 0
@@ -142,7 +144,7 @@ impl Db {
             if logged != end {
                 self.append_records(std::slice::from_ref(record))?;
             }
-            inner.hidden = Some(hidden);
+            inner.read_only().unconfirmed = Some(hidden);
             self.note_hidden(inner);
         }
         if sync {
@@ -157,7 +159,7 @@ impl Db {
     /// # Errors
     /// Disk; it is hidden still, and the same can be tried again.
     pub(in crate::db) fn show_hidden(&self, inner: &mut Inner) -> Result<(), DbError> {
-        let Some(hidden) = inner.hidden.take() else {
+        let Some(hidden) = inner.take_unconfirmed() else {
             return Ok(());
         };
         if self.log.end_pos() != hidden.end {
@@ -168,7 +170,7 @@ impl Db {
         let shown = self.install(inner, &hidden.merged, sums, hidden.end, hidden.timestamp_ms);
         if shown.is_err() {
             // On a full disk: it stays as it was, and is tried again.
-            inner.hidden = Some(hidden);
+            inner.read_only().unconfirmed = Some(hidden);
         }
         shown
     }
@@ -185,7 +187,7 @@ impl Db {
         winner: Option<u64>,
     ) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if inner.hidden.as_ref().map(|hidden| hidden.end) != Some(hidden) {
+        if inner.unconfirmed_pos() != Some(hidden) {
             return Ok(()); // something followed it, or took its place
         }
         match took_place {
@@ -204,7 +206,7 @@ impl Db {
         inner: &mut Inner,
         winner: Option<(u64, Pos)>,
     ) -> Result<(), DbError> {
-        let Some(last) = inner.hidden.as_ref().map(|hidden| hidden.end) else {
+        let Some(last) = inner.unconfirmed_pos() else {
             return Ok(());
         };
         let older = match self.node.role.was_primary.load(Ordering::Acquire) {
@@ -218,7 +220,7 @@ impl Db {
             false => Older::Remove,
         };
         // What the log gives up is in them alone.
-        self.sync_files()?;
+        self.files.sync()?;
         let meta = RecordMeta {
             // That tenure had what readers see: the commit followed it there.
             epoch: self.log.end().map_or(0, |end| end.epoch),
@@ -226,7 +228,7 @@ impl Db {
         };
         self.log.restart(&meta, older).map_err(self.log_error())?;
         *self.durable.lock() = inner.pos;
-        inner.hidden = None;
+        inner.take_unconfirmed();
         self.note_hidden(inner);
         tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
         Ok(())
@@ -238,9 +240,9 @@ impl Db {
         inner: &mut Inner,
         wal: &ReplicaWal,
         doubtful: Option<Merged>,
-    ) -> Result<(), DbError> {
-        let (Some(merged), Some(before)) = (doubtful, inner.in_doubt) else {
-            return Ok(());
+    ) -> Result<Option<Hidden>, DbError> {
+        let (Some(merged), Some(before)) = (doubtful, inner.in_doubt()) else {
+            return Ok(None);
         };
         let page_count = wal.page_count();
         let past_the_end = merged.page_count.saturating_add(1)..=page_count;
@@ -257,10 +259,10 @@ impl Db {
         })?;
         let end = inner.pos;
         if sums.total() == end.post_apply_checksum {
-            return Ok(()); // its program wrote it after all, which was let do so by a majority
+            return Ok(None); // its program wrote it after all, which was let do so by a majority
         }
         // Should this node start as a primary: not the files are right.
-        self.begin_healing()?;
+        self.files.mark(Marker::Healing)?;
         let timestamp_ms = self.published().timestamp_ms;
         inner.checksums = sums;
         inner.page_count = page_count;
@@ -270,9 +272,7 @@ impl Db {
             post_apply_checksum: inner.checksums.total(),
             ..before
         };
-        inner.hidden = Some(Hidden::new(end, timestamp_ms, merged));
-        self.publish(inner, timestamp_ms);
-        Ok(())
+        Ok(Some(Hidden::new(end, timestamp_ms, merged)))
     }
 
     /// Hides the first transaction of a database. Of the file, which is empty, the locks are held by which nobody fills it (INV-ROLE-4).
@@ -281,7 +281,7 @@ impl Db {
     /// not, it is as it was.
     pub(in crate::db) fn hide_first(&self, reserved: File) -> Result<bool, DbError> {
         let mut inner = self.lock();
-        let Some(before) = inner.in_doubt else {
+        let Some(before) = inner.in_doubt() else {
             return Ok(false);
         };
         let Some(merged) = self.doubtful(&inner)? else {
@@ -301,18 +301,17 @@ impl Db {
                 *self.durable.lock() = Pos::ZERO;
                 self.publish(&inner, meta.timestamp_ms);
             }
-            self.fence_empty(&mut inner, Some(reserved));
+            self.become_read_only(&mut inner, Readers::EmptyFile(reserved), None);
             return Ok(true);
         };
-        self.begin_healing()?;
+        self.files.mark(Marker::Healing)?;
         let timestamp_ms = self.published().timestamp_ms;
         let end = std::mem::replace(&mut inner.pos, before);
         inner.page_count = 0;
         inner.page_size = None;
         inner.checksums = PageChecksums::new(merged.page_size);
-        inner.hidden = Some(Hidden::new(end, timestamp_ms, merged));
-        self.fence_empty(&mut inner, Some(reserved));
-        self.publish(&inner, timestamp_ms);
+        let hidden = Hidden::new(end, timestamp_ms, merged);
+        self.become_read_only(&mut inner, Readers::EmptyFile(reserved), Some(hidden));
         Ok(true)
     }
 
@@ -321,21 +320,12 @@ impl Db {
         if self.is_hiding_noted.load(Ordering::Acquire) == is_on {
             return Ok(());
         }
-        let mark = self.hiding_mark();
-        let noted = match is_on {
-            true => File::create(&mark).and_then(|_| File::open(&self.paths.meta)?.sync_all()),
-            false => match std::fs::remove_file(&mark) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            },
-        };
-        noted.map_err(DbError::io("write", &mark))?;
+        match is_on {
+            true => self.files.mark(Marker::HidesLast)?,
+            false => self.files.unmark_unsynced(Marker::HidesLast)?,
+        }
         self.is_hiding_noted.store(is_on, Ordering::Release);
         Ok(())
-    }
-
-    pub(in crate::db) fn hiding_mark(&self) -> std::path::PathBuf {
-        self.paths.meta.join("hides-last")
     }
 
     /// Hides the last record of the log at a start, if it was hidden, or may have been: a power cut leaves no trace of that. `inner` is
@@ -360,13 +350,13 @@ impl Db {
         let Some(merged) = Merged::of(self, &[record])? else {
             return Ok(false);
         };
-        inner.hidden = Some(Hidden::new(meta.pos(), meta.timestamp_ms, merged));
+        inner.read_only().unconfirmed = Some(Hidden::new(meta.pos(), meta.timestamp_ms, merged));
         Ok(true)
     }
 
     /// Returns whether the files have what a start took for hidden: readers saw it, so it stays.
     pub(in crate::db) fn was_shown(&self, inner: &mut Inner, actual: &PageChecksums) -> bool {
-        let Some(hidden) = &inner.hidden else {
+        let Some(hidden) = &inner.read_only().unconfirmed else {
             return false;
         };
         let was_shown = actual.total() == hidden.end.post_apply_checksum
@@ -376,19 +366,16 @@ impl Db {
 
     /// Takes what is hidden for what the files have, or will have once they are healed. Returns whether there was something.
     pub(in crate::db) fn give_up_hiding(&self, inner: &mut Inner) -> bool {
-        let Some(hidden) = inner.hidden.take() else {
+        let Some(hidden) = inner.take_unconfirmed() else {
             return false;
         };
-        if inner.page_size != Some(hidden.merged.page_size) {
-            inner.checksums = PageChecksums::new(hidden.merged.page_size);
-        }
-        inner.checksums.truncate(hidden.merged.page_count);
-        for (pgno, sum) in hidden.sums {
-            inner.checksums.set(pgno, sum);
-        }
-        inner.page_size = Some(hidden.merged.page_size);
-        inner.page_count = hidden.merged.page_count;
-        inner.pos = hidden.end;
+        let merged = &hidden.merged;
+        inner.advance(
+            hidden.end,
+            merged.page_size,
+            merged.page_count,
+            &hidden.sums,
+        );
         true
     }
 
@@ -405,7 +392,7 @@ impl Db {
 
     /// Makes known whether something is hidden.
     pub(in crate::db) fn note_hidden(&self, inner: &Inner) {
-        self.published.lock().hidden = inner.hidden.as_ref().map(|hidden| hidden.end);
+        self.published.lock().hidden = inner.unconfirmed_pos();
         if self.node.is_primary() {
             // Its replicas take it from the log.
             self.node.hub.publish(&self.name);

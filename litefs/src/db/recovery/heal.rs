@@ -1,13 +1,11 @@
 //! Restores pages that the files of a database lost, from the log.
 
-use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
 use ltx::{Decoder, PageSize, Pgno};
 
-use crate::base::disk::crash_point;
 use crate::db::capture::full_scan::cursor_of;
+use crate::db::files::markers::Marker;
 use crate::db::files::view::View;
 use crate::db::log::WalCursor;
 use crate::db::page_checksums::PageChecksums;
@@ -38,7 +36,7 @@ impl Db {
             (inner.checksums, inner.cursor) = (sums, cursor);
             return self.forget_replaced(inner);
         }
-        if is_there && inner.is_replaced {
+        if is_there && inner.file.is_replaced() {
             // By a program, as the mark says: nothing of the database was lost by accident.
             let pos = inner.pos;
             self.commit_drop(inner)?;
@@ -55,9 +53,7 @@ impl Db {
             return Ok(());
         }
         if is_there {
-            return Err(DbError::Corrupt {
-                what: "it is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot be replicated (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its place, and start the node again"
-                    .into(),
+            return Err(DbError::NotADatabase {
                 path: self.paths.main.clone(),
             });
         }
@@ -78,15 +74,13 @@ impl Db {
         }
         let what = "it has fewer pages than its header says, like an interrupted copy, and the log does not have the missing ones: put a whole database in its place";
         if inner.checksums.total() != inner.pos.post_apply_checksum {
-            return Err(DbError::Corrupt {
+            return Err(DbError::Incomplete {
                 what: format!("{what}, and start the node again"),
                 path: self.paths.main.clone(),
             });
         }
         tracing::error!(db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, "{what}; until then it is not replicated");
-        self.write_mark(inner)?;
-        inner.is_replaced = true;
-        Ok(())
+        self.set_file_state(inner, inner.file.replaced())
     }
 
     /// Returns the newest version of a page that the log has, if it can be read.
@@ -154,24 +148,33 @@ impl Db {
         if left > 0 {
             return Ok(false);
         }
-        if inner.is_replaced {
-            self.keep_copy_of_files()?;
+        if inner.file.is_replaced() {
+            self.files.keep_copy_of_files()?;
         }
         // Before the WAL is folded into it.
         let main = self.open_to_overwrite(inner)?;
-        self.begin_healing()?;
+        self.files.mark(Marker::Healing)?;
         self.fold_wal_into_file(inner)?;
         let io = || DbError::io("write", &self.paths.main);
         for (pgno, page) in missing.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
-            crash_point(steps::HEAL_PAGE);
-            main.write_all_at(page, page_size.offset(*pgno))
+            self.node
+                .disk
+                .write_all_at(steps::HEAL_PAGE, &main, page, page_size.offset(*pgno))
                 .map_err(io())?;
         }
-        crash_point(steps::HEAL_CUT);
-        main.set_len(u64::from(inner.page_count) * u64::from(page_size.get()))
+        self.node
+            .disk
+            .set_len(
+                steps::HEAL_CUT,
+                &main,
+                u64::from(inner.page_count) * u64::from(page_size.get()),
+            )
             .map_err(io())?;
-        main.sync_data().map_err(io())?;
-        self.end_healing()?;
+        self.node
+            .disk
+            .sync_data(steps::FILES_SYNC, &main)
+            .map_err(io())?;
+        self.files.end_healing()?;
         tracing::warn!(db = %self.name, pages = missing.len(), pos = %inner.pos, "pages lost by the files were written back from the log");
         inner.checksums = expected;
         inner.cursor = None;
@@ -208,34 +211,5 @@ impl Db {
             }
         }
         Ok((expected.total() == total).then_some(expected))
-    }
-
-    /// There while pages are written back: until it is gone, the files are neither an old state nor the log's.
-    pub(in crate::db) fn healing_mark(&self) -> PathBuf {
-        self.paths.meta.join("healing")
-    }
-
-    pub(in crate::db) fn begin_healing(&self) -> Result<(), DbError> {
-        let mark = self.healing_mark();
-        crate::base::parallel::create_marker(&mark).map_err(DbError::io("write", &mark))
-    }
-
-    /// The WAL that was folded is gone for good before the mark is.
-    pub(in crate::db) fn end_healing(&self) -> Result<(), DbError> {
-        let files = self.paths.main.parent().unwrap_or(&self.paths.main);
-        File::open(files)
-            .and_then(|dir| dir.sync_all())
-            .map_err(DbError::io("sync", files))?;
-        self.remove_healing_mark()
-    }
-
-    /// Removes the mark durably. The database's files and their directory are synced.
-    pub(in crate::db) fn remove_healing_mark(&self) -> Result<(), DbError> {
-        let mark = self.healing_mark();
-        let removed = match std::fs::remove_file(&mark) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
-            _ => File::open(&self.paths.meta).and_then(|dir| dir.sync_all()),
-        };
-        removed.map_err(DbError::io("remove", &mark))
     }
 }

@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 
 use sqlite_format::journal;
 
-use crate::base::disk::crash_point;
 use crate::db::capture::super_journal::SuperJournal;
 use crate::db::{Db, DbError, steps};
 
@@ -42,7 +41,7 @@ impl Db {
                 SuperJournal::There(path) => super_journal = Some(path),
                 SuperJournal::Gone => {
                     // SQLite would remove it, if this node did not keep it from writing: every reader would wait.
-                    self.remove_journal()?;
+                    self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
                     return Ok(Rollback::None);
                 }
                 SuperJournal::NotSeen => return Ok(Rollback::None),
@@ -60,8 +59,7 @@ impl Db {
             }
         };
         self.play_back(&file, plan)?;
-        crash_point(steps::ROLL_BACK_REMOVE);
-        self.remove_journal()?;
+        self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
         tracing::info!(db = %self.name, "rolled back an interrupted transaction");
         let Some(super_journal) = super_journal else {
             return Ok(Rollback::Done);
@@ -75,7 +73,7 @@ impl Db {
     /// Brings the file to where it was before a transaction, whose program is in the middle of it and will do the same: until then a
     /// reader could see it, to whom a journal is not hot as long as somebody holds RESERVED.
     pub(in crate::db) fn undo_in_file(&self) -> Result<(), DbError> {
-        if std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0) {
+        if self.files.has_wal_bytes() {
             return Ok(()); // a journal beside a WAL is of no transaction under way
         }
         let Ok(journal) = File::open(&self.paths.journal) else {
@@ -91,28 +89,32 @@ impl Db {
     fn play_back(&self, journal: &File, plan: journal::Playback) -> Result<(), DbError> {
         let io = || DbError::io("write", &self.paths.main);
         let main = self.open_to_roll_back()?;
-        crash_point(steps::ROLL_BACK_CUT);
-        main.set_len(u64::from(plan.page_count) * u64::from(plan.page_size.get()))
+        self.node
+            .disk
+            .set_len(
+                steps::ROLL_BACK_CUT,
+                &main,
+                u64::from(plan.page_count) * u64::from(plan.page_size.get()),
+            )
             .map_err(io())?;
         let mut page = vec![0; plan.page_size.len()];
         for (pgno, offset) in plan.pages {
             journal
                 .read_exact_at(&mut page, offset)
                 .map_err(DbError::io("read", &self.paths.journal))?;
-            crash_point(steps::ROLL_BACK_PAGE);
-            main.write_all_at(&page, plan.page_size.offset(pgno))
+            self.node
+                .disk
+                .write_all_at(
+                    steps::ROLL_BACK_PAGE,
+                    &main,
+                    &page,
+                    plan.page_size.offset(pgno),
+                )
                 .map_err(io())?;
         }
-        main.sync_data().map_err(io())
-    }
-
-    /// Removes the journal also from the mount: as long as the kernel has the name, it is hot to SQLite, and every reader waits.
-    fn remove_journal(&self) -> Result<(), DbError> {
-        let relative = crate::base::files::with_suffix(&self.paths.relative, "-journal");
-        self.node.invalidate(|inv| inv.forget_file(&relative));
-        std::fs::remove_file(&self.paths.journal)
-            .map_err(DbError::io("remove", &self.paths.journal))?;
-        self.node.invalidate(|inv| inv.name(&relative));
-        Ok(())
+        self.node
+            .disk
+            .sync_data(steps::FILES_SYNC, &main)
+            .map_err(io())
     }
 }

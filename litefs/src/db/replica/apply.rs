@@ -11,13 +11,11 @@ use std::os::unix::fs::FileExt;
 use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
 
 use super::pages::Pages;
-use super::wal_writer::ReplicaWal;
-use crate::base::disk::crash_point;
+use crate::base::disk::{Disk, OpenMode, crash_point};
 use crate::db::diverged::{Losing, Reason};
 use crate::db::log::{Older, ReadAfter, RecordMeta};
-use crate::db::page_checksums::PageChecksums;
 use crate::db::range::{Applied, LtxRange, Wants};
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::{Busy, Db, DbError, Inner, steps};
 
 /// What some records say, put together: the last version of each page.
 #[derive(Debug)]
@@ -172,7 +170,7 @@ impl Db {
         }
         self.install(inner, &merged, sums, target, last.meta.timestamp_ms)?;
         if begins_anew {
-            self.sync_files()?; // the log has none of these pages
+            self.files.sync()?; // the log has none of these pages
         }
         if sync {
             *self.durable.lock() = target;
@@ -194,23 +192,28 @@ impl Db {
     pub(in crate::db) fn check_is_replica(&self) -> Result<(), DbError> {
         self.check_is_open()?;
         match self.is_writable() {
-            true => Err(DbError::Locked {
-                what: "a program's write transaction has not ended: the database",
-                path: self.paths.main.clone(),
-            }),
+            true => Err(self.busy(Busy::Writing)),
             false => Ok(()),
         }
     }
 
     /// Refuses what comes after [`close_for_unmount`](Db::close_for_unmount); decided under the lock.
-    fn check_is_open(&self) -> Result<(), DbError> {
+    pub(in crate::db) fn check_is_open(&self) -> Result<(), DbError> {
         use std::sync::atomic::Ordering;
         match self.is_closed.load(Ordering::Acquire) {
-            true => Err(DbError::Locked {
-                what: "this node is stopping: the database",
+            true => Err(self.busy(Busy::Stopping)),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if a write of pages was interrupted, so that the file has half of a transaction.
+    pub(in crate::db) fn check_is_finished(&self, inner: &Inner) -> Result<(), DbError> {
+        match &inner.trouble {
+            Some(why) => Err(DbError::BehindLog {
+                why: why.clone(),
                 path: self.paths.main.clone(),
             }),
-            false => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -221,33 +224,12 @@ impl Db {
     pub fn sync_applied(&self) -> Result<(), DbError> {
         let inner = self.lock();
         let is_replica = !self.is_writable() || self.is_borrowed();
-        let end = inner.hidden.as_ref().map_or(inner.pos, |h| h.end);
+        let end = inner.unconfirmed_pos().unwrap_or(inner.pos);
         if is_replica && self.log.end_pos() == end && inner.trouble.is_none() {
             self.sync_log()?;
             *self.durable.lock() = end;
         }
         Ok(())
-    }
-
-    /// Makes files durable of which the log has not all: it began anew with what is in them.
-    pub(in crate::db) fn sync_files(&self) -> Result<(), DbError> {
-        let paths = [&*self.paths.main, &self.paths.wal].into_iter();
-        let mut files = Vec::new();
-        for path in paths.chain(self.paths.main.parent()) {
-            match File::open(path) {
-                Ok(file) => files.push((file, path)),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                Err(error) => return Err(DbError::io("open", path)(error)),
-            }
-        }
-        crate::base::parallel::try_each(&files, |(file, path)| {
-            let synced = if path.is_dir() {
-                file.sync_all()
-            } else {
-                file.sync_data()
-            };
-            synced.map_err(DbError::io("sync", path))
-        })
     }
 
     /// Returns where the copy here is.
@@ -297,7 +279,7 @@ impl Db {
             Older::Remove
         };
         self.log.restart(&meta, older).map_err(self.log_error())?;
-        inner.hidden = None;
+        inner.take_unconfirmed();
         *self.durable.lock() = Pos::ZERO;
         let merged = Merged {
             page_size,
@@ -306,7 +288,7 @@ impl Db {
         };
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
         // The log begins anew with it, on disk; or a power cut brings the file back.
-        self.sync_files()?;
+        self.files.sync()?;
         self.log.close_files();
         *self.durable.lock() = at;
         Ok(())
@@ -399,16 +381,7 @@ impl Db {
         crash_point(steps::APPLY_LOGGED);
         self.show_pages(inner, merged, target)?;
         crash_point(steps::APPLY_WRITTEN);
-        if inner.page_size != Some(merged.page_size) {
-            inner.checksums = PageChecksums::new(merged.page_size);
-        }
-        inner.checksums.truncate(merged.page_count);
-        for (pgno, sum) in sums {
-            inner.checksums.set(pgno, sum);
-        }
-        inner.page_size = (merged.page_count > 0).then_some(merged.page_size);
-        inner.page_count = merged.page_count;
-        inner.pos = target;
+        inner.advance(target, merged.page_size, merged.page_count, &sums);
         self.publish(inner, timestamp_ms);
         Ok(())
     }
@@ -422,14 +395,14 @@ impl Db {
         self.check_for_foreign_writes()?;
         let mut inner = self.lock();
         let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
-        if !self.is_writable() && inner.hidden.is_none() && is_current {
+        if !self.is_writable() && inner.unconfirmed_pos().is_none() && is_current {
             self.finish_difference(&mut inner)?;
         }
         self.finish_locked(&mut inner)
     }
 
     pub(in crate::db) fn finish_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
-        if inner.hidden.is_some() {
+        if inner.unconfirmed_pos().is_some() {
             return Ok(()); // all but that is in the files
         }
         while !self.is_writable() && inner.pos.txid < self.log.end_pos().txid {
@@ -463,9 +436,9 @@ impl Db {
         match &inner.trouble {
             _ if self.is_writable() => Ok(()),
             None if inner.pos.txid >= end.txid => Ok(()),
-            why => Err(DbError::Corrupt {
-                what: format!(
-                    "at {}, and its log at {end}: {}",
+            why => Err(DbError::BehindLog {
+                why: format!(
+                    "it is at {}, and the log at {end}: {}",
                     inner.pos,
                     why.as_deref().unwrap_or("unfinished")
                 ),
@@ -488,11 +461,11 @@ impl Db {
     }
 
     fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
-        if pages.page_count() > 0 && inner.replica_wal.is_some() {
+        if pages.page_count() > 0 && inner.has_readers() {
             return self.install_in_wal(inner, pages);
         }
         if inner.page_count == 0 {
-            self.refuse_special_files()?;
+            self.files.refuse_special_files()?;
         }
         let written = if pages.page_count() == 0 {
             self.remove_files(inner)
@@ -504,7 +477,7 @@ impl Db {
     }
 
     fn install_in_wal(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
-        let Some(wal) = &mut inner.replica_wal else {
+        let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
         if pages.pgnos().next().is_none() {
@@ -529,7 +502,8 @@ impl Db {
             };
         }
         let file = self.open_to_overwrite(inner)?;
-        write_file(&file, pages).map_err(DbError::io("write", &self.paths.main))?;
+        write_file(&*self.node.disk, &file, pages)
+            .map_err(DbError::io("write", &self.paths.main))?;
         self.node
             .invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
         Ok(())
@@ -537,7 +511,7 @@ impl Db {
 
     /// A file that was written in part is not what the checksums say: a difference must be one from what is there.
     pub(in crate::db) fn look_at_half_written(&self, inner: &mut Inner) {
-        if inner.trouble.is_none() || self.is_writable() || inner.replica_wal.is_some() {
+        if inner.trouble.is_none() || self.is_writable() || inner.has_readers() {
             return;
         }
         if let Ok(Some(view)) = crate::db::files::view::View::open(&self.paths, false)
@@ -556,17 +530,21 @@ impl Db {
     fn create_file(&self, pages: &dyn Pages) -> Result<(), DbError> {
         let tmp = self.paths.meta.join("new.db");
         let io = || DbError::io("write", &tmp);
-        let file = File::create(&tmp).map_err(io())?;
-        write_file(&file, pages).map_err(io())?;
+        let file = self
+            .node
+            .disk
+            .open(steps::APPLY_FILE, &tmp, OpenMode::Truncate)
+            .map_err(io())?;
+        write_file(&*self.node.disk, &file, pages).map_err(io())?;
         self.put_in_place(&tmp)
     }
 
     /// Renames a finished file to the database's name; whatever was there is forgotten or kept aside.
     pub(in crate::db) fn put_in_place(&self, tmp: &std::path::Path) -> Result<(), DbError> {
-        self.refuse_special_files()?;
+        self.files.refuse_special_files()?;
         let main = &self.paths.main;
         if let Some(dir) = main.parent() {
-            self.make_dirs(dir)?;
+            self.files.make_dirs(dir)?;
         }
         self.keep_aside_strangers()?;
         self.node
@@ -587,196 +565,50 @@ impl Db {
     /// # Errors
     /// Disk.
     pub fn keep_aside_strangers(&self) -> Result<(), DbError> {
-        if self.lock_free_page_count() > 0 {
+        if self.published().page_count > 0 {
             return Ok(()); // they are ours
         }
-        self.move_files_aside()
-    }
-
-    fn lock_free_page_count(&self) -> u32 {
-        self.published.lock().page_count
+        self.files.move_files_aside()
     }
 
     /// Removes all files of a dropped database.
     pub(in crate::db) fn remove_files(&self, inner: &mut Inner) -> Result<(), DbError> {
         self.abandon_readers(inner)?;
-        let p = &self.paths;
-        self.remove_companions(
-            steps::APPLY_REMOVE,
-            &[(&p.journal, "-journal"), (&p.main, "")],
-        )?;
-        self.remove_made_dirs();
+        self.files.remove(steps::APPLY_REMOVE, "-journal")?;
+        self.files.remove(steps::APPLY_REMOVE, "")?;
+        self.files.remove_made_dirs();
         Ok(())
-    }
-
-    /// Lets a program open a replica's database: serves it through a WAL of ours from now on.
-    ///
-    /// Uses the mount unless the database is already so served: call it from a thread of its own then.
-    ///
-    /// # Errors
-    /// Disk, or a lock that somebody holds.
-    pub fn open_for_readers(&self) -> Result<(), DbError> {
-        if self.open_if_ready() {
-            return Ok(());
-        }
-        self.wait_for_hidden();
-        // Lock order: inner, then gate.
-        let mut inner = self.lock();
-        if self.open_if_ready() {
-            return Ok(());
-        }
-        if self.is_writable() {
-            // It was promoted while this open was on its way.
-            self.gate.lock().handle_count += 1;
-            return Ok(());
-        }
-        self.check_is_open()?;
-        if let Some(what) = &inner.trouble {
-            // Half of a transaction is in the file.
-            return Err(DbError::Corrupt {
-                what: format!("unfinished: {what}"),
-                path: self.paths.main.clone(),
-            });
-        }
-        if let (Some(page_size), None) = (inner.page_size, &inner.replica_wal) {
-            self.open_to_overwrite(&inner)?; // which checkpoints do from now on
-            let wal = self.node.in_mount(|| {
-                ReplicaWal::prepare(&self.node, &self.paths, page_size, inner.page_count)
-            });
-            inner.replica_wal = Some(wal?);
-        }
-        let mut gate = self.gate.lock();
-        gate.is_prepared = inner.replica_wal.is_some();
-        gate.handle_count += 1;
-        Ok(())
-    }
-
-    /// Counts a reader in if that needs no preparation.
-    pub fn open_if_ready(&self) -> bool {
-        let mut gate = self.gate.lock();
-        if gate.is_prepared {
-            gate.handle_count += 1;
-            return true;
-        }
-        false
-    }
-
-    /// Learns that a program closed the database.
-    pub fn closed_by_reader(&self) {
-        let mut gate = self.gate.lock();
-        gate.handle_count = gate.handle_count.saturating_sub(1);
-    }
-
-    /// Copies a replica's commits into its database file, as far as readers allow. Tools that copy
-    /// that file alone then get them too.
-    ///
-    /// # Errors
-    /// Disk.
-    pub fn checkpoint_idle(&self) -> Result<(), DbError> {
-        let Some(mut inner) = self.inner.try_lock() else {
-            return Ok(());
-        };
-        let Some(wal) = inner.replica_wal.as_mut().filter(|wal| !wal.is_in_file()) else {
-            return Ok(());
-        };
-        let copied = wal.checkpoint(&self.paths);
-        inner.synced = None;
-        copied.map(drop)
-    }
-
-    /// Ends the serving through a WAL when nobody has the database open. Returns whether it is ended.
-    ///
-    /// # Errors
-    /// Disk.
-    pub fn release_readers(&self) -> Result<bool, DbError> {
-        let mut inner = self.lock();
-        if self.handles_in_mount() > 0 {
-            return Ok(false);
-        }
-        {
-            let mut gate = self.gate.lock();
-            if gate.handle_count > 0 {
-                return Ok(false);
-            }
-            gate.is_prepared = false;
-            gate.reserved = None;
-        }
-        let Some(wal) = &mut inner.replica_wal else {
-            return Ok(true);
-        };
-        if !wal.checkpoint(&self.paths)? {
-            self.gate.lock().is_prepared = true;
-            return Ok(false);
-        }
-        inner.replica_wal = None;
-        inner.synced = None;
-        let p = &self.paths;
-        self.remove_companions(steps::RELEASE_REMOVE, &[(&p.shm, "-shm"), (&p.wal, "-wal")])?;
-        self.node.invalidate(|inv| inv.data(&p.relative, 0, 0));
-        Ok(true)
-    }
-
-    /// Ends the serving through a WAL for good: who has the database open keeps the files as they are, and the next open
-    /// begins anew.
-    pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
-        inner.replica_wal = None;
-        self.gate.lock().is_prepared = false;
-        let p = &self.paths;
-        self.remove_companions(steps::APPLY_REMOVE, &[(&p.shm, "-shm"), (&p.wal, "-wal")])
-    }
-
-    /// Removes files of ours, if they are there.
-    fn remove_companions(
-        &self,
-        step: crate::base::disk::Step,
-        files: &[(&std::path::PathBuf, &str)],
-    ) -> Result<(), DbError> {
-        for (path, suffix) in files {
-            let relative = crate::base::files::with_suffix(&self.paths.relative, suffix);
-            self.node.invalidate(|inv| inv.forget_file(&relative));
-            crash_point(step);
-            match std::fs::remove_file(path) {
-                Ok(()) => {}
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-                Err(e) => return Err(DbError::io("remove", path)(e)),
-            }
-            self.node.invalidate(|inv| inv.name(&relative));
-        }
-        Ok(())
-    }
-
-    /// Returns whether programs read this database through a WAL of ours, or have the empty file open that it is to be.
-    #[must_use]
-    pub fn serves_readers(&self) -> bool {
-        let gate = self.gate.lock();
-        gate.is_prepared || gate.reserved.is_some()
     }
 }
 
-pub(in crate::db) fn write_file(file: &File, pages: &dyn Pages) -> std::io::Result<()> {
+pub(in crate::db) fn write_file(
+    disk: &dyn Disk,
+    file: &File,
+    pages: &dyn Pages,
+) -> std::io::Result<()> {
     // Neighbours go in one write.
     let mut run: Vec<u8> = Vec::new();
     let mut run_start = 0;
     for pgno in pages.pgnos() {
         let at = pages.page_size().offset(pgno);
         if run_start + run.len() as u64 != at || run.len() > 1 << 20 {
-            crash_point(steps::APPLY_FILE);
-            file.write_all_at(&run, run_start)?;
+            disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
             run.clear();
             run_start = at;
         }
         pages.read(pgno, &mut run)?;
     }
-    crash_point(steps::APPLY_FILE);
-    file.write_all_at(&run, run_start)?;
-    crash_point(steps::APPLY_FILE_CUT);
-    file.set_len(u64::from(pages.page_count()) * u64::from(pages.page_size().get()))
+    disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
+    disk.set_len(
+        steps::APPLY_FILE_CUT,
+        file,
+        u64::from(pages.page_count()) * u64::from(pages.page_size().get()),
+    )
 }
 
 pub(in crate::db) fn to_log(meta: &crate::db::range::RangeMeta) -> Result<RecordMeta, DbError> {
-    let page_size = PageSize::new(meta.page_size).ok_or_else(|| DbError::Corrupt {
-        what: format!("page size {}", meta.page_size),
-        path: "record".into(),
+    let page_size = PageSize::new(meta.page_size).ok_or_else(|| {
+        DbError::InvalidPages(format!("a range with page size {}", meta.page_size))
     })?;
     Ok(RecordMeta {
         epoch: meta.epoch,

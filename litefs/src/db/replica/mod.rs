@@ -2,5 +2,6 @@
 
 pub(super) mod apply;
 pub(super) mod pages;
+pub(super) mod readers;
 pub(super) mod shm;
 pub(super) mod wal_writer;

@@ -10,7 +10,7 @@ use std::sync::atomic::{Ordering, fence};
 use memmap2::{MmapOptions, MmapRaw};
 use sqlite_format::wal_index::{BLOCK_LEN, Shm};
 
-use crate::db::NodeContext;
+use crate::db::{NodeContext, steps};
 
 /// Blocks of 32 KiB, each its own mapping, so that growing moves nothing that somebody reads.
 #[derive(Debug)]
@@ -59,9 +59,16 @@ impl Shm for MappedShm {
             // Written, not only made longer: a hole that finds the disk full later would be a SIGBUS.
             let missing = usize::try_from(len - old).map_err(io::Error::other)?;
             self.node.in_mount(|| {
-                self.file
-                    .write_all_at(&vec![0; missing], old)
-                    .inspect_err(|_| drop(self.file.set_len(old)))
+                self.node
+                    .disk
+                    .write_all_at(steps::REPLICA_WAL_BUILD, &self.file, &vec![0; missing], old)
+                    .inspect_err(|_| {
+                        drop(
+                            self.node
+                                .disk
+                                .set_len(steps::REPLICA_WAL_BUILD, &self.file, old),
+                        )
+                    })
             })?;
         }
         while Shm::len(self) < len {

@@ -18,10 +18,11 @@ use ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
+use crate::db::files::markers::Marker;
 use crate::db::log::RecordMeta;
 use crate::db::page_checksums::PageChecksums;
 use crate::db::replica::pages::InFile;
-use crate::db::{Db, DbError, Inner};
+use crate::db::{Db, DbError, Inner, steps};
 
 /// Which pages of a database a difference has, in a file of its own.
 #[derive(Debug, PartialEq, Eq)]
@@ -88,35 +89,17 @@ impl std::str::FromStr for Difference {
 }
 
 impl Db {
-    pub(in crate::db) fn copy_path(&self) -> std::path::PathBuf {
-        self.paths.meta.join("copy.db")
-    }
-
-    /// There while a copy takes the place of what is here: the copy is durable then. The mark says where it leads, and of a difference
-    /// which pages it has.
-    pub(in crate::db) fn replacing_mark(&self) -> std::path::PathBuf {
-        self.paths.meta.join("replacing")
-    }
-
     pub(in crate::db) fn begin_replacing(
         &self,
         target: Pos,
         difference: Option<&Difference>,
     ) -> Result<(), DbError> {
-        let mark = self.replacing_mark();
+        let mark = self.files.marker_path(Marker::Installing);
         let difference = difference.map(|d| format!("\n{d}")).unwrap_or_default();
-        std::fs::write(&mark, format!("{target}{difference}"))
-            .and_then(|()| File::open(&mark)?.sync_all())
-            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
+        let (disk, step) = (&self.node.disk, steps::MARKER_WRITE);
+        disk.write_synced(step, &mark, format!("{target}{difference}").as_bytes())
+            .and_then(|()| disk.sync_dir(step, &self.paths.meta))
             .map_err(DbError::io("write", &mark))
-    }
-
-    pub(in crate::db) fn end_replacing(&self) -> Result<(), DbError> {
-        let mark = self.replacing_mark();
-        // Before another copy can have the name that the mark is about.
-        std::fs::remove_file(&mark)
-            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
-            .map_err(DbError::io("remove", &mark))
     }
 
     /// Ends a replacement that was interrupted, before anything of the database is looked at.
@@ -124,26 +107,19 @@ impl Db {
         let Some((target, difference)) = self.replacing() else {
             return Ok(());
         };
-        let copy = self.copy_path();
+        let copy = self.files.copy_path();
         // The log tells whether it was decided.
         if target == self.log.end_pos().to_string() && copy.exists() {
             if let Some(difference) = difference {
                 let is_whole = self.put_over(inner, &copy, &difference)?;
                 if is_whole {
                     tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted delta snapshot");
-                    self.end_replacing()?;
-                    let _ = std::fs::remove_file(&copy);
+                    self.files.unmark(Marker::Installing)?;
+                    let _ = self.node.disk.remove_file(steps::COPY_WRITTEN, &copy);
                 }
                 return Ok(());
             }
-            for path in [&self.paths.shm, &self.paths.wal] {
-                match std::fs::remove_file(path) {
-                    Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(DbError::io("remove", path)(e));
-                    }
-                    _ => {}
-                }
-            }
+            self.files.remove_wal(steps::FOLD_REMOVE)?;
             let main = &self.paths.main;
             if main.exists() && !crate::db::files::overwrite::is_blank(main) {
                 self.open_to_overwrite(inner)?;
@@ -152,16 +128,16 @@ impl Db {
                 .map_err(DbError::io("change the owner of", &copy))?;
             self.node
                 .disk
-                .rename(crate::db::steps::REPLACE_AGAIN, &copy, main)
+                .rename(steps::REPLACE_AGAIN, &copy, main)
                 .map_err(DbError::io("rename", main))?;
             tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted snapshot");
         }
-        self.end_replacing()
+        self.files.unmark(Marker::Installing)
     }
 
     /// Reads the mark.
     fn replacing(&self) -> Option<(String, Option<Difference>)> {
-        let text = std::fs::read_to_string(self.replacing_mark()).ok()?;
+        let text = std::fs::read_to_string(self.files.marker_path(Marker::Installing)).ok()?;
         let (target, difference) = match text.split_once('\n') {
             Some((target, difference)) => (target, Some(difference.parse().ok()?)),
             None => (text.as_str(), None),
@@ -197,10 +173,19 @@ impl Db {
             copy_file
                 .read_exact_at(&mut page, size.offset(pgno))
                 .map_err(DbError::io("read", copy))?;
-            file.write_all_at(&page, size.offset(pgno)).map_err(io())?;
+            self.node
+                .disk
+                .write_all_at(steps::COPY_WRITE, &file, &page, size.offset(pgno))
+                .map_err(io())?;
         }
-        file.set_len(len).map_err(io())?;
-        file.sync_data().map_err(io())?;
+        self.node
+            .disk
+            .set_len(steps::COPY_WRITE, &file, len)
+            .map_err(io())?;
+        self.node
+            .disk
+            .sync_data(steps::COPY_WRITE, &file)
+            .map_err(io())?;
         Ok(true)
     }
 
@@ -229,18 +214,6 @@ impl Db {
         }
     }
 
-    /// Ends a replacement of which only the end could not be noted, before programs write the database.
-    ///
-    /// # Errors
-    /// Disk.
-    pub(in crate::db) fn forget_replacing(&self) -> Result<(), DbError> {
-        if !self.replacing_mark().exists() {
-            return Ok(());
-        }
-        self.sync_files()?;
-        self.end_replacing()
-    }
-
     /// Tries again to put a difference in place that the log has led to already, if there is one: a full disk kept it from the files.
     ///
     /// # Errors
@@ -254,7 +227,7 @@ impl Db {
         }) else {
             return Ok(());
         };
-        let path = self.copy_path();
+        let path = self.files.copy_path();
         let file = File::open(&path).map_err(DbError::io("open", &path))?;
         let mut sums = BTreeMap::new();
         let mut page = vec![0; difference.page_size.len()];
@@ -288,7 +261,7 @@ impl Db {
         sums: PageChecksums,
         end: &RecordMeta,
     ) -> Result<(), DbError> {
-        crate::base::disk::crash_point(crate::db::steps::COPY_WRITTEN);
+        crate::base::disk::crash_point(steps::COPY_WRITTEN);
         inner.checksums = sums;
         inner.page_size = Some(end.page_size);
         inner.page_count = end.commit;
@@ -297,9 +270,12 @@ impl Db {
         *self.durable.lock() = Pos::ZERO;
         self.publish(inner, end.timestamp_ms);
         // The log has nothing of it, and what it gets from now on is acknowledged together with it.
-        self.sync_files()?;
-        self.end_replacing()?;
-        let _ = std::fs::remove_file(self.copy_path());
+        self.files.sync()?;
+        self.files.unmark(Marker::Installing)?;
+        let _ = self
+            .node
+            .disk
+            .remove_file(steps::COPY_WRITTEN, &self.files.copy_path());
         *self.durable.lock() = inner.pos;
         Ok(())
     }

@@ -11,17 +11,16 @@
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use sqlite_format::journal;
 use sqlite_format::locks::{LockKind, OfdLocks, db};
 use sqlite_format::wal_index::HEADER_LEN;
 
+use crate::base::disk::OpenMode;
 use crate::base::files::with_suffix;
-use crate::db::{Db, DbError, Stamp};
+use crate::db::files::inspect::is_wal_mode;
+use crate::db::{Db, DbError, Stamp, steps};
 use crate::survivors::CutOffError;
 
 /// How a database is held by a program that lets nobody else in.
@@ -42,6 +41,17 @@ pub enum Hold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileStamp(Stamp);
 
+/// How far litefs has come in cutting programs off from a writable database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::db) enum CutOff {
+    #[default]
+    None,
+    /// Copies are taking the places of the files.
+    UnderWay,
+    /// They did at this time, and writes are not revoked yet.
+    Done(Instant),
+}
+
 impl Db {
     /// Looks at how the database is held. Uses the mount: call it from a thread that serves none of
     /// its requests.
@@ -56,11 +66,11 @@ impl Db {
         let main = self.node.in_mount(|| File::open(path));
         let main = main.map_err(DbError::io("open", path))?;
         let lock = OfdLocks::new(main.as_fd()).conflict(LockKind::Read, db::SHARED);
-        if lock.map_err(DbError::io("lock", path))?.is_none() && !self.is_journal_open() {
+        if lock.map_err(DbError::io("lock", path))?.is_none() && !self.files.is_journal_open() {
             return Ok(Hold::Free); // a reader gets in
         }
-        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
-        if has_wal || crate::db::capture::full_scan::is_wal_mode(&main) {
+        let has_wal = self.files.has_wal_bytes();
+        if has_wal || is_wal_mode(&main) {
             // A transaction in a WAL leaves readers their lock.
             return Ok(Hold::Lasting);
         }
@@ -70,16 +80,18 @@ impl Db {
         }
         // In the exclusive mode SQLite keeps the journal open, with a header of zeros. Others close
         // it with the transaction.
-        Ok(match self.is_journal_open() && !self.has_begun_journal() {
-            true => Hold::Lasting,
-            false => Hold::Transaction,
-        })
+        Ok(
+            match self.files.is_journal_open() && !self.files.has_begun_journal() {
+                true => Hold::Lasting,
+                false => Hold::Transaction,
+            },
+        )
     }
 
     /// Returns whether the kernel takes commits of programs without asking us.
     #[must_use]
     pub fn is_committed_by_kernel(&self) -> bool {
-        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
+        let has_wal = self.files.has_wal_bytes();
         let suffixes: &[&str] = if has_wal {
             &["-wal"]
         } else {
@@ -96,16 +108,14 @@ impl Db {
         let wal = with_suffix(&self.paths.relative, "-wal");
         let invalidator = self.node.mount.invalidator.lock().clone();
         let file = invalidator.and_then(|inv| inv.file(&wal));
-        *self.removed.lock() = file.zip(self.main_ino()).map(|(file, main_ino)| Removed {
-            file,
-            main_ino,
-            at: Instant::now(),
-            is_told: false,
-        });
-    }
-
-    fn main_ino(&self) -> Option<u64> {
-        std::fs::metadata(&self.paths.main).ok().map(|m| m.ino())
+        *self.removed.lock() = file
+            .zip(self.files.main_ino())
+            .map(|(file, main_ino)| Removed {
+                file,
+                main_ino,
+                at: Instant::now(),
+                is_told: false,
+            });
     }
 
     /// Returns the WAL of this database that programs write though it has no name any more.
@@ -115,7 +125,7 @@ impl Db {
         let removed = removed.as_ref().filter(|r| r.at.elapsed() >= CLOSES)?;
         let wal = removed.file.removed()?;
         // Else the database was removed too, and another has its name.
-        (self.main_ino() == Some(removed.main_ino)).then_some(wal)
+        (self.files.main_ino() == Some(removed.main_ino)).then_some(wal)
     }
 
     /// Says once that programs write a WAL without a name.
@@ -149,10 +159,14 @@ impl Db {
         let is_free = std::fs::metadata(&self.paths.wal).map_or(true, |m| m.len() == 0);
         let to = match is_free {
             true => self.paths.wal.clone(),
-            false => self.aside("removed-wal")?,
+            false => self.files.aside("removed-wal")?,
         };
         let io = || DbError::io("copy the removed WAL to", &to);
-        let copy = File::create(&to).map_err(io())?;
+        let copy = self
+            .node
+            .disk
+            .open(steps::role::RESTORE_WAL, &to, OpenMode::Truncate)
+            .map_err(io())?;
         crate::db::files::owner::as_database(&copy, &self.paths.main).map_err(io())?;
         let len = wal.metadata().map_err(io())?.len();
         let mut buf = vec![0; 1 << 20];
@@ -162,10 +176,16 @@ impl Db {
             if n == 0 {
                 break;
             }
-            copy.write_all_at(&buf[..n], at).map_err(io())?;
+            self.node
+                .disk
+                .write_all_at(steps::role::RESTORE_WAL, &copy, &buf[..n], at)
+                .map_err(io())?;
             at += n as u64;
         }
-        copy.sync_all().map_err(io())?;
+        self.node
+            .disk
+            .sync_all(steps::role::RESTORE_WAL, &copy)
+            .map_err(io())?;
         if is_free {
             // Of what it has, some may have been taken for lost.
             self.lock().trouble = Some("a WAL that was removed is back".into());
@@ -181,20 +201,6 @@ impl Db {
         Ok(())
     }
 
-    /// Returns a name for something of this database that is kept and is no part of it any more.
-    pub(in crate::db) fn aside(&self, what: &str) -> Result<PathBuf, DbError> {
-        let dir = self.paths.meta.join("quarantine");
-        std::fs::create_dir_all(&dir).map_err(DbError::io("create directory", &dir))?;
-        Ok(dir.join(format!("{what}-{}", crate::base::clock::wall_ms())))
-    }
-
-    pub(in crate::db) fn has_begun_journal(&self) -> bool {
-        let mut head = [0; journal::JOURNAL_HEADER_LEN];
-        File::open(&self.paths.journal)
-            .and_then(|file| file.read_exact_at(&mut head, 0))
-            .is_ok_and(|()| !journal::is_zeroed_header(&head))
-    }
-
     /// Puts a journal aside that was begun while programs could not write here: rolled back, it
     /// would undo what another primary committed.
     pub(in crate::db) fn put_journal_aside(&self) -> Result<(), DbError> {
@@ -203,10 +209,10 @@ impl Db {
             return Ok(());
         };
         let changed_ms = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
-        if changed_ms <= self.opened_ms || !self.has_begun_journal() {
+        if changed_ms <= self.opened_ms || !self.files.has_begun_journal() {
             return Ok(()); // of before this start, which dealt with it
         }
-        let to = self.aside("journal")?;
+        let to = self.files.aside("journal")?;
         let relative = with_suffix(&self.paths.relative, "-journal");
         self.node.invalidate(|inv| {
             if let Some(file) = inv.file(&relative) {
@@ -214,11 +220,7 @@ impl Db {
                 file.replaced();
             }
         });
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "both names are lost or kept together: SQLite syncs neither"
-        )]
-        let renamed = std::fs::rename(path, &to);
+        let renamed = self.node.disk.rename(steps::FILES_QUARANTINE, path, &to);
         renamed.map_err(DbError::io("put aside", path))?;
         self.node.invalidate_name(&relative);
         tracing::error!(
@@ -252,7 +254,7 @@ impl Db {
             if !self.is_writable() {
                 return Ok(false);
             }
-            self.is_cutting_off.store(true, Ordering::Release);
+            *self.cut_off.lock() = CutOff::UnderWay;
         }
         let invalidator = self.node.mount.invalidator.lock().clone();
         let files: Vec<fuse::KnownFile> = invalidator
@@ -283,14 +285,17 @@ impl Db {
         {
             // What is open here is open in the old files.
             let mut inner = self.lock();
-            Self::forget_wal(&mut inner);
-            (inner.index_change, inner.stamp) = (None, None);
+            inner.forget_wal();
+            inner.forget_index_change();
+            inner.stamp = None;
         }
         for name in &names {
             self.node.invalidate_name(name);
         }
-        *self.cut_off_at.lock() = replaced.is_ok().then(Instant::now);
-        self.is_cutting_off.store(false, Ordering::Release);
+        *self.cut_off.lock() = match replaced {
+            Ok(()) => CutOff::Done(Instant::now()),
+            Err(_) => CutOff::None,
+        };
         replaced.map(|()| true)
     }
 
@@ -298,8 +303,11 @@ impl Db {
     /// opened the database now would take its lock again (INV-FENCE-1).
     #[must_use]
     pub fn is_closed_to_programs(&self) -> bool {
-        self.is_cutting_off.load(Ordering::Acquire)
-            || (self.cut_off_at.lock()).is_some_and(|at| at.elapsed() < REVOCATION)
+        match *self.cut_off.lock() {
+            CutOff::None => false,
+            CutOff::UnderWay => true,
+            CutOff::Done(at) => at.elapsed() < REVOCATION,
+        }
     }
 
     fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
@@ -308,9 +316,11 @@ impl Db {
             self.node
                 .invalidate(|inv| inv.overwrite_cached(index, 0, &zeros));
         }
-        index
-            .removed()
-            .map_or(Ok(()), |file| file.write_all_at(&zeros, 0))
+        index.removed().map_or(Ok(()), |file| {
+            self.node
+                .disk
+                .write_all_at(steps::role::ERASE_INDEX, &file, &zeros, 0)
+        })
     }
 }
 

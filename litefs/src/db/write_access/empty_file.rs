@@ -11,42 +11,30 @@
 //! IF NOT EXISTS` would then not wait, or wait without success. Without a journal, the first write
 //! would fail at once with SQLITE_CANTOPEN.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use sqlite_format::locks::{OfdLocks, db};
 
-use super::revoke::{Opened, Try, keep_readers_out, lock_index, seize};
+use super::revoke::{Try, keep_readers_out, lock_index, seize};
 use crate::db::files::view::View;
 use crate::db::replica::apply::write_file;
 use crate::db::replica::pages::Pages;
+use crate::db::replica::readers::{Readers, Serving};
 use crate::db::replica::wal_writer::ReplicaWal;
-use crate::db::{Db, DbError, Inner};
+use crate::db::{Busy, Db, DbError, Inner};
 
 impl Db {
-    /// Returns whether the file is there and empty.
-    fn is_empty_file(&self) -> bool {
-        std::fs::symlink_metadata(&self.paths.main).is_ok_and(|m| m.is_file() && m.len() == 0)
-    }
-
-    /// Returns whether programs have an empty file open that we keep for the database.
-    pub(in crate::db) fn is_awaited(&self) -> bool {
-        self.gate.lock().reserved.is_some()
-    }
-
     /// Opens the empty file through the mount, and takes the locks by which SQLite begins to read and to fill it; `None` if there
     /// is no such file, `false` if a program is about to fill it.
     fn reserve(&self, until: Instant) -> Result<Option<(File, bool)>, DbError> {
-        if !self.is_empty_file() {
+        if !self.files.is_empty_file() {
             return Ok(None);
         }
         let path = &self.paths.mounted;
-        let file = (self.node)
-            .in_mount(|| OpenOptions::new().read(true).write(true).open(path))
-            .map_err(DbError::io("open", path))?;
+        let file = self.files.open_for_locks()?;
         let locks = OfdLocks::new(file.as_fd());
         let seized = seize(&locks, db::RESERVED, until).and_then(|is_ours| match is_ours {
             true => seize(&locks, db::PENDING, until),
@@ -63,20 +51,18 @@ impl Db {
     /// # Errors
     /// Disk, or a lock that somebody holds.
     pub fn open_unborn(&self) -> Result<(), DbError> {
-        let is_held = || self.is_writable() || self.gate.lock().reserved.is_some();
+        let is_held = || self.is_writable() || self.serving() == Serving::EmptyFile;
         let reserved = match is_held() {
             true => None,
             false => self.reserve(Instant::now())?,
         };
         {
-            let inner = self.lock();
+            let mut inner = self.lock();
             if inner.page_count == 0 {
-                let is_held = is_held();
-                let mut gate = self.gate.lock();
-                if let (Some((file, true)), false) = (reserved, is_held) {
-                    gate.reserved = Some(file);
+                if let (Some((file, true)), false) = (reserved, is_held()) {
+                    self.set_readers(&mut inner, Readers::EmptyFile(file));
                 }
-                gate.handle_count += 1;
+                self.handles.lock().count += 1;
                 return Ok(());
             }
         }
@@ -86,31 +72,26 @@ impl Db {
     /// Fences a database that has no pages; not if it gets some just now.
     pub(in crate::db) fn fence_unborn(&self, until: Instant) -> Result<Option<Try>, DbError> {
         let reserved = match self.reserve(until)? {
-            Some((_, false)) => return Ok(Some(Try::Held("RESERVED"))),
+            Some((_, false)) => return Ok(Some(Try::Held(Busy::Lock("RESERVED")))),
             Some((file, true)) => Some(file),
             None => None,
         };
         // What is copied here just now and not whole yet stays this node's own.
-        let is_filled = !self.is_being_copied()
+        let is_filled = !self.files.is_being_copied()
             && View::open(&self.paths, false)?.is_some_and(|view| view.is_whole());
-        if reserved.is_some() != self.is_empty_file() || is_filled {
+        if reserved.is_some() != self.files.is_empty_file() || is_filled {
             return Ok(None);
         }
         let mut inner = self.lock();
         if inner.page_count > 0 {
             return Ok(None);
         }
-        self.fence_empty(&mut inner, reserved);
+        // Another thread may have been faster, and holds the locks then.
+        if self.is_writable() {
+            let readers = reserved.map_or(Readers::None, Readers::EmptyFile);
+            self.become_read_only(&mut inner, readers, None);
+        }
         Ok(Some(Try::Fenced))
-    }
-
-    /// Makes a replica's of a database without pages, with the locks of the empty file if there is one.
-    pub(in crate::db) fn fence_empty(&self, inner: &mut Inner, reserved: Option<File>) {
-        Self::forget_wal(inner);
-        (inner.cursor, inner.stamp) = (None, None);
-        (inner.unseen, inner.in_doubt) = (None, None);
-        self.gate.lock().reserved = reserved;
-        self.is_primary.store(false, Ordering::Release);
     }
 
     /// Brings a database that is new to this node into the empty file that programs have open. Returns whether it could: a
@@ -120,7 +101,7 @@ impl Db {
         inner: &mut Inner,
         pages: &dyn Pages,
     ) -> Result<bool, DbError> {
-        let Some(main) = self.gate.lock().reserved.take() else {
+        let Readers::EmptyFile(main) = self.set_readers(inner, Readers::None) else {
             return Ok(false);
         };
         let io = || DbError::io("write", &self.paths.main);
@@ -129,36 +110,29 @@ impl Db {
         let here = (self.node).in_mount(|| std::fs::symlink_metadata(&self.paths.mounted));
         let is_here = here.is_ok_and(|here| main.metadata().map(inode).ok() == Some(here.ino()));
         let is_ours = is_here
-            && self.is_empty_file()
+            && self.files.is_empty_file()
             && keep_readers_out(&OfdLocks::new(main.as_fd())).map_err(io())?;
         if !is_ours {
-            self.gate.lock().left_behind.push(main);
+            self.handles.lock().left_behind.push(main);
             return Ok(false);
         }
         self.keep_aside_strangers()?;
         let file = self.open_to_overwrite(inner)?;
-        write_file(&file, pages).map_err(io())?;
+        write_file(&*self.node.disk, &file, pages).map_err(io())?;
         (self.node).invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
-        let mut files = Opened { main, shm: None };
-        self.open_index(&mut files)?;
-        self.make_wal()?;
-        let Some(shm) = files.shm.filter(|shm| lock_index(shm).unwrap_or(false)) else {
-            // Nobody has been let in who could hold it.
-            return Err(DbError::Locked {
-                what: "wal-index",
-                path: self.paths.shm.clone(),
-            });
-        };
-        let (size, count) = (pages.page_size(), pages.page_count());
-        inner.replica_wal = Some(ReplicaWal::anew(
-            &self.node,
-            &self.paths,
-            files.main,
+        let shm = self.files.open_companion("-shm")?;
+        self.files.open_companion("-wal")?;
+        if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {
+            return Err(self.busy(Busy::Lock("WRITE")));
+        }
+        let wal = ReplicaWal::anew(
+            &self.files,
+            main,
             shm,
-            size,
-            count,
-        )?);
-        self.gate.lock().is_prepared = true;
+            pages.page_size(),
+            pages.page_count(),
+        )?;
+        self.set_readers(inner, Readers::Wal(Box::new(wal)));
         Ok(true)
     }
 }

@@ -32,9 +32,11 @@ use crate::base::disk::crash_point;
 use crate::base::files::read_full;
 use crate::db::capture::full_scan::MAX_RANGE_LEN;
 use crate::db::capture::wal::{Scan, start_in};
+use crate::db::files::markers::Marker;
 use crate::db::log::{ReadAfter, RecordMeta, WalCursor};
 use crate::db::range::{LtxRange, Wants};
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::state::LastCommit;
+use crate::db::{Busy, Db, DbError, Inner, steps};
 
 /// Borrows databases from the primary for programs of this node.
 pub trait Loans: Send + Sync {
@@ -118,7 +120,7 @@ impl Db {
     #[must_use]
     pub fn forwarded_commit(&self) -> Option<(Pos, Bytes)> {
         let inner = self.lock();
-        let held = inner.held.as_ref();
+        let held = inner.forwarded();
         held.map(|held| (held.meta.pos(), held.ltx.clone()))
     }
 
@@ -138,7 +140,9 @@ impl Db {
     pub fn refuse_forwarded(&self, before: Pos) {
         let is_logged = {
             let mut inner = self.lock();
-            inner.held = None;
+            if let Ok(writable) = inner.writable() {
+                writable.forwarded = None;
+            }
             inner.stamp = None;
             inner.pos != before
         };
@@ -155,7 +159,7 @@ impl Db {
     pub fn hold_synced(&self) -> Result<Option<(u64, Pos)>, DbError> {
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
-        if !self.node.shm_is_shared() || !self.is_index_open() || inner.held.is_some() {
+        if !self.node.shm_is_shared() || !self.is_index_open() || inner.forwarded().is_some() {
             // What is written comes to us; or this is a checkpoint, which copies nothing that waits.
             return Ok(None);
         }
@@ -208,8 +212,12 @@ impl Db {
     /// Disk.
     pub fn cut_refused(&self, begin: u64) -> Result<(), DbError> {
         let wal = OpenOptions::new().write(true).open(&self.paths.wal);
-        wal.and_then(|wal| wal.set_len(begin))
-            .map_err(DbError::io("cut", &self.paths.wal))
+        wal.and_then(|wal| {
+            self.node
+                .disk
+                .set_len(steps::role::PENDING_UNDO, &wal, begin)
+        })
+        .map_err(DbError::io("cut", &self.paths.wal))
     }
 
     fn log_held(&self, inner: &mut Inner, pos: Pos) -> Result<(), DbError> {
@@ -219,17 +227,17 @@ impl Db {
                 && held.meta.pre_apply_checksum == before.post_apply_checksum;
             held.meta.pos() == pos && begins_here
         };
-        let Some(held) = inner.held.as_ref().filter(is_this) else {
+        let Some(held) = inner.forwarded().filter(is_this) else {
             return Ok(());
         };
         self.log
             .append(&held.meta, &held.ltx)
             .map_err(self.log_error())?;
         crash_point(steps::COMMIT_LOGGED);
-        if let Some(held) = inner.held.take() {
+        if let Some(held) = inner.writable()?.forwarded.take() {
             match held.cursor() {
                 Some(cursor) => self.expect_to_be_shown(inner, cursor, before),
-                None => inner.unseen = None,
+                None => inner.set_last_commit(LastCommit::Visible),
             }
             self.take_over(inner, &held.meta, &held.sums);
         }
@@ -245,16 +253,13 @@ impl Db {
     ) -> Result<Pos, DbError> {
         if let Some(last) = records.last() {
             // Another node may have committed the same change, from which ours has to be told.
-            let is_ours = inner.held.as_ref().is_some_and(|held| held.ltx == last.ltx);
+            let is_ours = inner.forwarded().is_some_and(|held| held.ltx == last.ltx);
             let last = last.meta.post_pos();
             if is_ours {
                 self.log_held(inner, last)?;
             }
             if last.txid > inner.pos.txid || last.txid == inner.pos.txid && last != inner.pos {
-                return Err(DbError::Locked {
-                    what: "a loan that is over has not been given back: the database",
-                    path: self.paths.main.clone(),
-                });
+                return Err(self.busy(Busy::StillBorrowed));
             }
         }
         if sync {
@@ -276,7 +281,7 @@ impl Db {
         wants: Wants,
     ) -> Result<Pos, DbError> {
         let mut inner = self.lock();
-        let have = inner.hidden.as_ref().map_or(inner.pos, |h| h.end);
+        let have = inner.unconfirmed_pos().unwrap_or(inner.pos);
         let (want, end) = (record.meta.pre_pos(), record.meta.post_pos());
         if end == have {
             if wants.sync {
@@ -325,38 +330,8 @@ impl Db {
         self.revoke_writes(patience)?;
         // What changes from now on is in the log first, and in the files without a sync.
         self.log.sync().map_err(self.log_error())?;
-        self.sync_files()?;
-        let mark = self.lent_mark();
-        File::create(&mark)
-            .and_then(|_| File::open(&self.paths.meta)?.sync_all())
-            .map_err(DbError::io("write", &mark))?;
-        self.is_lent.store(true, Ordering::Release);
-        Ok(())
-    }
-
-    /// The log is no longer right in all cases (INV-LOAN-2): programs here are about to write.
-    pub(in crate::db) fn end_lending(&self) -> Result<(), DbError> {
-        if self.is_lent.load(Ordering::Acquire) {
-            self.remove_lent_mark()?;
-            self.is_lent.store(false, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    /// Until it is gone, the files may have old and new pages after a power cut.
-    pub(in crate::db) fn remove_lent_mark(&self) -> Result<(), DbError> {
-        let mark = self.lent_mark();
-        if !mark.exists() {
-            return Ok(());
-        }
-        self.sync_files()?;
-        std::fs::remove_file(&mark)
-            .and_then(|()| File::open(&self.paths.meta)?.sync_all())
-            .map_err(DbError::io("remove", &mark))
-    }
-
-    pub(in crate::db) fn lent_mark(&self) -> std::path::PathBuf {
-        self.paths.meta.join("lent")
+        self.files.sync()?;
+        self.files.mark(Marker::Lent)
     }
 }
 

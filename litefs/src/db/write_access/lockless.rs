@@ -21,7 +21,9 @@ use std::time::{Duration, Instant};
 use ltx::{Pgno, page_checksum};
 use sqlite_format::header::DB_HEADER_LEN;
 
-use crate::base::files::{read_full, with_suffix};
+use crate::base::files::read_full;
+use crate::db::files::markers::Marker;
+use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Db, DbError, Inner, Stamp};
 
@@ -108,12 +110,12 @@ impl Db {
         let mut writers = self.journal_writers.lock();
         let is_in_use = match *writers {
             JournalWriters::Left(at) => {
-                may_commit && at.elapsed() < REMOVAL_TAKES && self.has_begun_journal()
+                may_commit && at.elapsed() < REMOVAL_TAKES && self.files.has_begun_journal()
             }
             JournalWriters::None => false,
             // A journal that was renamed or cut off stays in the count, and does not matter.
             JournalWriters::Some { last_opened, .. } => {
-                last_opened.elapsed() < OPEN_TAKES || self.is_journal_open()
+                last_opened.elapsed() < OPEN_TAKES || self.files.is_journal_open()
             }
             JournalWriters::Barred => true,
         };
@@ -123,23 +125,14 @@ impl Db {
         })
     }
 
-    /// Returns whether a program has the file open that has the journal's name.
-    pub(in crate::db) fn is_journal_open(&self) -> bool {
-        let relative = with_suffix(&self.paths.relative, "-journal");
-        let invalidator = self.node.mount.invalidator.lock().clone();
-        invalidator.is_some_and(|inv| inv.handle_count(&relative) > 0)
-    }
-
     /// Returns whether a program has written this replica's database file.
     #[must_use]
     pub fn was_written_by_program(&self) -> bool {
-        self.inner.try_lock_for(LOCK_PATIENCE).is_none_or(|inner| {
-            inner.is_damaged()
-                || inner
-                    .replica_wal
-                    .as_ref()
-                    .is_some_and(|wal| !wal.is_sealed())
-        })
+        self.inner
+            .try_lock_for(LOCK_PATIENCE)
+            .is_none_or(|mut inner| {
+                inner.is_damaged() || inner.replica_wal().is_some_and(|wal| !wal.is_sealed())
+            })
     }
 
     /// Compares all pages if a program has written this replica's database file. If pages differ,
@@ -149,11 +142,15 @@ impl Db {
     /// Disk.
     pub fn check_for_foreign_writes(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
-        let Some(mut wal) = inner.replica_wal.take_if(|wal| !wal.is_sealed()) else {
+        if inner.replica_wal().is_none_or(|wal| wal.is_sealed()) {
             return Ok(());
+        }
+        let mut readers = std::mem::take(&mut inner.read_only().readers);
+        let compared = match &mut readers {
+            Readers::Wal(wal) => self.compare_unsealed(&mut inner, wal),
+            _ => Ok(()),
         };
-        let compared = self.compare_unsealed(&mut inner, &mut wal);
-        inner.replica_wal = Some(wal);
+        inner.read_only().readers = readers;
         compared
     }
 
@@ -174,20 +171,13 @@ impl Db {
                 "a program without POSIX locks wrote this database on a replica: its changes are \
                  kept in a copy and undone here; run such a program on the primary only"
             );
-            self.keep_copy_of_files()?;
+            self.files.keep_copy_of_files()?;
         }
         if differs {
-            self.begin_healing()?; // the next start compares all pages
+            self.files.mark(Marker::Healing)?; // the next start compares all pages
             inner.checksums = actual;
             self.node.role.has_new_damage.store(true, Ordering::Release);
         }
         wal.reseal(&self.paths, found)
-    }
-}
-
-impl Inner {
-    /// Returns whether the pages are not those of the position.
-    pub(in crate::db) fn is_damaged(&self) -> bool {
-        self.page_count > 0 && self.checksums.total() != self.pos.post_apply_checksum
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod cut_off;
 pub(super) mod empty_file;
+mod grant;
 pub(super) mod loan;
 pub(super) mod lockless;
 pub(super) mod revoke;

@@ -13,20 +13,21 @@
 //! - INV-ROLE-3: a program keeps its connection. Its writes get SQLITE_BUSY while the database has
 //!   the replica role, and are allowed otherwise.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use sqlite_format::locks::{LockKind, LockRange, OfdLocks, db, shm};
 
 use crate::base::disk::crash_point;
-use crate::base::files::with_suffix;
+use crate::db::files::inspect::is_wal_mode;
 use crate::db::files::view::View;
 use crate::db::recovery::rollback::Rollback;
+use crate::db::replica::apply::Merged;
+use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
-use crate::db::{Db, DbError, Inner, Stamp, role_steps as steps};
+use crate::db::write_access::cut_off::CutOff;
+use crate::db::{Busy, Db, DbError, Inner, steps};
 
 /// How long to wait between two rounds of tries.
 const POLL: Duration = Duration::from_micros(50);
@@ -35,18 +36,11 @@ const ROUND: Duration = Duration::from_millis(10);
 /// How long new readers of a rollback mode are kept out for those there are to leave, before they are let in again.
 const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 
-/// Why a database is not fenced that another file is about to replace.
-const NOT_WHOLE: &str = "the file that replaces the database is not complete yet: the database";
-/// Why an attempt fails although no program holds a lock.
-const NOT_READY: &str = "its files are not ready for a change of the role: the database";
-
-type Step = fn(&Db) -> Result<(), DbError>;
-
 /// What was found at one try to fence.
 pub(in crate::db) enum Try {
     Fenced,
     /// A program holds this lock.
-    Held(&'static str),
+    Held(Busy),
 }
 
 /// The files of a database opened through the mount, for their locks.
@@ -97,11 +91,8 @@ impl Db {
         let deadline = Instant::now() + patience;
         let mut opened = None;
         let _revoking = self.revoking.read();
-        if self.is_cutting_off.load(Ordering::Acquire) {
-            return Err(DbError::Locked {
-                what: "its programs are being cut off: the database",
-                path: self.paths.main.clone(),
-            });
+        if *self.cut_off.lock() == CutOff::UnderWay {
+            return Err(self.busy(Busy::CuttingOff));
         }
         while self.is_writable() {
             let tried = match self.try_fence(&mut opened, deadline) {
@@ -110,11 +101,8 @@ impl Db {
             };
             match tried {
                 Try::Fenced => break,
-                Try::Held(what) if Instant::now() >= deadline => {
-                    return Err(DbError::Locked {
-                        what,
-                        path: self.paths.main.clone(),
-                    });
+                Try::Held(why) if Instant::now() >= deadline => {
+                    return Err(self.busy(why));
                 }
                 Try::Held(_) => std::thread::sleep(POLL),
             }
@@ -129,46 +117,26 @@ impl Db {
             return Ok(tried);
         }
         let Some(files) = opened else {
-            *opened = Some(self.open_for_locks()?);
+            *opened = Some(Opened {
+                main: self.files.open_for_locks()?,
+                shm: None,
+            });
             return self.try_fence(opened, until);
         };
         if self.removed_wal().is_some() {
-            return Ok(Try::Held("a removed WAL"));
+            return Ok(Try::Held(Busy::RemovedWal));
         }
-        let has_wal = std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0);
-        if has_wal || crate::db::capture::full_scan::is_wal_mode(&files.main) {
+        let has_wal = self.files.has_wal_bytes();
+        if has_wal || is_wal_mode(&files.main) {
             self.try_fence_wal(opened, until)
         } else {
             self.try_fence_journal(opened, until)
         }
     }
 
-    fn open_for_locks(&self) -> Result<Opened, DbError> {
-        let path = &self.paths.mounted;
-        let main = self
-            .node
-            .in_mount(|| OpenOptions::new().read(true).write(true).open(path))
-            .map_err(DbError::io("open", path))?;
-        Ok(Opened { main, shm: None })
-    }
-
-    /// Opens the wal-index that has the name now; SHARED or more is held on the main file.
-    pub(in crate::db) fn open_index(&self, files: &mut Opened) -> Result<(), DbError> {
-        // That of an earlier attempt may be gone: who closes the database last removes it.
-        let path = with_suffix(&self.paths.mounted, "-shm");
-        let mut how = OpenOptions::new();
-        how.read(true).write(true).create(true).truncate(false);
-        let shm = self.node.in_mount(|| {
-            let shm = how.open(&path)?;
-            crate::db::files::owner::as_database(&shm, &self.paths.main).map(|()| shm)
-        });
-        files.shm = Some(shm.map_err(DbError::io("open", &path))?);
-        Ok(())
-    }
-
     fn try_fence_wal(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
         let io = || DbError::io("lock", &self.paths.shm);
         // Keeps whoever closes the database from removing its companions.
@@ -176,15 +144,16 @@ impl Db {
             .try_read(db::SHARED)
             .map_err(io())?
         {
-            return Ok(Try::Held("SHARED"));
+            return Ok(Try::Held(Busy::Lock("SHARED")));
         }
-        self.open_index(files)?;
+        // The last program to close the database removes it, so each try opens it again.
+        files.shm = Some(self.files.open_companion("-shm")?);
         let (main, index) = (
             OfdLocks::new(files.main.as_fd()),
             files.shm.as_ref().map(|f| OfdLocks::new(f.as_fd())),
         );
         let Some(index) = index else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
         let give_back = || {
             let _ = index.unlock(shm::ALL_BUT_DMS);
@@ -193,7 +162,7 @@ impl Db {
         };
         if !seize(&index, shm::WRITE, until).map_err(io())? {
             give_back();
-            return Ok(Try::Held("WRITE"));
+            return Ok(Try::Held(Busy::Lock("WRITE")));
         }
         let wanted: [(LockRange, bool, &'static str); 2] =
             [(shm::DMS, false, "DMS"), (shm::CKPT, true, "CKPT")];
@@ -204,10 +173,10 @@ impl Db {
             };
             if !taken.map_err(io())? {
                 give_back();
-                return Ok(Try::Held(name));
+                return Ok(Try::Held(Busy::Lock(name)));
             }
         }
-        crash_point(steps::FENCE_LOCKED);
+        crash_point(steps::role::FENCE_LOCKED);
         let is_good = match &files.shm {
             Some(shm) => {
                 ReplicaWal::index_is_good(shm, &self.paths) && !self.is_index_stale(shm)?
@@ -219,21 +188,21 @@ impl Db {
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
                 if !index.try_write(range).map_err(io())? {
                     give_back();
-                    return Ok(Try::Held("READ"));
+                    return Ok(Try::Held(Busy::Lock("READ")));
                 }
             }
             return self.fence_anew(opened, true);
         }
         let Some(files) = opened.take() else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
         let Some(shm) = files.shm else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
-        let mut wal = ReplicaWal::adopt(&self.node, &self.paths, files.main, shm)?;
+        let mut wal = ReplicaWal::adopt(&self.files, files.main, shm)?;
         let mut inner = self.lock();
         if inner
-            .unseen
+            .pending()
             .is_some_and(|unseen| !unseen.is_shown_by(&wal.index_header()))
         {
             // INV-HELD-2: the lock of a writer is ours.
@@ -243,16 +212,15 @@ impl Db {
         if doubtful.is_none() {
             self.capture_wal_to(&mut inner, wal.index_header())?;
             if !self.capture_all(&mut inner, true)? {
-                return Ok(Try::Held(NOT_WHOLE));
+                return Ok(Try::Held(Busy::BeingReplaced));
             }
         }
         let Some(page_size) = inner.page_size else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
         let page_count = self.pages_in_file(&inner, doubtful.is_some());
         wal.take_over(&self.paths, page_size, page_count)?;
-        self.hide_in_doubt(&mut inner, &wal, doubtful)?;
-        self.become_replica(&mut inner, wal);
+        self.serve_through(&mut inner, wal, doubtful)?;
         Ok(Try::Fenced)
     }
 
@@ -281,7 +249,7 @@ impl Db {
         until: Instant,
     ) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
         let main = OfdLocks::new(files.main.as_fd());
         let io = || DbError::io("lock", &self.paths.main);
@@ -291,26 +259,24 @@ impl Db {
             }
         };
         if !seize(&main, db::RESERVED, until).map_err(io())? {
-            return Ok(Try::Held("RESERVED"));
+            return Ok(Try::Held(Busy::Lock("RESERVED")));
         }
         if !keep_readers_out(&main).map_err(io())? {
             give_back();
-            return Ok(Try::Held("SHARED"));
+            return Ok(Try::Held(Busy::Lock("SHARED")));
         }
-        if std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0)
-            || crate::db::capture::full_scan::is_wal_mode(&files.main)
-        {
+        if self.files.has_wal_bytes() || is_wal_mode(&files.main) {
             give_back();
-            return Ok(Try::Held("WAL")); // its mode was changed a moment ago
+            return Ok(Try::Held(Busy::NotReady)); // its mode was changed a moment ago
         }
         // The locks outlast the bar, so a program with POSIX locks never meets it.
         let _locks = files.main.try_clone().map_err(io())?;
         let Some(bar) = self.bar_journal() else {
             // A program without POSIX locks is waited for like any other.
             give_back();
-            return Ok(Try::Held("a journal"));
+            return Ok(Try::Held(Busy::Journal));
         };
-        crash_point(steps::FENCE_LOCKED);
+        crash_point(steps::role::FENCE_LOCKED);
         if self.is_in_doubt()
             && self.roll_back_journal()? != Rollback::Left
             && files.main.metadata().is_ok_and(|m| m.len() == 0)
@@ -318,31 +284,21 @@ impl Db {
             // Its first transaction is in doubt: to readers there is no database yet.
             main.unlock(db::SHARED).map_err(io())?;
             let Some(Opened { main, .. }) = opened.take() else {
-                return Ok(Try::Held(NOT_READY));
+                return Ok(Try::Held(Busy::NotReady));
             };
             return Ok(match self.hide_first(main)? {
                 true => Try::Fenced,
-                false => Try::Held(NOT_READY),
+                false => Try::Held(Busy::NotReady),
             });
         }
         if self.is_to_be_replaced()? {
             drop(bar);
             give_back();
-            return Ok(Try::Held(NOT_WHOLE));
+            return Ok(Try::Held(Busy::BeingReplaced));
         }
-        self.open_index(files)?;
+        // The last program to close the database removes it, so each try opens it again.
+        files.shm = Some(self.files.open_companion("-shm")?);
         self.fence_anew(opened, false)
-    }
-
-    /// Makes sure that there is a WAL, as programs see it.
-    pub(in crate::db) fn make_wal(&self) -> Result<(), DbError> {
-        let wal = with_suffix(&self.paths.mounted, "-wal");
-        let mut how = OpenOptions::new();
-        how.read(true).write(true).create(true).truncate(false);
-        let made = self
-            .node
-            .in_mount(|| crate::db::files::owner::as_database(&how.open(&wal)?, &self.paths.main));
-        made.map_err(DbError::io("open", &wal))
     }
 
     /// Nobody is in a transaction, and nobody can begin one: makes a WAL of ours beside a file that has everything.
@@ -352,19 +308,19 @@ impl Db {
             shm: Some(shm),
         }) = opened.take()
         else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
-        self.make_wal()?;
+        self.files.open_companion("-wal")?;
         // What the database has after this is known before the lock of `Inner` is taken: who could write is kept out.
         let rolled_back = match with_wal {
             true => Rollback::None,
             false => self.roll_back_journal()?,
         };
         if rolled_back == Rollback::Left {
-            return Ok(Try::Held("hot journal"));
+            return Ok(Try::Held(Busy::Journal));
         }
         if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {
-            return Ok(Try::Held("wal-index"));
+            return Ok(Try::Held(Busy::Lock("WRITE")));
         }
         let (page_size, page_count, doubtful) = {
             let mut inner = self.lock();
@@ -374,7 +330,7 @@ impl Db {
                 self.capture_wal_by_frames(&mut inner)?;
             }
             if captures && !self.capture_all(&mut inner, with_wal)? {
-                return Ok(Try::Held(NOT_WHOLE));
+                return Ok(Try::Held(Busy::BeingReplaced));
             }
             if with_wal {
                 self.fold_into_file(&inner)?;
@@ -383,31 +339,39 @@ impl Db {
             (inner.page_size, page_count, doubtful)
         };
         let Some(page_size) = page_size else {
-            return Ok(Try::Held(NOT_READY));
+            return Ok(Try::Held(Busy::NotReady));
         };
-        let wal = ReplicaWal::anew(&self.node, &self.paths, main, shm, page_size, page_count)?;
+        let wal = ReplicaWal::anew(&self.files, main, shm, page_size, page_count)?;
         let mut inner = self.lock();
-        self.hide_in_doubt(&mut inner, &wal, doubtful)?;
-        self.become_replica(&mut inner, wal);
+        self.serve_through(&mut inner, wal, doubtful)?;
         Ok(Try::Fenced)
+    }
+
+    fn serve_through(
+        &self,
+        inner: &mut Inner,
+        wal: ReplicaWal,
+        doubtful: Option<Merged>,
+    ) -> Result<(), DbError> {
+        let hidden = self.hide_in_doubt(inner, &wal, doubtful)?;
+        self.become_read_only(inner, Readers::Wal(Box::new(wal)), hidden);
+        Ok(())
     }
 
     /// Captures whatever is not, while nobody can write. Returns whether there is a whole database.
     fn capture_all(&self, inner: &mut Inner, with_wal: bool) -> Result<bool, DbError> {
         let is_in_doubt = inner.trouble.is_some()
-            || inner.is_replaced
-            || inner.is_provisional
+            || inner.file.is_replaced()
+            || inner.file.is_provisional()
             || inner.page_count == 0;
-        let stamp = File::open(&self.paths.main)
-            .ok()
-            .and_then(|f| Stamp::of(&f).ok());
+        let stamp = self.files.stamp();
         if is_in_doubt || (!with_wal && stamp != inner.stamp) {
             if !self.capture_view(inner, with_wal)? {
                 return Ok(false);
             }
             inner.trouble = None;
         }
-        crash_point(steps::FENCE_CAPTURED);
+        crash_point(steps::role::FENCE_CAPTURED);
         Ok(true)
     }
 
@@ -420,21 +384,6 @@ impl Db {
         }
     }
 
-    fn become_replica(&self, inner: &mut Inner, wal: ReplicaWal) {
-        Self::forget_wal(inner);
-        inner.cursor = None;
-        inner.index_change = None;
-        inner.stamp = None;
-        (inner.unseen, inner.ahead) = (None, None);
-        inner.in_doubt = None;
-        inner.synced = None;
-        inner.replica_wal = Some(wal);
-        *self.cut_off_at.lock() = None;
-        let mut gate = self.gate.lock();
-        self.is_primary.store(false, Ordering::Release);
-        gate.is_prepared = true;
-    }
-
     /// Makes a replica's database of one that was opened as a primary's, before any program can open it.
     ///
     /// # Errors
@@ -443,170 +392,14 @@ impl Db {
         // What is in the WAL has to be in the log for good before it goes.
         self.capture_for_good()?;
         let mut inner = self.lock();
+        if !self.is_writable() {
+            return Ok(());
+        }
         if inner.page_count > 0 {
             self.fold_wal_into_file(&inner)?;
         }
-        Self::forget_wal(&mut inner);
-        inner.cursor = None;
-        inner.index_change = None;
-        inner.stamp = File::open(&self.paths.main)
-            .ok()
-            .and_then(|f| Stamp::of(&f).ok());
-        self.is_primary.store(false, Ordering::Release);
+        self.become_read_only(&mut inner, Readers::None, None);
+        inner.stamp = self.files.stamp();
         Ok(())
-    }
-
-    /// Makes durable what this node wrote to the files as a replica, without a sync, because the log had it. INV-ROLE-7: it is on disk
-    /// before this node counts as a primary. Programs sync only what they write, and after a power cut a primary's files are
-    /// believed where they are newer than the log. If they lack what the log has, and still do, a mark says so.
-    ///
-    /// # Errors
-    /// Disk.
-    pub fn prepare_for_writers(&self) -> Result<(), DbError> {
-        let is_marked = self.unconfirmed_pos().is_some();
-        let mut steps: Vec<Step> = vec![Db::settle_files];
-        if is_marked {
-            steps.push(Db::begin_healing);
-        }
-        if let Err(error) = crate::base::parallel::try_each(&steps, |step| step(self)) {
-            tracing::error!(db = %self.name, error = crate::base::chain(&error), "the files are behind the log");
-            self.begin_healing()?;
-        } else if self.unconfirmed_pos().is_some() && !(is_marked && self.healing_mark().exists()) {
-            self.begin_healing()?;
-        }
-        Ok(())
-    }
-
-    fn settle_files(&self) -> Result<(), DbError> {
-        self.check_for_foreign_writes()?;
-        if self.serves_readers() && self.reader_count() == 0 {
-            self.release_readers()?;
-        }
-        let mut inner = self.lock();
-        if self.is_writable() {
-            return Ok(());
-        }
-        if inner.hidden.is_none() {
-            // Nobody who was asked has more than this.
-            self.finish_difference(&mut inner)?;
-        }
-        self.finish_locked(&mut inner)?;
-        if inner.is_damaged() {
-            return Err(DbError::Corrupt {
-                what: "pages that a program wrote on this replica".into(),
-                path: self.paths.main.clone(),
-            });
-        }
-        self.sync_for_writers(&mut inner)?;
-        match inner.hidden.is_none() && self.healing_mark().exists() {
-            true => self.end_healing(),
-            false => Ok(()),
-        }
-    }
-
-    /// Does the same ahead for a replica's database that is not written just now: a takeover waits for it.
-    ///
-    /// # Errors
-    /// Disk.
-    pub fn sync_idle(&self) -> Result<(), DbError> {
-        let unsynced = |inner: &Inner| {
-            let is_due =
-                !self.is_writable() && inner.page_count > 0 && inner.synced != Some(inner.pos);
-            let stamp = |path: &Path| path.metadata().ok().map(|m| Stamp::from(&m));
-            is_due.then(|| (inner.pos, stamp(&self.paths.main), stamp(&self.paths.wal)))
-        };
-        let Some(before) = self.inner.try_lock().and_then(|inner| unsynced(&inner)) else {
-            return Ok(());
-        };
-        // Without the lock: databases become idle when their primary dies, and a takeover follows.
-        self.sync_files()?;
-        let mut inner = self.lock();
-        if unsynced(&inner) == Some(before) {
-            inner.synced = Some(inner.pos);
-        }
-        Ok(())
-    }
-
-    fn sync_for_writers(&self, inner: &mut Inner) -> Result<(), DbError> {
-        if !self.is_writable() && inner.page_count > 0 && inner.synced != Some(inner.pos) {
-            self.sync_files()?;
-            inner.synced = Some(inner.pos);
-        }
-        Ok(())
-    }
-
-    /// Gives the right to write to the programs that have the database open.
-    ///
-    /// # Errors
-    /// `Corrupt` if the database is half written: it must be fetched again first. Disk.
-    pub fn grant_writes(&self) -> Result<(), DbError> {
-        self.settle_files()?;
-        if !self.is_writable() {
-            self.put_journal_aside()?;
-        }
-        let mut inner = self.lock();
-        if self.is_writable() {
-            return Ok(());
-        }
-        let was_hidden = inner.hidden.is_some();
-        if was_hidden {
-            // Also where a full disk kept it from the files until now.
-            self.show_hidden(&mut inner)?;
-        }
-        if let Some(what) = &inner.trouble {
-            return Err(DbError::Corrupt {
-                what: format!("unfinished: {what}"),
-                path: self.paths.main.clone(),
-            });
-        }
-        if was_hidden {
-            self.sync_files()?;
-            inner.synced = Some(inner.pos);
-            self.remove_healing_mark()?;
-        }
-        self.sync_for_writers(&mut inner)?;
-        self.forget_replacing()?;
-        crash_point(steps::PROMOTE);
-        self.end_giving_way()?;
-        if let Some(wal) = &mut inner.replica_wal {
-            wal.write_header(&self.paths)?;
-        }
-        self.end_lending()?;
-        Self::forget_wal(&mut inner);
-        let wal = inner.replica_wal.take();
-        inner.cursor = wal.as_ref().map(ReplicaWal::cursor);
-        (inner.round_end, inner.round_begin) = (inner.cursor, inner.cursor);
-        inner.index_change = None;
-        inner.stamp = match &wal {
-            // Nothing but what the log has is in the file.
-            None if inner.page_count > 0 => File::open(&self.paths.main)
-                .ok()
-                .and_then(|f| Stamp::of(&f).ok()),
-            // Or what was copied there has yet to be captured.
-            _ => None,
-        };
-        let reserved = {
-            let mut gate = self.gate.lock();
-            gate.is_prepared = false;
-            self.is_primary.store(true, Ordering::Release);
-            gate.reserved.take()
-        };
-        drop(inner);
-        // The locks go with the descriptors, of which the mount may be told.
-        drop((wal, reserved));
-        Ok(())
-    }
-
-    /// Returns how many handles programs have on the file that has the database's name now, as the mount knows.
-    pub fn handles_in_mount(&self) -> u32 {
-        let all = self
-            .node
-            .mount
-            .invalidator
-            .lock()
-            .as_ref()
-            .map_or(0, |inv| inv.handle_count(&self.paths.relative));
-        // One is ours while we serve readers.
-        all.saturating_sub(u32::from(self.serves_readers()))
     }
 }

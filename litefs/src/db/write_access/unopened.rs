@@ -2,8 +2,7 @@
 //!
 //! Without this, one such file would block the handoff of all other databases.
 
-use std::sync::atomic::Ordering;
-
+use crate::db::replica::readers::Readers;
 use crate::db::{Db, DbError};
 
 /// Errors that say something about this process or the machine, not about one file.
@@ -23,7 +22,8 @@ impl Db {
             }
             _ => false,
         };
-        if !is_of_file || self.handles_in_mount() > 0 {
+        // The files lack a commit in doubt, so they cannot stand for the position.
+        if !is_of_file || self.is_in_doubt() || self.handles_in_mount() > 0 {
             return false;
         }
         match self.settle_unopened() {
@@ -37,20 +37,21 @@ impl Db {
     }
 
     fn settle_unopened(&self) -> Result<bool, DbError> {
-        if std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0) {
+        if self.files.has_wal_bytes() {
             // Readers of a replica begin with an empty one.
             self.settle_as_replica()?;
         } else {
             self.capture_now()?;
             self.sync_log()?;
             let mut inner = self.lock();
-            Self::forget_wal(&mut inner);
-            (inner.cursor, inner.index_change, inner.stamp) = (None, None, None);
-            self.is_primary.store(false, Ordering::Release);
+            if self.is_writable() {
+                self.become_read_only(&mut inner, Readers::None, None);
+            }
         }
         if self.handles_in_mount() > 0 {
             // It can be opened after all, and a program may write it.
-            self.is_primary.store(true, Ordering::Release);
+            self.grant_writes()?;
+            self.lock().stamp = None;
             return Ok(false);
         }
         tracing::error!(

@@ -1,0 +1,71 @@
+//! Tracks whether the database file is still the one that was captured ([`FileState`]).
+
+use crate::db::files::markers::Marker;
+use crate::db::state::FileState;
+use crate::db::{Db, DbError, Inner};
+
+impl Db {
+    /// Notes, durably, that another file takes the place of the database, or that it is emptied: until all its pages
+    /// were compared, the log tells nothing about it.
+    ///
+    /// # Errors
+    /// Disk; it must then not be done.
+    pub fn mark_replaced(&self) -> Result<(), DbError> {
+        let mut inner = self.lock();
+        if !self.is_writable() || inner.page_count == 0 || inner.file.is_replaced() {
+            return Ok(());
+        }
+        let state = inner.file.replaced();
+        self.set_file_state(&mut inner, state)
+    }
+
+    /// Notes, durably, that the file may not be whole yet: a start compares it.
+    pub(in crate::db) fn mark_provisional(&self, inner: &mut Inner) -> Result<(), DbError> {
+        self.set_file_state(inner, inner.file.provisional())
+    }
+
+    /// Changes what is known about the file, and creates or removes its marker.
+    pub(in crate::db) fn set_file_state(
+        &self,
+        inner: &mut Inner,
+        state: FileState,
+    ) -> Result<(), DbError> {
+        match (inner.file, state) {
+            (FileState::Captured, FileState::Captured) => {}
+            (FileState::Captured, _) => self.files.mark(Marker::Replaced)?,
+            (_, FileState::Captured) => self.files.unmark_unsynced(Marker::Replaced)?,
+            _ => {}
+        }
+        inner.file = state;
+        Ok(())
+    }
+
+    /// Learns that a program uses the database, and that all its pages were compared since.
+    pub(super) fn forget_provisional(&self, inner: &mut Inner) -> Result<(), DbError> {
+        if inner.file.is_provisional() {
+            inner.file = FileState::Replaced;
+        }
+        self.forget_replaced(inner)
+    }
+
+    pub(in crate::db) fn forget_replaced(&self, inner: &mut Inner) -> Result<(), DbError> {
+        if inner.file.is_replaced() {
+            // Without the record of it, a start after a power cut would take the file for one that the log knows better.
+            self.log.sync().map_err(self.log_error())?;
+            self.set_file_state(inner, inner.file.compared())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file may have been captured before it was whole.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        self.lock().file.is_provisional()
+    }
+
+    /// Returns whether the file has to be compared, for another took its place.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.lock().file.is_replaced()
+    }
+}

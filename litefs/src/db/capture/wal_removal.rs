@@ -1,0 +1,143 @@
+//! Captures a WAL for the last time, before a program removes or empties it (INV-DB-2).
+
+use crate::db::diverged::{Losing, Reason};
+use crate::db::files::view::View;
+use crate::db::{Db, DbError, Inner, Stamp};
+use ltx::{Checksum, page_checksum};
+
+impl Db {
+    /// Captures the WAL for good, before it is removed or emptied; if all of it is in the database file, which SQLite sees
+    /// to, that is known to be captured. If not, the database becomes what the file is, which is compared then.
+    ///
+    /// # Errors
+    /// Disk or log; the removal must then be refused (INV-DB-2).
+    pub fn capture_last_of_wal(&self) -> Result<(), DbError> {
+        let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
+        self.mark_if_in_doubt()?;
+        self.end_round();
+        self.sync_log()?;
+        if !is_in_file {
+            self.keep_what_wal_has()?;
+            self.mark_replaced()?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the last commit in doubt if other nodes have it, the wal-index never showed it, and
+    /// the database file has all commits before it (INV-HELD-2). Returns whether that is so.
+    fn doubt_abandoned_commit(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        let Some(unseen) = inner.pending() else {
+            return Ok(false);
+        };
+        let Some(file) = View::open(&self.paths, false)? else {
+            return Ok(false);
+        };
+        let sums = file
+            .checksums()
+            .map_err(DbError::io("read", &self.paths.main))?;
+        let is_abandoned = sums.total() == unseen.before.post_apply_checksum;
+        if is_abandoned {
+            self.doubt_unseen(&mut inner);
+        }
+        Ok(is_abandoned)
+    }
+
+    /// Returns the checksum of the database file alone. Reads only pages that the WAL has too.
+    fn checksum_without_wal(&self, inner: &Inner, view: &View) -> Result<Checksum, DbError> {
+        let io = || DbError::io("read", &self.paths.main);
+        let len = view.main().metadata().map_err(io())?.len();
+        let in_file = u32::try_from(len / u64::from(view.page_size.get())).unwrap_or(u32::MAX);
+        let mut of_file = inner.checksums.clone();
+        let mut page = vec![0; view.page_size.len()];
+        for pgno in view.wal_pages().filter(|p| p.get() <= in_file) {
+            view.page_in_file(pgno, &mut page).map_err(io())?;
+            of_file.set(pgno, page_checksum(pgno, &page));
+        }
+        of_file.truncate(in_file);
+        Ok(of_file.total())
+    }
+
+    /// Keeps the database as it is with its WAL, if that has transactions which the file has not:
+    /// who removes it undoes them on all nodes.
+    fn keep_what_wal_has(&self) -> Result<(), DbError> {
+        let inner = self.lock();
+        if inner.page_count == 0 || inner.file.is_replaced() || inner.file.is_provisional() {
+            return Ok(()); // the WAL is of a database that is gone, or in the making
+        }
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(());
+        };
+        if inner.page_size != Some(view.page_size) || view.page_count != inner.page_count {
+            return Ok(());
+        }
+        let of_file = self.checksum_without_wal(&inner, &view)?;
+        if of_file == inner.checksums.total() {
+            return Ok(());
+        }
+        let fork = self.log.newest_first().map_while(Result::ok);
+        let fork = fork
+            .map(|record| record.meta.pre_apply_pos())
+            .find(|pos| pos.post_apply_checksum == of_file);
+        self.keep_lost(&Losing {
+            reason: Reason::Replaced,
+            last: inner.pos,
+            fork,
+            winner: None,
+            note: Some("the WAL was removed or emptied, and it had transactions that the database file lacks"),
+        })?;
+        tracing::warn!(
+            db = %self.name, wal = %self.paths.wal.display(), pos = %inner.pos,
+            "a program is removing or emptying a WAL whose transactions are not in the database \
+             file: they are undone on all nodes, and kept (`litefs lost list`); a start script \
+             should leave the files beside a database alone"
+        );
+        Ok(())
+    }
+
+    fn wal_is_in_file(&self) -> Result<bool, DbError> {
+        let mut inner = self.lock();
+        if !self.is_writable() || inner.in_doubt().is_some() {
+            return Ok(true);
+        }
+        self.capture_wal_locked(&mut inner)?;
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(true);
+        };
+        let io = || DbError::io("read", &self.paths.main);
+        let stamp = Stamp::of(view.main()).map_err(io())?;
+        let len = u64::from(inner.page_count) * u64::from(view.page_size.get());
+        if inner.trouble.is_some() || inner.page_size != Some(view.page_size) {
+            return Ok(true); // compared in any case
+        }
+        if stamp.size != len || inner.file.is_provisional() {
+            return Ok(false);
+        }
+        if self.wal_went_back(&inner, &view)? {
+            return Ok(false);
+        }
+        let mut page = vec![0; view.page_size.len()];
+        for pgno in view.wal_pages().filter(|p| p.get() <= inner.page_count) {
+            view.page_in_file(pgno, &mut page).map_err(io())?;
+            if inner.checksums.get(pgno) != Some(page_checksum(pgno, &page)) {
+                return Ok(false);
+            }
+        }
+        inner.stamp = Some(stamp);
+        Ok(true)
+    }
+
+    /// Says whether frames were captured that do not count any more: the WAL was written by something other than SQLite.
+    fn wal_went_back(&self, inner: &Inner, view: &View) -> Result<bool, DbError> {
+        let Some(captured) = inner.cursor else {
+            return Ok(false);
+        };
+        Ok(match view.wal_end {
+            Some((header, end)) => {
+                (header.salts.0, header.salts.1) == (captured.salt1, captured.salt2)
+                    && end.frame_no < captured.frame_no
+            }
+            None => captured.frame_no > 0 && self.files.has_wal_bytes(),
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! Copies the committed frames of a WAL into the database file, while no program uses them.
+
+use crate::db::files::view::View;
+use crate::db::{Db, DbError, Inner, steps};
+use std::os::unix::fs::FileExt;
+
+impl Db {
+    /// Copies what the WAL has into the file and removes WAL and wal-index; nobody has the database open.
+    pub(in crate::db) fn fold_wal_into_file(&self, inner: &Inner) -> Result<(), DbError> {
+        self.fold_into_file(inner)?;
+        self.files.remove_wal(steps::FOLD_REMOVE)
+    }
+
+    /// Copies what the WAL has into the file; nobody is in a transaction.
+    pub(in crate::db) fn fold_into_file(&self, inner: &Inner) -> Result<(), DbError> {
+        if let Some(view) = View::open(&self.paths, true)? {
+            let io = || DbError::io("write", &self.paths.main);
+            let main = self.open_to_overwrite(inner)?;
+            let mut page = vec![0; view.page_size.len()];
+            for pgno in view.wal_pages().filter(|p| p.get() <= view.page_count) {
+                view.page(pgno, &mut page).map_err(io())?;
+                self.node
+                    .disk
+                    .write_all_at(steps::FOLD_PAGE, &main, &page, view.page_size.offset(pgno))
+                    .map_err(io())?;
+            }
+            if view.wal_end.is_some() {
+                self.node
+                    .disk
+                    .set_len(
+                        steps::FOLD_CUT,
+                        &main,
+                        u64::from(view.page_count) * u64::from(view.page_size.get()),
+                    )
+                    .map_err(io())?;
+            }
+            self.node
+                .disk
+                .sync_data(steps::FILES_SYNC, &main)
+                .map_err(io())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! Questions about the files of a database as they are now. Nothing here writes.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use sqlite_format::journal;
+
+use super::DbFiles;
+use crate::base::files::{read_full, with_suffix};
+use crate::db::{DbError, Stamp};
+
+/// What the rollback journal holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum JournalState {
+    None,
+    /// Left by a finished transaction in PERSIST mode, and not written since.
+    Zeroed(Stamp),
+    Hot,
+}
+
+impl DbFiles {
+    /// Returns the stamp of the database file, if it exists.
+    pub(in crate::db) fn stamp(&self) -> Option<Stamp> {
+        self.paths.main.metadata().ok().map(|m| Stamp::from(&m))
+    }
+
+    /// Returns whether SQLite sees a WAL. It ignores an empty one (`unixAccess` in os_unix.c).
+    pub(in crate::db) fn has_wal_bytes(&self) -> bool {
+        self.paths.wal.metadata().is_ok_and(|m| m.len() > 0)
+    }
+
+    /// Returns how many handles the mount has on the file with this suffix, including ours.
+    pub(in crate::db) fn handle_count(&self, suffix: &str) -> u32 {
+        let invalidator = self.node.mount.invalidator.lock().clone();
+        invalidator.map_or(0, |inv| {
+            inv.handle_count(&with_suffix(&self.paths.relative, suffix))
+        })
+    }
+
+    /// Returns whether a database in a rollback mode has a WAL, which only we make, when it was a replica's. No SQLite that sees it makes
+    /// a journal: what it is about to write follows from the file alone, and would undo what the WAL has.
+    pub(in crate::db) fn is_behind_wal(&self) -> Result<bool, DbError> {
+        let has_wal = self.has_wal_bytes();
+        let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
+        Ok(has_wal && !is_wal_mode(&main))
+    }
+
+    /// Returns whether programs read and write through a WAL. The header does not tell alone: of a database in a rollback
+    /// mode that was a replica's, they go on with the WAL that we made, until the last of them closes it.
+    pub(in crate::db) fn is_read_through_wal(&self, main: &File) -> bool {
+        std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0 || is_wal_mode(main))
+    }
+
+    /// Returns whether a transaction may be half in the file, which a journal would undo.
+    pub(in crate::db) fn has_hot_journal(&self) -> Result<bool, DbError> {
+        Ok(self.journal_state()? == JournalState::Hot)
+    }
+
+    pub(in crate::db) fn journal_state(&self) -> Result<JournalState, DbError> {
+        let journal = match File::open(&self.paths.journal) {
+            Ok(file) => file,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(JournalState::None),
+            Err(e) => return Err(DbError::io("open", &self.paths.journal)(e)),
+        };
+        let mut head = [0; 28];
+        let n =
+            read_full(&journal, &mut head, 0).map_err(DbError::io("read", &self.paths.journal))?;
+        if n == 0 {
+            return Ok(JournalState::None);
+        }
+        if journal::is_hot_header(&head[..n]) {
+            return Ok(JournalState::Hot);
+        }
+        if n < head.len() || !journal::is_zeroed_header(&head) {
+            // Begun and not yet synced: the database has not been written.
+            return Ok(JournalState::None);
+        }
+        let stamp = Stamp::of(&journal).map_err(DbError::io("stat", &self.paths.journal))?;
+        Ok(JournalState::Zeroed(stamp))
+    }
+
+    pub(in crate::db) fn has_begun_journal(&self) -> bool {
+        let mut head = [0; journal::JOURNAL_HEADER_LEN];
+        File::open(&self.paths.journal)
+            .and_then(|file| file.read_exact_at(&mut head, 0))
+            .is_ok_and(|()| !journal::is_zeroed_header(&head))
+    }
+
+    pub(in crate::db) fn main_ino(&self) -> Option<u64> {
+        std::fs::metadata(&self.paths.main).ok().map(|m| m.ino())
+    }
+
+    /// Returns whether a program has the file open that has the journal's name.
+    pub(in crate::db) fn is_journal_open(&self) -> bool {
+        self.handle_count("-journal") > 0
+    }
+
+    /// Returns whether a program has the database file open to write it and not to read it.
+    pub(in crate::db) fn is_being_copied(&self) -> bool {
+        let invalidator = self.node.mount.invalidator.lock().clone();
+        invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
+    }
+
+    /// Returns whether the file is there and empty.
+    pub(in crate::db) fn is_empty_file(&self) -> bool {
+        std::fs::symlink_metadata(&self.paths.main).is_ok_and(|m| m.is_file() && m.len() == 0)
+    }
+
+    /// Returns whether the database is as its journal has it.
+    pub(in crate::db) fn is_rolled_back(&self) -> Result<bool, DbError> {
+        let (Ok(journal), Ok(main)) = (
+            File::open(&self.paths.journal),
+            File::open(&self.paths.main),
+        ) else {
+            return Ok(true);
+        };
+        let Ok(plan) = journal::playback(&journal) else {
+            return Ok(true); // nothing was written under its protection
+        };
+        let io = || DbError::io("read", &self.paths.main);
+        let len = u64::from(plan.page_count) * u64::from(plan.page_size.get());
+        if main.metadata().map_err(io())?.len() > len {
+            return Ok(false);
+        }
+        let mut pages = [vec![0; plan.page_size.len()], vec![0; plan.page_size.len()]];
+        for (pgno, offset) in plan.pages {
+            let [old, now] = &mut pages;
+            read_full(&journal, old, offset).map_err(DbError::io("read", &self.paths.journal))?;
+            let n = read_full(&main, now, plan.page_size.offset(pgno)).map_err(io())?;
+            now[n..].fill(0);
+            if old != now {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub(in crate::db) fn copy_path(&self) -> std::path::PathBuf {
+        self.paths.meta.join("copy.db")
+    }
+}
+
+/// Returns whether the file itself says that it is in WAL mode.
+pub(in crate::db) fn is_wal_mode(main: &File) -> bool {
+    let mut head = [0; DB_HEADER_LEN];
+    read_full(main, &mut head, 0).is_ok_and(|n| n == head.len())
+        && DbHeader::parse(&head).is_some_and(|h| h.is_wal())
+}

@@ -1,0 +1,242 @@
+//! Makes the files and the log of a primary agree. The newer of the two wins (INV-DB-3).
+//!
+//! A commit does not wait for a sync of the log, so the log may be behind after a power cut.
+//! Recovery finds the newer side like this:
+//! - In WAL mode it compares salts. SQLite increments the first salt at each reset, and syncs it.
+//! - In a rollback mode it compares the change counter, which every transaction increments.
+//! - If the WAL is gone, or the end of the log names no WAL, the file is older if the log contains
+//!   its state. This is safe because the log is synced before a WAL is removed or truncated.
+
+use ltx::Pgno;
+use sqlite_format::header::DbHeader;
+
+use crate::db::capture::full_scan::cursor_of;
+use crate::db::capture::stand_in::{Found, StandIn};
+use crate::db::files::view::View;
+use crate::db::log::{self, Older};
+use crate::db::recovery::rollback::Rollback;
+use crate::db::{Db, DbError, Inner, Stamp, Trust};
+
+/// How the files compare with the log's end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Age {
+    Older,
+    Same,
+    Newer,
+    /// Only one of WAL and log's end says which WAL it is about: the WAL never reached the disk, or it was removed when
+    /// all of it was in the file, or damage left the log without its segments (an LTX file does not tell). The log is
+    /// synced before a removal, so a file that is a state of the log's past is older, and any other is not.
+    OlderIfInLog,
+}
+
+/// A WAL that was removed begins anew with random salts; one that was reset so often since is taken for such.
+const MAX_RESETS: i32 = 1 << 12;
+/// More transactions than a log ever lost by damage to its end.
+const NUMBERS_LEFT_OUT: u64 = 1 << 20;
+
+impl Db {
+    pub(super) fn recover_primary(
+        &self,
+        inner: &mut Inner,
+        trust: Trust,
+        end_stamp: Option<Stamp>,
+        is_log_right: bool,
+        journal: Rollback,
+    ) -> Result<(), DbError> {
+        let stamp = self.files.stamp();
+        let is_replaced = trust == Trust::CleanEnd && inner.page_count > 0 && stamp != end_stamp;
+        let is_held = self.wal_ends_before_log(inner)?;
+        if trust != Trust::Nothing
+            && !is_replaced
+            && !is_held
+            && inner.page_count > 0
+            && self.capture_tail(inner)?
+        {
+            return Ok(());
+        }
+        inner.trouble = None;
+        if journal == Rollback::Left {
+            inner.trouble = Some("a transaction of several databases was under way".into());
+            return Ok(());
+        }
+        // A primary's files cannot be older than its log unless power was lost, or what the log has was rolled back.
+        // Of several databases the log may have the transaction of one alone: nobody was told that it took place.
+        let cannot_be_older = trust != Trust::Nothing && journal != Rollback::Done;
+        let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
+            true => Age::Newer,
+            false => self.age_of_files(inner)?,
+        };
+        if is_log_right || is_held {
+            // Neither the old state nor the new one: only the log knows.
+            age = Age::Older;
+        }
+        let view = match self.find(inner, true)? {
+            Found::Whole(view) => Some(view),
+            Found::StandIn(StandIn::Part) => View::open(&self.paths, true)?,
+            _ => None,
+        };
+        let Some(view) = view else {
+            if inner.page_count > 0 {
+                return self.rebuild_from_log(inner);
+            }
+            return Ok(());
+        };
+        let is_whole = view.is_whole();
+        let actual = view
+            .checksums()
+            .map_err(DbError::io("read", &self.paths.main))?;
+        // What the WAL has is put on top of the checksums; without them its range would end in a wrong one.
+        if age == Age::Same
+            && let Some(expected) = self.expected_pages(inner, view.page_size, &actual)?
+        {
+            inner.checksums = expected;
+            self.capture_wal_by_frames(inner)?;
+        }
+        if actual.total() == inner.pos.post_apply_checksum && view.page_count == inner.page_count {
+            inner.checksums = actual;
+            inner.cursor = cursor_of(&view);
+            return self.forget_replaced(inner);
+        }
+        drop(view);
+        if age == Age::OlderIfInLog {
+            age = if self.is_in_log(actual.total()) {
+                Age::Older
+            } else {
+                Age::Newer
+            };
+        }
+        if age != Age::Newer && self.heal_from_log(inner, &actual)? {
+            return Ok(());
+        }
+        if !is_whole {
+            return self.recover_part(inner, &actual);
+        }
+        if self.log.end().is_none() {
+            tracing::info!(db = %self.name, path = %self.paths.main.display(), "database is new here, it is captured as one transaction");
+            return self.capture_view(inner, true).map(drop);
+        }
+        let why = match is_replaced || inner.file.is_replaced() {
+            true => "database was replaced, or changed while litefs was stopped",
+            false => "database has transactions that the log lost",
+        };
+        tracing::warn!(
+            db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, ?age,
+            "{why}, it is captured as one transaction"
+        );
+        self.capture_view(inner, true)?;
+        // Or the next start may find the log's old end, and frames of this branch where those of the other were.
+        self.log.sync().map(drop).map_err(self.log_error())
+    }
+
+    /// Captures the rest of the WAL. Returns whether the files agree with the log after that.
+    fn capture_tail(&self, inner: &mut Inner) -> Result<bool, DbError> {
+        if inner.cursor.is_none() && self.has_wal_frames()? {
+            // This node wrote them as a replica, and its programs maybe others: the log does not say where those begin.
+            self.capture_view(inner, true)?;
+        } else {
+            self.capture_wal_locked(inner)?;
+        }
+        let stamp = self.files.stamp();
+        let is_wal = match View::open(&self.paths, true)? {
+            Some(view) if view.header.is_wal() && inner.page_size == Some(view.page_size) => {
+                let mut page = vec![0; view.page_size.len()];
+                view.page(Pgno::ONE, &mut page)
+                    .map_err(DbError::io("read", &self.paths.main))?;
+                inner.checksums.get(Pgno::ONE) == Some(ltx::page_checksum(Pgno::ONE, &page))
+            }
+            _ => false,
+        };
+        Ok(inner.trouble.is_none() && (is_wal || (stamp.is_some() && stamp == inner.stamp)))
+    }
+
+    /// Leaves out TXIDs that transactions lost by the log may have had: a number never means two of them.
+    pub(super) fn leave_numbers_out(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some(end) = self.log.end().filter(|end| end.pos() == inner.pos) else {
+            return Ok(());
+        };
+        if self.log.base() == end.max_txid {
+            return Ok(()); // it goes on from the page checksums
+        }
+        let txid = ltx::Txid(end.max_txid.0 + NUMBERS_LEFT_OUT);
+        let meta = log::RecordMeta {
+            min_txid: txid,
+            max_txid: txid,
+            ..end
+        };
+        self.log
+            .restart(&meta, Older::Quarantine)
+            .map_err(self.log_error())?;
+        inner.pos = meta.pos();
+        tracing::warn!(db = %self.name, was = %end.pos(), now = %inner.pos, "the end of the log is lost; its TXIDs are not reused");
+        Ok(())
+    }
+
+    /// Returns whether the log has a commit that was held until a quorum had it, and that never reached the WAL: the log
+    /// is right then (adr/0010). Frames that were captured from the WAL are in it as long as it is the same one.
+    fn wal_ends_before_log(&self, inner: &Inner) -> Result<bool, DbError> {
+        let Some(cursor) = inner.cursor.filter(|c| c.frame_no > 0) else {
+            return Ok(false);
+        };
+        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
+        Ok(end.is_some_and(|(header, end)| {
+            (header.salts.0, header.salts.1) == (cursor.salt1, cursor.salt2)
+                && end.frame_no < cursor.frame_no
+        }))
+    }
+
+    fn has_wal_frames(&self) -> Result<bool, DbError> {
+        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
+        Ok(end.is_some_and(|(_, end)| end.frame_no > 0))
+    }
+
+    /// Tells whether the files are older or newer than the log's end; `Same` also where the WAL goes on from there.
+    fn age_of_files(&self, inner: &Inner) -> Result<Age, DbError> {
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(Age::Same);
+        };
+        let age = match (inner.cursor, &view.wal_end) {
+            (Some(cursor), Some((wal, end))) => {
+                #[expect(clippy::cast_possible_wrap, reason = "a distance on a circle")]
+                let resets = wal.salts.0.wrapping_sub(cursor.salt1) as i32;
+                match resets {
+                    0 if wal.salts.1 != cursor.salt2 => Age::Newer,
+                    0 if end.frame_no < cursor.frame_no => Age::Older,
+                    0 => Age::Same,
+                    _ if (-MAX_RESETS..0).contains(&resets) => Age::Older,
+                    // Far away: the WAL was removed, all of it in the file, and another one made.
+                    _ => Age::Newer,
+                }
+            }
+            // The change counter tells nothing: few transactions of a WAL touch it.
+            _ if view.header.is_wal() => Age::OlderIfInLog,
+            (None, Some((_, end))) if end.frame_no > 0 => Age::Newer,
+            _ => self.age_by_counter(inner, &view.header)?,
+        };
+        Ok(age)
+    }
+
+    /// Returns whether the database had this checksum at a position that the log leads on from.
+    fn is_in_log(&self, checksum: ltx::Checksum) -> bool {
+        self.log
+            .newest_first()
+            .map_while(Result::ok)
+            .any(|record| record.meta.pre_apply_checksum == checksum)
+    }
+
+    /// Compares the change counter of the file with that of the log's newest page 1.
+    fn age_by_counter(&self, inner: &Inner, header: &DbHeader) -> Result<Age, DbError> {
+        let Some(in_log) = self.newest_in_log(inner, Pgno::ONE)? else {
+            return Ok(Age::Same);
+        };
+        let Some(in_log) = DbHeader::parse(&in_log) else {
+            return Ok(Age::Same);
+        };
+        #[expect(clippy::cast_possible_wrap, reason = "a distance on a circle")]
+        let commits = header.change_counter.wrapping_sub(in_log.change_counter) as i32;
+        Ok(match commits {
+            0 => Age::OlderIfInLog,
+            1.. => Age::Newer,
+            _ => Age::Older,
+        })
+    }
+}

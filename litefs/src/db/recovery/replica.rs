@@ -1,0 +1,112 @@
+//! Makes the files of a replica agree with its log. The primary sends what the log cannot restore.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+
+use ltx::Pos;
+
+use crate::db::diverged::{self, Reason};
+use crate::db::files::overwrite;
+use crate::db::files::view::View;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::{Db, DbError, Inner, Stamp};
+
+impl Db {
+    /// Keeps a copy of another database that took the place of a replica's while litefs was
+    /// stopped.
+    pub(super) fn keep_changed_by_hand(
+        &self,
+        inner: &Inner,
+        end_stamp: Option<Stamp>,
+    ) -> Result<(), DbError> {
+        if inner.page_count == 0 {
+            return Ok(());
+        }
+        let Ok(main) = File::open(&self.paths.main) else {
+            return Ok(());
+        };
+        let is_as_left = Stamp::of(&main).ok() == end_stamp;
+        match is_as_left || self.has_captured_first_page(inner, &main) {
+            true => Ok(()),
+            false => self.files.keep_copy_of_files(),
+        }
+    }
+
+    pub(super) fn recover_replica(
+        &self,
+        inner: &mut Inner,
+        is_trusted: bool,
+    ) -> Result<(), DbError> {
+        if self.log.end().is_none() && inner.pos == Pos::ZERO {
+            return Ok(()); // what has its names here is not its own, and is moved away when it comes
+        }
+        if inner.page_count > 0 || self.paths.wal.exists() {
+            self.fold_wal_into_file(inner)?;
+        }
+        inner.cursor = None;
+        let stamp = self.files.stamp();
+        if is_trusted && stamp.is_some() && stamp == inner.stamp {
+            return Ok(());
+        }
+        let view = View::open(&self.paths, false)?;
+        let Some(view) = view else {
+            if inner.page_count == 0 {
+                return Ok(());
+            }
+            if let Some((sums, _)) = self.is_as_logged(inner)? {
+                inner.checksums = sums;
+                return Ok(());
+            }
+            if !overwrite::may_be_database_at(&self.paths.main) {
+                self.files.move_files_aside()?;
+            }
+            if !self.heal_from_log(inner, &PageChecksums::new(inner.checksums.page_size()))? {
+                self.have_nothing(inner);
+            }
+            return Ok(());
+        };
+        let page_count = if inner.page_size == Some(view.page_size) {
+            inner.page_count
+        } else {
+            view.page_count
+        };
+        let actual = view
+            .checksums()
+            .map_err(DbError::io("read", &self.paths.main))?;
+        if actual.total() == inner.pos.post_apply_checksum && actual.page_count() == page_count {
+            inner.checksums = actual;
+            return Ok(());
+        }
+        if self.was_shown(inner, &actual) {
+            return Ok(());
+        }
+        let page_size = view.page_size;
+        drop(view);
+        if self.node.role.was_primary.load(Ordering::Acquire) && !self.is_giving_way() {
+            // What a tenure ended with, and the log does not have.
+            let last = Pos {
+                post_apply_checksum: actual.total(),
+                ..inner.pos
+            };
+            self.keep_lost(&diverged::Losing {
+                reason: Reason::NotInLog,
+                last,
+                fork: Some(inner.pos),
+                winner: None,
+                note: None,
+            })?;
+        }
+        if self.heal_from_log(inner, &actual)? {
+            return Ok(());
+        }
+        if self.give_up_hiding(inner) && self.heal_from_log(inner, &actual)? {
+            return Ok(());
+        }
+        inner.page_size = Some(page_size);
+        inner.page_count = actual.page_count();
+        inner.pos.post_apply_checksum = actual.total();
+        inner.checksums = actual;
+        tracing::warn!(db = %self.name, pos = %inner.pos, "database does not match the log; the primary will send the pages that differ");
+        Ok(())
+    }
+}

@@ -1,0 +1,215 @@
+//! Serves the programs that have a read-only database open, from the first open to the last close.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+
+use super::wal_writer::ReplicaWal;
+use crate::db::{Db, DbError, Inner, steps};
+
+/// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
+/// them from writing.
+#[derive(Debug, Default)]
+pub(in crate::db) enum Readers {
+    /// No program has it open. Pages go straight into the file, and opens wait meanwhile.
+    #[default]
+    None,
+    /// Programs wait at an empty file for the first pages (INV-ROLE-4).
+    EmptyFile(File),
+    /// Programs read through a WAL that litefs writes.
+    Wal(Box<ReplicaWal>),
+}
+
+/// The kind of [`Readers`], for threads that must not wait for the database's lock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::db) enum Serving {
+    #[default]
+    Nothing,
+    EmptyFile,
+    Pages,
+}
+
+/// The handles on the file of a read-only database.
+#[derive(Debug, Default)]
+pub(in crate::db) struct Handles {
+    /// Programs' handles, counted before the mount knows them.
+    pub(in crate::db) count: u32,
+    pub(in crate::db) serving: Serving,
+    /// Empty files that the database did not arrive in. Their locks keep programs from writing.
+    pub(in crate::db) left_behind: Vec<File>,
+}
+
+impl Readers {
+    pub(in crate::db) fn serving(&self) -> Serving {
+        match self {
+            Readers::None => Serving::Nothing,
+            Readers::EmptyFile(_) => Serving::EmptyFile,
+            Readers::Wal(_) => Serving::Pages,
+        }
+    }
+}
+
+impl Db {
+    /// Changes how readers are served, and returns the old way.
+    pub(in crate::db) fn set_readers(&self, inner: &mut Inner, readers: Readers) -> Readers {
+        self.handles.lock().serving = readers.serving();
+        std::mem::replace(&mut inner.read_only().readers, readers)
+    }
+
+    pub(in crate::db) fn serving(&self) -> Serving {
+        self.handles.lock().serving
+    }
+
+    /// Returns whether litefs holds SQLite's locks on this database for its readers.
+    #[must_use]
+    pub fn serves_readers(&self) -> bool {
+        self.serving() != Serving::Nothing
+    }
+
+    /// Returns how many handles programs have on the database file, as the mount knows.
+    pub fn handles_in_mount(&self) -> u32 {
+        let all = self.files.handle_count("");
+        all.saturating_sub(u32::from(self.serves_readers()))
+    }
+
+    /// Returns how many handles programs have on the file of a read-only database.
+    #[must_use]
+    pub fn reader_count(&self) -> u32 {
+        // Only the mount knows those that were opened while the database was writable.
+        let counted = self.handles.lock().count;
+        counted.max(self.handles_in_mount())
+    }
+
+    /// Lets a program open a read-only database.
+    ///
+    /// May use the mount: call it from a thread that serves none of its requests.
+    ///
+    /// # Errors
+    /// Disk, or a lock that a program holds.
+    pub fn open_for_readers(&self) -> Result<(), DbError> {
+        if self.open_if_ready() {
+            return Ok(());
+        }
+        self.wait_for_hidden();
+        let mut inner = self.lock();
+        // Writes may have been granted while this open was on its way.
+        if !self.is_writable() && !inner.has_readers() {
+            self.check_is_open()?;
+            self.check_is_finished(&inner)?;
+            self.begin_serving(&mut inner)?;
+        }
+        self.handles.lock().count += 1;
+        Ok(())
+    }
+
+    fn begin_serving(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some(page_size) = inner.page_size else {
+            return Ok(());
+        };
+        self.open_to_overwrite(inner)?; // INV-FILE-1: litefs writes into it from now on
+        let wal = ReplicaWal::prepare(&self.files, page_size, inner.page_count)?;
+        self.set_readers(inner, Readers::Wal(Box::new(wal)));
+        Ok(())
+    }
+
+    /// Counts a reader, if the database is served already.
+    fn open_if_ready(&self) -> bool {
+        let mut handles = self.handles.lock();
+        let is_ready = handles.serving == Serving::Pages;
+        handles.count += u32::from(is_ready);
+        is_ready
+    }
+
+    /// Counts a program that closes the database.
+    pub fn closed_by_reader(&self) {
+        let mut handles = self.handles.lock();
+        handles.count = handles.count.saturating_sub(1);
+    }
+
+    /// Copies a replica's commits into its database file, as far as readers allow. Tools that copy
+    /// that file alone then get them too.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn checkpoint_idle(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.inner.try_lock() else {
+            return Ok(());
+        };
+        let Some(wal) = inner.replica_wal().filter(|wal| !wal.is_in_file()) else {
+            return Ok(());
+        };
+        let copied = wal.checkpoint(&self.paths);
+        inner.read_only().synced = None;
+        copied.map(drop)
+    }
+
+    /// Stops serving readers if no program has the database open. Returns whether it has stopped.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn release_readers(&self) -> Result<bool, DbError> {
+        self.release_readers_locked(&mut self.lock())
+    }
+
+    pub(in crate::db) fn release_readers_locked(&self, inner: &mut Inner) -> Result<bool, DbError> {
+        if self.is_writable() || self.handles_in_mount() > 0 {
+            return Ok(false);
+        }
+        {
+            let mut handles = self.handles.lock();
+            if handles.count > 0 {
+                return Ok(false);
+            }
+            handles.serving = Serving::Nothing; // opens wait for `inner` from here on
+        }
+        if let Some(wal) = inner.replica_wal() {
+            let is_in_file = wal.checkpoint(&self.paths);
+            if !matches!(is_in_file, Ok(true)) {
+                self.handles.lock().serving = Serving::Pages;
+                return is_in_file;
+            }
+        }
+        if matches!(self.set_readers(inner, Readers::None), Readers::Wal(_)) {
+            inner.read_only().synced = None;
+            self.files.remove_wal(steps::RELEASE_REMOVE)?;
+            self.node
+                .invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
+        }
+        Ok(true)
+    }
+
+    /// Leaves the programs that have the database open with the files as they are.
+    pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
+        if inner.has_readers() {
+            self.set_readers(inner, Readers::None);
+        }
+        self.files.remove_wal(steps::APPLY_REMOVE)
+    }
+
+    /// Closes litefs's files in the mount, which would keep it busy. Nothing is applied afterwards
+    /// (INV-CLOSE-1).
+    ///
+    /// If programs have the database open, the locks stay until this process ends (INV-ROLE-1).
+    /// The programs could otherwise commit what no node captures.
+    ///
+    /// # Errors
+    /// Disk. The log has what was not copied into the file.
+    pub fn close_for_unmount(&self) -> Result<(), DbError> {
+        let is_in_use = self.handles_in_mount() > 0;
+        if !is_in_use {
+            self.detach_index_for_unmount();
+        }
+        let checked = self.check_for_foreign_writes();
+        let mut inner = self.lock();
+        self.is_closed.store(true, Ordering::Release);
+        let copied = inner
+            .replica_wal()
+            .map_or(Ok(true), |wal| wal.checkpoint(&self.paths));
+        let readers = (!self.is_writable()).then(|| std::mem::take(&mut inner.read_only().readers));
+        let left_behind = std::mem::take(&mut self.handles.lock().left_behind);
+        match is_in_use {
+            true => std::mem::forget((readers, left_behind)),
+            false => self.handles.lock().serving = Serving::Nothing,
+        }
+        copied.and(checked)
+    }
+}

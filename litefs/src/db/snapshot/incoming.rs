@@ -1,0 +1,386 @@
+//! Receives a snapshot into a file of its own, verifies it, and puts it in place.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+
+use crate::base::disk::OpenMode;
+use crate::db::diverged::{Losing, Reason, Relation, lineage};
+use crate::db::files::markers::Marker;
+use crate::db::log::{Milestone, Older, RecordMeta};
+use crate::db::page_checksums::PageChecksums;
+use crate::db::range::{LtxRange, SnapshotStart};
+use crate::db::replica::apply::Merged;
+use crate::db::replica::pages::InFile;
+use crate::db::replica::readers::Serving;
+use crate::db::snapshot::install::Difference;
+use crate::db::{Db, DbError, Inner, steps};
+
+/// How long a change of the page size waits for readers to end their transactions; new ones wait meanwhile.
+const READERS_WAIT: Duration = Duration::from_secs(2);
+const READERS_PAUSE: Duration = Duration::from_micros(200);
+
+/// The receiver's side of a page copy.
+#[derive(Debug)]
+pub struct IncomingSnapshot {
+    db: Arc<Db>,
+    start: Pos,
+    page_size: PageSize,
+    page_count: u32,
+    is_difference: bool,
+    /// Tenure of the sender, and where its history was, newest first.
+    sender_epoch: u64,
+    history: Vec<Milestone>,
+    file: File,
+    /// Pages in the file.
+    sums: BTreeMap<Pgno, Checksum>,
+    records: Vec<LtxRange>,
+}
+
+impl IncomingSnapshot {
+    /// Begins a copy, in a file of its own beside the log. Of the sender's start, only the page size is checked before.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn begin(
+        db: Arc<Db>,
+        snapshot: &SnapshotStart,
+        page_size: PageSize,
+        history: Vec<Milestone>,
+    ) -> Result<IncomingSnapshot, DbError> {
+        let path = db.files.copy_path();
+        if db.files.is_marked(Marker::Installing) {
+            // Of a copy that could not be put in place: a start would take this one for it, whole or not.
+            db.files.unmark(Marker::Installing)?;
+        }
+        let file = db
+            .node
+            .disk
+            .open(steps::COPY_WRITE, &path, OpenMode::Truncate)
+            .map_err(DbError::io("create", &path))?;
+        Ok(IncomingSnapshot {
+            db,
+            start: snapshot.start,
+            page_size,
+            page_count: snapshot.page_count,
+            is_difference: snapshot.is_difference,
+            sender_epoch: snapshot.sender_epoch,
+            history,
+            file,
+            sums: BTreeMap::new(),
+            records: Vec::new(),
+        })
+    }
+
+    /// Returns where the copy starts from and the first page that it lacks.
+    #[must_use]
+    pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
+        let next = self.sums.last_key_value().map_or(1, |(p, _)| p.get() + 1);
+        (self.records.is_empty() && !self.is_difference).then_some((self.start, Pgno::new(next)?))
+    }
+
+    /// Goes on with a copy that was broken off, from another sender maybe.
+    pub fn resumed(&mut self, snapshot: &SnapshotStart, history: Vec<Milestone>) {
+        self.sender_epoch = snapshot.sender_epoch;
+        self.history = history;
+    }
+
+    /// Returns how many pages were taken so far.
+    #[must_use]
+    pub fn taken_count(&self) -> usize {
+        self.sums.len()
+    }
+
+    /// Takes pages.
+    ///
+    /// # Errors
+    /// Disk, or a page of the wrong length.
+    pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
+        let path = self.db.files.copy_path();
+        let len = self.page_size.len();
+        for run in pages.chunk_by(|a, b| a.0.get() + 1 == b.0.get()) {
+            let mut bytes = Vec::with_capacity(run.len() * len);
+            for (pgno, page) in run {
+                if page.len() != len {
+                    let what = format!("{} bytes for page {pgno}, not {len}", page.len());
+                    return Err(DbError::InvalidPages(what));
+                }
+                bytes.extend_from_slice(page);
+                self.sums.insert(*pgno, page_checksum(*pgno, page));
+            }
+            self.db
+                .node
+                .disk
+                .write_all_at(
+                    steps::COPY_WRITE,
+                    &self.file,
+                    &bytes,
+                    self.page_size.offset(run[0].0),
+                )
+                .map_err(DbError::io("write", &path))?;
+        }
+        Ok(())
+    }
+
+    /// Takes ranges to be put on top of the pages.
+    pub fn records(&mut self, records: Vec<LtxRange>) {
+        self.records.extend(records);
+    }
+
+    /// Checks the copy and puts it in place.
+    ///
+    /// # Errors
+    /// `PosMismatch` if the checksum is not that of `end`: copy again. Disk.
+    pub fn finish(self, end: Pos) -> Result<Pos, DbError> {
+        let db = self.db.clone();
+        let finished = self.wait_for_readers().and_then(|()| self.install(end));
+        if let Some(wal) = db.lock().replica_wal() {
+            wal.let_readers_in();
+        }
+        finished
+    }
+
+    /// Waits until no reader is in a transaction, some time, and holds off new ones, if the page size is to change.
+    fn wait_for_readers(&self) -> Result<(), DbError> {
+        let until = Instant::now() + READERS_WAIT;
+        loop {
+            // Readers may need what the lock is held for, hence only for moments.
+            let mut inner = self.db.lock();
+            if inner.page_size.is_none_or(|size| size == self.page_size) {
+                return Ok(());
+            }
+            let Some(wal) = inner.replica_wal() else {
+                return Ok(());
+            };
+            let all = wal.hold_off_readers();
+            drop(inner);
+            if all.map_err(DbError::io("lock", &self.db.paths.shm))? || Instant::now() > until {
+                return Ok(());
+            }
+            std::thread::sleep(READERS_PAUSE);
+        }
+    }
+
+    /// Puts the ranges on top of the pages, and verifies the result. Returns its page checksums,
+    /// page count, position and time.
+    fn complete(
+        &mut self,
+        inner: &Inner,
+        end: Pos,
+    ) -> Result<(PageChecksums, u32, Pos, i64), DbError> {
+        let db = self.db.clone();
+        let path = db.files.copy_path();
+        let records: Vec<LtxRange> = self
+            .records
+            .drain(..)
+            .filter(|r| r.meta.max_txid > self.start.txid)
+            .collect();
+        let overlay = Merged::of(&db, &records)?;
+        let (page_count, target, timestamp_ms) = match records.last() {
+            Some(r) => (r.meta.commit, r.meta.post_pos(), r.meta.timestamp_ms),
+            None => (self.page_count, self.start, crate::base::clock::wall_ms()),
+        };
+        let mut sums = if self.is_difference && inner.page_size == Some(self.page_size) {
+            inner.checksums.clone()
+        } else {
+            PageChecksums::new(self.page_size)
+        };
+        for (pgno, sum) in &self.sums {
+            sums.set(*pgno, *sum);
+        }
+        if let Some(overlay) = &overlay {
+            for (pgno, data) in &overlay.pages {
+                sums.set(*pgno, page_checksum(*pgno, data));
+            }
+        }
+        sums.truncate(page_count);
+        let have = Pos {
+            txid: target.txid,
+            post_apply_checksum: sums.total(),
+        };
+        if have != target || target.txid < end.txid {
+            return Err(DbError::PosMismatch {
+                have,
+                want: if have == target { end } else { target },
+            });
+        }
+        // The file now gets the ranges too, and is the whole of what is to change.
+        if let Some(overlay) = &overlay {
+            for (pgno, data) in &overlay.pages {
+                db.node
+                    .disk
+                    .write_all_at(
+                        steps::COPY_WRITE,
+                        &self.file,
+                        data,
+                        self.page_size.offset(*pgno),
+                    )
+                    .map_err(DbError::io("write", &path))?;
+                self.sums.insert(*pgno, page_checksum(*pgno, data));
+            }
+        }
+        Ok((sums, page_count, target, timestamp_ms))
+    }
+
+    fn install(mut self, end: Pos) -> Result<Pos, DbError> {
+        let db = self.db.clone();
+        let path = db.files.copy_path();
+        let mut inner = db.lock();
+        db.check_is_replica()?;
+        let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
+        let older = self.let_go(&inner, target)?;
+        let meta = RecordMeta {
+            // Not that of the log it replaces: who takes over goes by it (INV-TAKEOVER-2).
+            epoch: self.sender_epoch,
+            min_txid: target.txid,
+            max_txid: target.txid,
+            pre_apply_checksum: inner.pos.post_apply_checksum,
+            post_apply_checksum: target.post_apply_checksum,
+            timestamp_ms,
+            commit: page_count,
+            page_size: self.page_size,
+            wal: None,
+        };
+        let is_other_size = inner.page_size.is_some_and(|size| size != self.page_size);
+        let is_whole = is_other_size || !(self.is_difference || inner.has_readers());
+        if is_whole {
+            db.node
+                .disk
+                .set_len(
+                    steps::COPY_WRITE,
+                    &self.file,
+                    u64::from(page_count) * u64::from(self.page_size.get()),
+                )
+                .map_err(DbError::io("truncate", &path))?;
+        }
+        let is_read = is_other_size && inner.has_readers();
+        let difference = (!is_whole).then(|| {
+            let pages = self.sums.keys().copied();
+            Difference::new(self.page_size, page_count, pages)
+        });
+        // The log lets go of what was here before the copy has its place; of what a difference leaves as it is, only the log may be on disk.
+        db.node
+            .disk
+            .sync_data(steps::COPY_WRITE, &self.file)
+            .map_err(DbError::io("sync", &path))?;
+        if difference.is_some() {
+            db.files.sync()?;
+        }
+        if inner.page_count > 0 {
+            db.open_to_overwrite(&inner)?;
+        }
+        db.begin_replacing(target, difference.as_ref())?;
+        *db.durable.lock() = Pos::ZERO;
+        db.log.restart(&meta, older).map_err(db.log_error())?;
+        inner.take_unconfirmed();
+        crate::base::disk::crash_point(steps::COPY_LOGGED);
+        // Programs may have the empty file open that it is to be: then it comes into that one.
+        if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
+            self.install_difference(&mut inner, page_count, target)?;
+        } else if !(is_read && self.replace(&mut inner, page_count)) {
+            if is_other_size {
+                db.abandon_readers(&mut inner)?;
+            }
+            db.put_in_place(&path)?;
+            inner.trouble = None;
+        }
+        db.copy_is_written(&mut inner, sums, &meta)?;
+        Ok(target)
+    }
+
+    /// Keeps what is here if it is not of the history that takes its place. Returns what may become of the log.
+    fn let_go(&self, inner: &Inner, target: Pos) -> Result<Older, DbError> {
+        let db = &self.db;
+        let hidden = inner.unconfirmed_pos();
+        if let Some(last) = hidden.filter(|end| ![self.start, target].contains(end))
+            && db.node.role.was_primary.load(Ordering::Acquire)
+        {
+            let older = db.keep_lost(&Losing {
+                reason: Reason::Replaced,
+                last,
+                fork: db.relation(inner, &self.history).fork(),
+                winner: Some((self.sender_epoch, target)),
+                note: None,
+            })?;
+            db.begin_giving_way(target)?;
+            return Ok(older);
+        }
+        let was_removed = inner.page_count == 0 && inner.pos != Pos::ZERO;
+        if was_removed && db.log.base() == inner.pos.txid {
+            return Ok(Older::Remove); // all that is here is where it ended
+        }
+        let relation = match inner.pos == self.start {
+            true => Relation::Within,
+            false => db.relation(inner, &self.history),
+        };
+        let is_lost = match relation {
+            Relation::Within => false,
+            Relation::Parted(_) => true,
+            Relation::Unknown(_) => {
+                // INV-LOST-2
+                let was_primary = db.node.role.was_primary.load(Ordering::Acquire);
+                lineage::is_kept(inner.pos, self.start, was_primary)
+            }
+        };
+        // The remains of what was kept before are no branch, and the log has nothing of it.
+        if !is_lost || (db.is_giving_way() && inner.pos != db.log.end_pos()) {
+            return Ok(Older::Remove);
+        }
+        if inner.pos.txid == Txid::ZERO {
+            return Ok(Older::Quarantine);
+        }
+        let older = db.keep_lost(&Losing {
+            reason: Reason::Replaced,
+            last: inner.pos,
+            fork: relation.fork(),
+            winner: Some((self.sender_epoch, target)),
+            note: None,
+        })?;
+        db.begin_giving_way(target)?;
+        Ok(older)
+    }
+
+    /// Gives those who read the database the copy, if they let us: no WAL leads from one page size to another. If not,
+    /// they are told at their next transaction that what they have open is over.
+    fn replace(&self, inner: &mut Inner, page_count: u32) -> bool {
+        let db = &self.db;
+        let Some(wal) = inner.replica_wal() else {
+            return false;
+        };
+        match wal.replace(&db.paths, &self.file, self.page_size, page_count) {
+            Ok(true) => {
+                inner.trouble = None;
+                return true;
+            }
+            Ok(false) => {
+                tracing::warn!(db = %db.name, "the page size changed during a reader's transaction: the reader gets SQLITE_NOTADB in its next transaction, and has to reopen the database");
+            }
+            Err(error) => {
+                tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");
+            }
+        }
+        wal.end_readers(&db.paths);
+        false
+    }
+
+    fn install_difference(
+        &self,
+        inner: &mut Inner,
+        page_count: u32,
+        target: Pos,
+    ) -> Result<(), DbError> {
+        let pages = InFile {
+            file: &self.file,
+            page_size: self.page_size,
+            page_count,
+            sums: &self.sums,
+        };
+        self.db.show_pages(inner, &pages, target)
+    }
+}

@@ -1,0 +1,363 @@
+//! Reads the pages of a snapshot, while programs keep writing.
+
+use crate::db::files::view::View;
+use crate::db::log::Milestone;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::range::MAX_MILESTONES;
+use crate::db::{Db, DbError};
+use bytes::Bytes;
+use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, Txid, page_checksum};
+use sqlite_format::journal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long to wait for a page to become what it was captured as; heartbeats wait meanwhile.
+const CORRECTION_WAIT: Duration = Duration::from_secs(1);
+const CORRECTION_PAUSE: Duration = Duration::from_millis(5);
+
+/// The sender's side of a page copy.
+#[derive(Debug)]
+pub struct OutgoingSnapshot {
+    db: Arc<Db>,
+    start: Pos,
+    page_size: PageSize,
+    sums: PageChecksums,
+    /// Checksums of the receiver's own copy, by page index; zero is none.
+    have: Vec<u64>,
+    next: u32,
+    /// Pages that were read in another version than that of `start`.
+    other: BTreeSet<Pgno>,
+    wal: Option<SeenWal>,
+    /// Where this history was, newest first.
+    history: Vec<Milestone>,
+    pin: u64,
+}
+
+/// What was in the WAL at some moment.
+#[derive(Debug)]
+struct SeenWal {
+    /// Nothing if the database has another page size now, or is gone.
+    view: Option<View>,
+    at: Instant,
+    took: Duration,
+}
+
+impl SeenWal {
+    /// Returns whether reading through the WAL again would be a small part of the work done since.
+    fn is_old(&self) -> bool {
+        self.at.elapsed() > self.took.saturating_mul(20).max(Duration::from_millis(50))
+    }
+}
+
+impl OutgoingSnapshot {
+    /// Pins the newest position, or `resume_at` if the log still leads on from it, and opens the pages.
+    ///
+    /// # Errors
+    /// Disk; or there is nothing to copy.
+    pub fn open(
+        db: Arc<Db>,
+        have: Vec<u64>,
+        resume_at: Option<Pos>,
+        receiver_at: Pos,
+    ) -> Result<OutgoingSnapshot, DbError> {
+        if db.is_writable() {
+            db.capture_wal()?;
+        }
+        let inner = db.lock();
+        let page_size = inner.page_size.ok_or_else(|| DbError::NoPages {
+            path: db.paths.main.clone(),
+        })?;
+        let start = match resume_at {
+            Some(pos) if db.leads_on_from(pos) => pos,
+            _ => inner.pos,
+        };
+        let sums = inner.checksums.clone();
+        let pin = db.pin(start.txid);
+        drop(inner);
+        let history = db.log.milestones(receiver_at.txid, MAX_MILESTONES);
+        Ok(OutgoingSnapshot {
+            start,
+            page_size,
+            sums,
+            have,
+            next: 1,
+            other: BTreeSet::new(),
+            wal: None,
+            history,
+            pin,
+            db,
+        })
+    }
+
+    /// Returns the position pinned.
+    #[must_use]
+    pub fn start(&self) -> Pos {
+        self.start
+    }
+
+    /// Returns where this history was at the receiver's position and before, newest first.
+    #[must_use]
+    pub fn history(&self) -> &[Milestone] {
+        &self.history
+    }
+
+    /// Returns bytes per page.
+    #[must_use]
+    pub fn page_size(&self) -> PageSize {
+        self.page_size
+    }
+
+    /// Returns how many pages the copy has.
+    #[must_use]
+    pub fn page_count(&self) -> u32 {
+        self.sums.page_count()
+    }
+
+    /// Skips pages that the receiver has from an earlier try.
+    pub fn seek(&mut self, next: Pgno) {
+        self.next = next.get();
+    }
+
+    /// Reads some pages, ascending in the first pass; none when all have been read.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn next_pages(&mut self, max_bytes: usize) -> Result<Vec<(Pgno, Bytes)>, DbError> {
+        let count = (max_bytes / self.page_size.len()).max(1);
+        let lock_pgno = self.page_size.lock_pgno();
+        let mut wanted = Vec::with_capacity(count);
+        while wanted.len() < count && self.next <= self.sums.page_count() {
+            if let Some(pgno) = Pgno::new(self.next)
+                && pgno != lock_pgno
+                && self.sums.get(pgno).map(Checksum::get)
+                    != self.have.get(pgno.index()).copied().filter(|s| *s != 0)
+            {
+                wanted.push(pgno);
+            }
+            self.next += 1;
+        }
+        self.read(&wanted)
+    }
+
+    fn read(&mut self, wanted: &[Pgno]) -> Result<Vec<(Pgno, Bytes)>, DbError> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let io = || DbError::io("read", &self.db.paths.main);
+        let main = File::open(&self.db.paths.main).map_err(io())?;
+        let mut is_fresh = false;
+        let mut elsewhere: Option<[BTreeMap<Pgno, Vec<u8>>; 2]> = None;
+        let mut pages = Vec::with_capacity(wanted.len());
+        let len = self.page_size.len();
+        // Neighbours are read at once: the first pass is one long run.
+        let mut block = vec![0; wanted.len() * len];
+        for run in wanted.chunk_by(|a, b| a.get() + 1 == b.get()) {
+            let at = pages.len() * len;
+            let bytes = &mut block[at..at + run.len() * len];
+            let n = crate::base::files::read_full(&main, bytes, self.page_size.offset(run[0]))
+                .map_err(io())?;
+            bytes[n..].fill(0);
+            pages.extend(run.iter().copied());
+        }
+        for (pgno, page) in wanted.iter().zip(block.chunks_exact_mut(len)) {
+            let Some(want) = self.sums.get(*pgno) else {
+                continue;
+            };
+            if page_checksum(*pgno, page) == want {
+                continue;
+            }
+            // Newer, or not yet checkpointed: the WAL tells. To read through a long one takes longer than to read pages, so
+            // what was found in it is used for some time; what it then has not is read anew at the end.
+            if !is_fresh && self.wal.as_ref().is_none_or(|seen| seen.is_old()) {
+                let began = Instant::now();
+                let view = View::open(&self.db.paths, true)?;
+                self.wal = Some(SeenWal {
+                    view: view.filter(|v| v.page_size == self.page_size),
+                    at: Instant::now(),
+                    took: began.elapsed(),
+                });
+                is_fresh = true;
+            }
+            if let Some(view) = self.wal.as_ref().and_then(|seen| seen.view.as_ref()) {
+                view.page(*pgno, page).map_err(io())?;
+            }
+            if page_checksum(*pgno, page) == want {
+                continue;
+            }
+            // A rollback-mode transaction is under way: its journal has what the page was. Or a commit is held, maybe until this
+            // copy is there: the log alone has it.
+            let elsewhere =
+                elsewhere.get_or_insert_with(|| [self.pages_in_journal(), self.pages_held()]);
+            let mut versions = elsewhere.iter().filter_map(|pages| pages.get(pgno));
+            match versions.find(|p| page_checksum(*pgno, p) == want) {
+                Some(old) => page.copy_from_slice(old),
+                None => {
+                    self.other.insert(*pgno);
+                }
+            }
+        }
+        let block = Bytes::from(block);
+        Ok(pages
+            .iter()
+            .enumerate()
+            .map(|(i, p)| (*p, block.slice(i * len..(i + 1) * len)))
+            .collect())
+    }
+
+    /// Reads what the journal saved of the pages that a transaction has overwritten; nothing if there is none.
+    fn pages_in_journal(&self) -> BTreeMap<Pgno, Vec<u8>> {
+        let mut pages = BTreeMap::new();
+        let Ok(file) = File::open(&self.db.paths.journal) else {
+            return pages;
+        };
+        let plan = match journal::playback(&file) {
+            Ok(plan) if plan.page_size == self.page_size => plan,
+            _ => return pages,
+        };
+        let mut page = vec![0; self.page_size.len()];
+        for (pgno, offset) in plan.pages {
+            if file.read_exact_at(&mut page, offset).is_ok() {
+                pages.entry(pgno).or_insert_with(|| page.clone());
+            }
+        }
+        pages
+    }
+
+    /// Reads from the log what the last transaction wrote, if programs do not see it yet.
+    fn pages_held(&self) -> BTreeMap<Pgno, Vec<u8>> {
+        let mut pages = BTreeMap::new();
+        if self.db.is_last_seen() {
+            return pages;
+        }
+        let Some(Ok(record)) = self.db.log.newest_first().next() else {
+            return pages;
+        };
+        let mut decoder = match Decoder::new(&record.ltx) {
+            Ok(d) if d.header().page_size == self.page_size => d,
+            _ => return pages,
+        };
+        let mut page = vec![0; self.page_size.len()];
+        while let Ok(Some(pgno)) = decoder.next_page(&mut page) {
+            pages.insert(pgno, page.clone());
+        }
+        pages
+    }
+
+    /// Returns pages that were read in a version that the log will not put right, read anew; none when all are good.
+    ///
+    /// # Errors
+    /// Disk, or a page that stays wrong.
+    pub fn corrections(&mut self) -> Result<Vec<(Pgno, Bytes)>, DbError> {
+        let deadline = Instant::now() + CORRECTION_WAIT;
+        loop {
+            if self.db.is_writable() {
+                self.db.capture_wal()?;
+            }
+            let live = self.db.lock().checksums.clone();
+            let wrong: Vec<Pgno> = self
+                .other
+                .iter()
+                .copied()
+                .filter(|p| live.get(*p) == self.sums.get(*p))
+                .collect();
+            self.other.clear();
+            if wrong.is_empty() {
+                return Ok(Vec::new());
+            }
+            self.wal = None;
+            let mut pages = self.read(&wrong)?;
+            pages.retain(|(p, _)| !self.other.contains(p));
+            if !pages.is_empty() {
+                return Ok(pages);
+            }
+            if Instant::now() > deadline {
+                break;
+            }
+            // A writer in a rollback mode is in the middle of a transaction; it ends.
+            std::thread::sleep(CORRECTION_PAUSE);
+        }
+        let pgno = self.other.first().map_or(0, |p| p.get());
+        Err(DbError::PageChanged {
+            pgno,
+            path: self.db.paths.main.clone(),
+        })
+    }
+
+    /// Returns the position by now: what was read is not newer.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn end(&self) -> Result<Pos, DbError> {
+        if self.db.is_writable() {
+            self.db.capture_wal()?;
+        }
+        Ok(self.db.pos())
+    }
+}
+
+impl Drop for OutgoingSnapshot {
+    fn drop(&mut self) {
+        self.db.unpin(self.pin);
+    }
+}
+
+impl Db {
+    fn pin(&self, txid: Txid) -> u64 {
+        let mut pins = self.pins.lock();
+        let id = pins.iter().map(|(id, _)| id + 1).max().unwrap_or(0);
+        pins.push((id, txid));
+        id
+    }
+
+    fn unpin(&self, id: u64) {
+        self.pins.lock().retain(|(i, _)| *i != id);
+    }
+
+    /// Returns the lowest position that somebody copies from.
+    #[must_use]
+    pub fn pinned(&self) -> Option<Txid> {
+        self.pins.lock().iter().map(|(_, txid)| *txid).min()
+    }
+
+    /// Returns whether the log holds what comes after a position, and the position is of its history.
+    pub(in crate::db) fn leads_on_from(&self, pos: Pos) -> bool {
+        self.check_position(pos).is_ok()
+    }
+
+    /// Says whether the log can lead on from a position, or why not.
+    ///
+    /// # Errors
+    /// Why not, in words.
+    pub fn check_position(&self, pos: Pos) -> Result<(), String> {
+        use crate::db::log::ReadAfter;
+        let end = self.log.end_pos();
+        if pos == end {
+            return Ok(());
+        }
+        if pos.txid >= end.txid {
+            return Err(format!(
+                "replica is at {pos}, which is not in the history that ends at {end}"
+            ));
+        }
+        if pos.txid < self.log.base() {
+            return Err(format!(
+                "replica is at {pos}, the log begins at {}",
+                self.log.base()
+            ));
+        }
+        match self.log.read_after(pos.txid, 1) {
+            Ok(ReadAfter::Records(records)) => match records.first() {
+                Some(r) if r.meta.pre_apply_pos() == pos || r.meta.min_txid <= pos.txid => Ok(()),
+                _ => Err(format!("replica is at {pos}, which is not in this history")),
+            },
+            Ok(ReadAfter::CaughtUp) => Ok(()),
+            Ok(ReadAfter::NotAvailable { base }) => {
+                Err(format!("replica is at {pos}, the log begins at {base}"))
+            }
+            Err(e) => Err(format!("log cannot be read: {e}")),
+        }
+    }
+}

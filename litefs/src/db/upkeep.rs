@@ -1,0 +1,87 @@
+//! The periodic care of a database's log and memory.
+
+use std::sync::atomic::Ordering;
+
+use super::{Db, DbError, log};
+
+/// More bytes of LTX than these between two looks after the log are a burst.
+const BURST_BYTES: u64 = 8 << 20;
+/// Full segments that may wait for the end of a burst.
+const BURST_SEGMENTS: usize = 8;
+
+impl Db {
+    /// Makes the log durable, if it grew since it was.
+    ///
+    /// # Errors
+    /// Disk; the log then takes no more until [`repair_log`](Db::repair_log).
+    pub fn sync_log(&self) -> Result<(), DbError> {
+        self.log.sync().map(drop).map_err(self.log_error())
+    }
+
+    /// Makes a log usable again that could not be synced, once the disk allows. Returns whether it had to.
+    ///
+    /// If records are lost, the log begins anew where the database is: what it then lacks is in the database itself.
+    ///
+    /// # Errors
+    /// Disk; try again later.
+    pub fn repair_log(&self) -> Result<bool, DbError> {
+        if !self.log.is_broken() {
+            return Ok(false);
+        }
+        let mut inner = self.lock();
+        for finding in self.log.reopen().map_err(self.log_error())? {
+            tracing::warn!(db = %self.name, ?finding, "log was opened again");
+        }
+        let end = self.log.end_pos();
+        if inner.unconfirmed_pos().is_some_and(|pos| pos != end) {
+            inner.take_unconfirmed(); // the primary sends it again
+            self.note_hidden(&inner);
+        }
+        // A replica logs first; it comes again to what it has not applied.
+        let is_ahead = !self.is_writable() && end.txid > inner.pos.txid;
+        if end != inner.pos && !is_ahead {
+            // What the log gives up must be durable in the files.
+            self.files.sync_contents()?;
+            self.log
+                .restart(&self.meta_here(&inner), log::Older::Quarantine)
+                .map_err(self.log_error())?;
+            tracing::warn!(db = %self.name, pos = %inner.pos, "log lost records and is reset; replicas that are behind get a snapshot");
+        }
+        Ok(true)
+    }
+
+    /// Compacts the log, and with `retain` removes what its limits allow.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn maintain_log(&self, retain: bool) -> Result<(), DbError> {
+        let pinned = if retain {
+            self.pinned()
+        } else {
+            Some(ltx::Txid::ZERO)
+        };
+        let compact = |files: &[&[u8]]| ltx::compact(files);
+        let captured = self.captured_bytes();
+        let before = self.captured_at_upkeep.swap(captured, Ordering::Relaxed);
+        let is_burst = captured - before > BURST_BYTES;
+        self.log
+            .leave_segments(if is_burst { BURST_SEGMENTS } else { 0 });
+        // What goes from the log is in them alone.
+        let sync_files = || self.files.sync().map_err(std::io::Error::other);
+        let done = self
+            .log
+            .maintain(crate::base::clock::wall_ms(), &compact, pinned, &sync_files)
+            .map_err(self.log_error())?;
+        let reaped = &self.activity.reaped_count;
+        reaped.fetch_add(done.removed.into(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Gives back the memory that captures use, of a database that was not written for a while.
+    pub fn release_buffers(&self) {
+        if let Some(mut inner) = self.inner.try_lock() {
+            inner.frames = Vec::new();
+            inner.encoded = Vec::new();
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Grants writes: litefs leaves the files as SQLite would, and releases SQLite's locks.
+
+use std::path::Path;
+
+use crate::base::disk::crash_point;
+use crate::db::files::markers::Marker;
+use crate::db::{Db, DbError, Inner, Stamp, steps};
+
+type Step = fn(&Db) -> Result<(), DbError>;
+
+impl Db {
+    /// Makes durable what this node wrote to the files as a replica, without a sync, because the log had it. INV-ROLE-7: it is on disk
+    /// before this node counts as a primary. Programs sync only what they write, and after a power cut a primary's files are
+    /// believed where they are newer than the log. If they lack what the log has, and still do, a mark says so.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn prepare_for_writers(&self) -> Result<(), DbError> {
+        let is_marked = self.unconfirmed_pos().is_some();
+        let mut steps: Vec<Step> = vec![Db::settle_files];
+        if is_marked {
+            steps.push(|db| db.files.mark(Marker::Healing));
+        }
+        if let Err(error) = crate::base::parallel::try_each(&steps, |step| step(self)) {
+            tracing::error!(db = %self.name, error = crate::base::chain(&error), "the files are behind the log");
+            self.files.mark(Marker::Healing)?;
+        } else if self.unconfirmed_pos().is_some()
+            && !(is_marked && self.files.is_marked(Marker::Healing))
+        {
+            self.files.mark(Marker::Healing)?;
+        }
+        Ok(())
+    }
+
+    fn settle_files(&self) -> Result<(), DbError> {
+        self.check_for_foreign_writes()?;
+        if self.serves_readers() && self.reader_count() == 0 {
+            self.release_readers()?;
+        }
+        let mut inner = self.lock();
+        if self.is_writable() {
+            return Ok(());
+        }
+        if inner.unconfirmed_pos().is_none() {
+            // Nobody who was asked has more than this.
+            self.finish_difference(&mut inner)?;
+        }
+        self.finish_locked(&mut inner)?;
+        if inner.is_damaged() {
+            return Err(DbError::WrittenByProgram {
+                path: self.paths.main.clone(),
+            });
+        }
+        self.sync_for_writers(&mut inner)?;
+        match inner.unconfirmed_pos().is_none() && self.files.is_marked(Marker::Healing) {
+            true => self.files.end_healing(),
+            false => Ok(()),
+        }
+    }
+
+    /// Does the same ahead for a replica's database that is not written just now: a takeover waits for it.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn sync_idle(&self) -> Result<(), DbError> {
+        let unsynced = |inner: &Inner| {
+            let is_due = is_unsynced(inner);
+            let stamp = |path: &Path| path.metadata().ok().map(|m| Stamp::from(&m));
+            is_due.then(|| (inner.pos, stamp(&self.paths.main), stamp(&self.paths.wal)))
+        };
+        let Some(before) = self.inner.try_lock().and_then(|inner| unsynced(&inner)) else {
+            return Ok(());
+        };
+        // Without the lock: databases become idle when their primary dies, and a takeover follows.
+        self.files.sync()?;
+        let mut inner = self.lock();
+        if unsynced(&inner) == Some(before) {
+            inner.read_only().synced = Some(inner.pos);
+        }
+        Ok(())
+    }
+
+    fn sync_for_writers(&self, inner: &mut Inner) -> Result<(), DbError> {
+        if is_unsynced(inner) {
+            self.files.sync()?;
+            inner.read_only().synced = Some(inner.pos);
+        }
+        Ok(())
+    }
+
+    /// Gives the right to write to the programs that have the database open.
+    ///
+    /// # Errors
+    /// `Corrupt` if the database is half written: it must be fetched again first. Disk.
+    pub fn grant_writes(&self) -> Result<(), DbError> {
+        self.settle_files()?;
+        if !self.is_writable() {
+            self.put_journal_aside()?;
+        }
+        let mut inner = self.lock();
+        if self.is_writable() {
+            return Ok(());
+        }
+        let was_hidden = inner.unconfirmed_pos().is_some();
+        if was_hidden {
+            // Also where a full disk kept it from the files until now.
+            self.show_hidden(&mut inner)?;
+        }
+        self.check_is_finished(&inner)?;
+        if was_hidden {
+            self.files.sync()?;
+            inner.read_only().synced = Some(inner.pos);
+            self.files.unmark(Marker::Healing)?;
+        }
+        self.sync_for_writers(&mut inner)?;
+        self.files.sync_and_unmark(Marker::Installing)?;
+        crash_point(steps::role::PROMOTE);
+        self.end_giving_way()?;
+        if let Some(wal) = inner.replica_wal() {
+            wal.write_header(&self.paths)?;
+        }
+        self.files.sync_and_unmark(Marker::Lent)?;
+        let locks = self.become_writable(&mut inner);
+        drop(inner);
+        drop(locks);
+        Ok(())
+    }
+}
+
+/// Returns whether litefs has written pages since it last synced the files.
+fn is_unsynced(inner: &Inner) -> bool {
+    let read_only = inner.as_read_only().filter(|_| inner.page_count > 0);
+    read_only.is_some_and(|read_only| read_only.synced != Some(inner.pos))
+}
