@@ -121,6 +121,7 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct Inodes {
     tables: RwLock<Tables>,
+    pub(crate) gates: Arc<crate::gate::Gates>,
 }
 
 #[derive(Debug)]
@@ -148,6 +149,7 @@ impl Inodes {
         tables.put(ROOT, Path::new(""), Some(root));
         Inodes {
             tables: RwLock::new(tables),
+            gates: Arc::default(),
         }
     }
 

@@ -21,6 +21,7 @@
 
 mod attr;
 mod bare_dir;
+mod gate;
 mod guard;
 mod inode;
 mod lock_table;
@@ -32,6 +33,7 @@ mod volume;
 
 pub use bare_dir::BareDir;
 pub use fuser::Errno;
+pub use gate::Gate;
 pub use guard::{Guard, abort_connection};
 pub use mirror::KEEP_FILE_ATTRIBUTES;
 pub use mount::{MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount};

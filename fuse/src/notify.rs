@@ -68,6 +68,19 @@ impl std::fmt::Debug for Invalidator {
 }
 
 impl Invalidator {
+    /// Puts a gate at the path `name`, to change `file` behind it. Returns `None` if the kernel does
+    /// not know the file.
+    #[must_use]
+    pub fn gate(&self, name: &Path, file: &Path) -> Option<crate::Gate> {
+        let (parent, name) = (self.find(name.parent()?)?, name.file_name()?);
+        let file = self.find(file)?;
+        let gate = self.inodes.gates.add(parent, name, file);
+        // This waits for lookups that are under way (`fuse_reverse_inval_entry` locks the parent).
+        self.send(|n| n.inval_entry(INodeNo(parent), name));
+        self.send(|n| n.inval_inode(INodeNo(file), -1, 0));
+        Some(gate)
+    }
+
     /// Forgets what a name stands for, or that it stands for nothing.
     pub fn name(&self, path: &Path) {
         let Some(name) = path.file_name() else { return };

@@ -68,7 +68,20 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     }
 
     fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let Some(gate) = self.shared.inodes.gates.at(parent.0, name) {
+            let name = name.to_owned();
+            return self.shared.do_waiting(move |s| {
+                gate.pass();
+                match s.lookup(parent, &name) {
+                    Ok((a, _)) => reply.entry(&NO_KEEP, &a, Generation(0)),
+                    Err(e) => reply.error(e),
+                }
+            });
+        }
         match self.shared.lookup(parent, name) {
+            Ok((a, _)) if self.shared.inodes.gates.is_changing(a.ino.0) => {
+                reply.entry(&NO_KEEP, &a, Generation(0))
+            }
             Ok((a, keep)) => {
                 reply.entry_with_ttls(&keep.min(keep_attributes(&a)), &keep, &a, Generation(0));
             }
@@ -90,6 +103,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok((attr, keep_attributes(&attr)))
         });
         match attr {
+            Ok((a, _)) if s.inodes.gates.is_changing(ino.0) => reply.attr(&NO_KEEP, &a),
             Ok((a, keep)) => reply.attr(&keep, &a),
             Err(e) => reply.error(e),
         }

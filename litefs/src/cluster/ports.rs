@@ -208,9 +208,7 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
 fn sink_error(db: &DbName, error: DbError) -> SinkError {
     match error {
         DbError::PosMismatch { have, want } => SinkError::PosMismatch { have, want },
-        _ if error.is_invalid() => {
-            SinkError::Invalid(format!("{db}: {}", chain(&error)))
-        }
+        _ if error.is_invalid() => SinkError::Invalid(format!("{db}: {}", chain(&error))),
         DbError::Io { what, path, source } => SinkError::Io {
             what: format!("{db}: {what} {}", path.display()),
             source,

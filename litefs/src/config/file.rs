@@ -53,6 +53,7 @@ pub(crate) struct Fuse {
     pub(crate) debug: Option<Flag>,
     pub(crate) list_virtual: Option<Flag>,
     pub(crate) passthrough: Option<String>,
+    pub(crate) replica_wal: Option<String>,
     pub(crate) threads: Option<u16>,
 }
 

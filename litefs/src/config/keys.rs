@@ -51,6 +51,7 @@ pub const KEYS: &[Key] = &[
     key("fuse.list-virtual", Full),
     key("fuse.debug", Full),
     key("fuse.passthrough", Ours),
+    key("fuse.replica-wal", Full),
     key("fuse.threads", Ours),
     key("http.addr", Full),
     key("http.snapshot-timeout", Ignored),

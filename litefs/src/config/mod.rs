@@ -19,6 +19,7 @@ mod file;
 mod keys;
 mod path_pattern;
 mod proxy;
+mod replica_wal;
 mod resolved;
 mod scalar;
 mod security;
@@ -37,6 +38,7 @@ pub use error::ConfigError;
 pub use keys::{KEYS, Key, Support};
 pub use path_pattern::PathPattern;
 pub use proxy::{Proxy, ProxyTarget, Redirect};
+pub use replica_wal::WalPolicy;
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,
 };

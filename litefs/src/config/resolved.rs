@@ -100,6 +100,8 @@ pub struct Fuse {
     pub debug: bool,
     /// Whether listings of directories show `.primary`, `.lag` and `NAME-pos`.
     pub list_virtual: bool,
+    /// When a replica serves a database in a rollback mode through a WAL.
+    pub replica_wal: super::WalPolicy,
     /// Whether the kernel may serve files without us.
     pub passthrough: Passthrough,
     /// Threads that serve requests.
@@ -319,6 +321,7 @@ impl Fuse {
         Ok(Self {
             dir: directory("fuse.dir", file.dir, DEFAULT_FUSE_DIR)?,
             allow_other: flag(file.allow_other, false),
+            replica_wal: super::WalPolicy::parse(file.replica_wal.as_deref())?,
             list_virtual: flag(file.list_virtual, false),
             debug: flag(file.debug, false) || overrides.fuse_debug,
             passthrough,

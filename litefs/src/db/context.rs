@@ -97,6 +97,8 @@ pub struct NodeRole {
 /// The FUSE mount, as the databases use it.
 #[derive(Default)]
 pub struct MountState {
+    /// When a read-only database in a rollback mode gets a WAL.
+    pub replica_wal: crate::config::WalPolicy,
     /// The kernel serves files straight from the backing directory.
     pub passthrough: AtomicBool,
     /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.

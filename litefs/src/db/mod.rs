@@ -99,6 +99,11 @@ pub struct Db {
     // What programs have open. Requests of the mount change it without `inner`.
     handles: Mutex<Handles>,
     index_users: AtomicU32,
+    wal_users: AtomicU32,
+    /// Changes under `inner`, and outlasts a change of the state.
+    old_file: Mutex<Option<replica::old_file::OldFile>>,
+    /// A program without POSIX locks has written the database while it was read-only.
+    has_lockless_writer: AtomicBool,
     /// Never held while the mount is used.
     mounted_index: Mutex<MountedIndex>,
     /// Before `published`. Never held together with `inner`.
@@ -189,6 +194,9 @@ impl Db {
             durable: Mutex::new(Pos::ZERO),
             handles: Mutex::default(),
             index_users: AtomicU32::new(0),
+            wal_users: AtomicU32::new(0),
+            old_file: Mutex::default(),
+            has_lockless_writer: AtomicBool::new(false),
             mounted_index: Mutex::default(),
             journal_writers: Mutex::default(),
             removed: Mutex::default(),

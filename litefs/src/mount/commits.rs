@@ -77,10 +77,12 @@ impl LiteVolume {
 
     /// Captures the transaction of a journal that is about to end, and waits until the commit may be acknowledged.
     pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {
-        let before = db.pos();
+        let (before, is_borrowed) = (db.pos(), db.is_borrowed());
         db.capture_journal()
             .map_err(|e| refuse(db, "capture journal", &e))?;
         match db.pos() == before && db.forwarded_commit().is_none() {
+            // A cut-off drops the commit that was to be forwarded.
+            true if is_borrowed && !db.is_writable() => Err(Errno::EIO),
             true => Ok(()),
             false => self.wait_for_others(db, before),
         }

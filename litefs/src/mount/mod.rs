@@ -143,6 +143,68 @@ impl LiteVolume {
         }
     }
 
+    fn open_in_role(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        self.refuse_broken(request.path)?;
+        let own = self.is_own(request.caller);
+        if self.begins_database(request)
+            && let Some(answer) = self.open_unborn(request.path)?
+        {
+            return Ok(answer);
+        }
+        if self.is_primary_at(request.path) {
+            let mark = match Role::of(request.path) {
+                _ if own => MARK_OWN,
+                Role::Main
+                    if self
+                        .owner(request.path)
+                        .is_some_and(|db| db.is_closed_to_programs()) =>
+                {
+                    return Err(Errno::EIO);
+                }
+                Role::Journal(main) if request.writable => match self.owner(&main) {
+                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
+                    Some(_) => return Err(Errno::EACCES),
+                    None => MARK_PLAIN,
+                },
+                Role::Shm(main) => match self.store.at(&main) {
+                    Some(db) => {
+                        if !db.is_index_open() {
+                            // From now on frames tell what is new, which begins with what is there.
+                            report(&db, "compare what took its place", db.capture_replaced());
+                        }
+                        db.index_opened();
+                        if db.is_provisional() {
+                            // Whoever copied it here is done.
+                            self.watcher.look_at(&main);
+                        }
+                        MARK_INDEX
+                    }
+                    None => MARK_PLAIN,
+                },
+                _ => MARK_PLAIN,
+            };
+            return Ok(OpenAnswer {
+                serve: self.open_on_primary(request, own),
+                mark,
+            });
+        }
+        if own {
+            return Ok(OpenAnswer {
+                serve: self.serve_on_replica(request.path),
+                mark: MARK_OWN,
+            });
+        }
+        self.open_on_replica(request)
+    }
+
+    /// Returns the database whose WAL a program may write through a handle.
+    fn wal_user_of(&self, path: &Path, writable: bool, mark: u8) -> Option<Arc<Db>> {
+        match Role::of(path) {
+            Role::Wal(main) if writable && mark != MARK_OWN => self.owner(&main),
+            _ => None,
+        }
+    }
+
     fn open_on_primary(&self, request: &OpenRequest<'_>, own: bool) -> Serve {
         let changing = self.serve_in_any_role(request.path);
         if own {
@@ -284,6 +346,9 @@ impl LiteVolume {
                 Some(db) if self.may_be_read(&db, request)? => {
                     if request.writable && !self.node.keeps_writers() {
                         return Err(Errno::EROFS);
+                    }
+                    if !request.create {
+                        report(&db, "remove an unused WAL", db.remove_unused_wal());
                     }
                     db.open_for_readers()
                         .map_err(|e| refuse(&db, "open for readers", &e))?;
@@ -539,60 +604,17 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        self.refuse_broken(request.path)?;
-        let own = self.is_own(request.caller);
-        if self.begins_database(request)
-            && let Some(answer) = self.open_unborn(request.path)?
-        {
-            return Ok(answer);
+        let answer = self.open_in_role(request)?;
+        if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
+            db.wal_opened();
         }
-        if self.is_primary_at(request.path) {
-            let mark = match Role::of(request.path) {
-                _ if own => MARK_OWN,
-                Role::Main
-                    if self
-                        .owner(request.path)
-                        .is_some_and(|db| db.is_closed_to_programs()) =>
-                {
-                    return Err(Errno::EIO);
-                }
-                Role::Journal(main) if request.writable => match self.owner(&main) {
-                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
-                    Some(_) => return Err(Errno::EACCES),
-                    None => MARK_PLAIN,
-                },
-                Role::Shm(main) => match self.store.at(&main) {
-                    Some(db) => {
-                        if !db.is_index_open() {
-                            // From now on frames tell what is new, which begins with what is there.
-                            report(&db, "compare what took its place", db.capture_replaced());
-                        }
-                        db.index_opened();
-                        if db.is_provisional() {
-                            // Whoever copied it here is done.
-                            self.watcher.look_at(&main);
-                        }
-                        MARK_INDEX
-                    }
-                    None => MARK_PLAIN,
-                },
-                _ => MARK_PLAIN,
-            };
-            return Ok(OpenAnswer {
-                serve: self.open_on_primary(request, own),
-                mark,
-            });
-        }
-        if own {
-            return Ok(OpenAnswer {
-                serve: self.serve_on_replica(request.path),
-                mark: MARK_OWN,
-            });
-        }
-        self.open_on_replica(request)
+        Ok(answer)
     }
 
     fn released(&self, path: &Path, writable: bool, mark: u8) {
+        if let Some(db) = self.wal_user_of(path, writable, mark) {
+            db.wal_closed();
+        }
         if mark == MARK_READER {
             if let Some(db) = self.store.at(path) {
                 db.closed_by_reader();

@@ -702,6 +702,7 @@ fn make_context(
         },
         mount: MountState {
             passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
+            replica_wal: config.fuse.replica_wal,
             ..MountState::default()
         },
         node_id: match role.is_elected() {

@@ -77,6 +77,7 @@ pub(super) fn run(
         let persist_now = last_persist.elapsed() >= PERSIST;
         for db in store.all() {
             db.tell_of_removed_wal();
+            db.release_old_file();
             if let Err(error) = db.check_for_foreign_writes() {
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot compare a file that a program wrote");
             }

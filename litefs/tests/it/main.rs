@@ -41,6 +41,7 @@ mod recovery;
 mod removed;
 mod replica_files;
 mod roles;
+mod rollback_replica;
 mod scale;
 mod security;
 mod slow_disks;

@@ -2,7 +2,6 @@
 
 use crate::db::files::view::View;
 use crate::db::{Db, DbError, Inner, steps};
-use std::os::unix::fs::FileExt;
 
 impl Db {
     /// Copies what the WAL has into the file and removes WAL and wal-index; nobody has the database open.

@@ -141,9 +141,14 @@ impl DbFiles {
     }
 }
 
+/// Reads the header of a database file, if it has one.
+pub(in crate::db) fn read_header(main: &File) -> Option<DbHeader> {
+    let mut head = [0; DB_HEADER_LEN];
+    main.read_exact_at(&mut head, 0).ok()?;
+    DbHeader::parse(&head)
+}
+
 /// Returns whether the file itself says that it is in WAL mode.
 pub(in crate::db) fn is_wal_mode(main: &File) -> bool {
-    let mut head = [0; DB_HEADER_LEN];
-    read_full(main, &mut head, 0).is_ok_and(|n| n == head.len())
-        && DbHeader::parse(&head).is_some_and(|h| h.is_wal())
+    read_header(main).is_some_and(|header| header.is_wal())
 }

@@ -14,6 +14,7 @@
 //!   to the winner of an election.
 
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -234,17 +235,18 @@ impl Db {
         Ok(())
     }
 
-    /// Hides what is in doubt from readers, who go by a WAL that is ours now.
+    /// Hides what is in doubt from the readers of `wal`, or of the file.
     pub(in crate::db) fn hide_in_doubt(
         &self,
         inner: &mut Inner,
-        wal: &ReplicaWal,
+        wal: Option<&ReplicaWal>,
         doubtful: Option<Merged>,
     ) -> Result<Option<Hidden>, DbError> {
         let (Some(merged), Some(before)) = (doubtful, inner.in_doubt()) else {
             return Ok(None);
         };
-        let page_count = wal.page_count();
+        let page_count =
+            wal.map_or_else(|| self.pages_in_file(inner, true), ReplicaWal::page_count);
         let past_the_end = merged.page_count.saturating_add(1)..=page_count;
         let changed = merged.pages.keys().copied();
         let lock_pgno = merged.page_size.lock_pgno();
@@ -254,9 +256,21 @@ impl Db {
             .collect();
         let mut sums = inner.checksums.clone();
         sums.truncate(page_count);
-        wal.read_seen(&self.paths, &touched, |pgno, page| {
+        let mut note = |pgno, page: &[u8]| {
             sums.set(pgno, page_checksum(pgno, page));
-        })?;
+        };
+        if let Some(wal) = wal {
+            wal.read_seen(&self.paths, &touched, note)?;
+        } else {
+            let io = || DbError::io("read", &self.paths.main);
+            let main = File::open(&self.paths.main).map_err(io())?;
+            let mut page = vec![0; merged.page_size.len()];
+            for pgno in touched {
+                main.read_exact_at(&mut page, merged.page_size.offset(pgno))
+                    .map_err(io())?;
+                note(pgno, &page);
+            }
+        }
         let end = inner.pos;
         if sums.total() == end.post_apply_checksum {
             return Ok(None); // its program wrote it after all, which was let do so by a majority

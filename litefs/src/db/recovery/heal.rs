@@ -1,7 +1,5 @@
 //! Restores pages that the files of a database lost, from the log.
 
-use std::os::unix::fs::FileExt;
-
 use ltx::{Decoder, PageSize, Pgno};
 
 use crate::db::capture::full_scan::cursor_of;

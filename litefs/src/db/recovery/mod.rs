@@ -32,13 +32,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::log::{Finding, Log};
 use super::recovery::rollback::Rollback;
 use super::{Db, DbError, DbPaths, Inner, NodeContext, Trust, steps};
 use crate::base::DbName;
 use crate::db::files::DbFiles;
 use crate::db::files::markers::Marker;
 use crate::db::state::FileState;
-use log::{Finding, Log};
 use plan::{LogHealth, Role, Step};
 use saved_state::Restored;
 

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 
 use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
 
@@ -461,6 +460,9 @@ impl Db {
     }
 
     fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+        if pages.page_count() > 0 && self.write_for_file_readers(inner, pages)? {
+            return Ok(());
+        }
         if pages.page_count() > 0 && inner.has_readers() {
             return self.install_in_wal(inner, pages);
         }

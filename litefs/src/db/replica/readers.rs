@@ -1,9 +1,12 @@
 //! Serves the programs that have a read-only database open, from the first open to the last close.
 
 use std::fs::File;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::file_writer::ReplicaFile;
 use super::wal_writer::ReplicaWal;
+use crate::db::files::DbFiles;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
@@ -15,6 +18,8 @@ pub(in crate::db) enum Readers {
     None,
     /// Programs wait at an empty file for the first pages (INV-ROLE-4).
     EmptyFile(File),
+    /// Programs read the file of a database in a rollback mode.
+    File(Box<ReplicaFile>),
     /// Programs read through a WAL that litefs writes.
     Wal(Box<ReplicaWal>),
 }
@@ -39,11 +44,25 @@ pub(in crate::db) struct Handles {
 }
 
 impl Readers {
+    /// Serves the file. `locked` is that file, opened through the mount.
+    pub(in crate::db) fn of_file(files: &DbFiles, locked: File) -> Result<Readers, DbError> {
+        Ok(Readers::File(Box::new(ReplicaFile::new(files, locked)?)))
+    }
+
+    /// Returns whether the database file is as litefs left it (INV-FENCE-2).
+    pub(in crate::db) fn is_sealed(&self) -> bool {
+        match self {
+            Readers::None | Readers::EmptyFile(_) => true,
+            Readers::File(file) => file.is_sealed(),
+            Readers::Wal(wal) => wal.is_sealed(),
+        }
+    }
+
     pub(in crate::db) fn serving(&self) -> Serving {
         match self {
             Readers::None => Serving::Nothing,
             Readers::EmptyFile(_) => Serving::EmptyFile,
-            Readers::Wal(_) => Serving::Pages,
+            Readers::File(_) | Readers::Wal(_) => Serving::Pages,
         }
     }
 }
@@ -67,8 +86,10 @@ impl Db {
 
     /// Returns how many handles programs have on the database file, as the mount knows.
     pub fn handles_in_mount(&self) -> u32 {
-        let all = self.files.handle_count("");
-        all.saturating_sub(u32::from(self.serves_readers()))
+        // Our own handles may come or go meanwhile. Too high a result is harmless.
+        let own = || u32::from(self.serves_readers()) + u32::from(self.has_old_file_handle());
+        let (before, all) = (own(), self.files.handle_count(""));
+        all.saturating_sub(before.min(own()))
     }
 
     /// Returns how many handles programs have on the file of a read-only database.
@@ -106,8 +127,16 @@ impl Db {
             return Ok(());
         };
         self.open_to_overwrite(inner)?; // INV-FILE-1: litefs writes into it from now on
-        let wal = ReplicaWal::prepare(&self.files, page_size, inner.page_count)?;
-        self.set_readers(inner, Readers::Wal(Box::new(wal)));
+        let locked = self.files.open_for_locks()?;
+        let readers = if self.begins_without_wal() {
+            Readers::of_file(&self.files, locked)?
+        } else {
+            let wal =
+                ReplicaWal::prepare(&self.files, Arc::new(locked), page_size, inner.page_count)?;
+            wal.show(&self.paths)?;
+            Readers::Wal(Box::new(wal))
+        };
+        self.set_readers(inner, readers);
         Ok(())
     }
 
@@ -151,7 +180,10 @@ impl Db {
     }
 
     pub(in crate::db) fn release_readers_locked(&self, inner: &mut Inner) -> Result<bool, DbError> {
-        if self.is_writable() || self.handles_in_mount() > 0 {
+        let is_compared = inner
+            .as_read_only()
+            .is_some_and(|state| state.readers.is_sealed());
+        if !is_compared || self.handles_in_mount() > 0 {
             return Ok(false);
         }
         {
@@ -161,6 +193,8 @@ impl Db {
             }
             handles.serving = Serving::Nothing; // opens wait for `inner` from here on
         }
+        let old_file = self.old_file.lock().take();
+        drop(old_file);
         if let Some(wal) = inner.replica_wal() {
             let is_in_file = wal.checkpoint(&self.paths);
             if !matches!(is_in_file, Ok(true)) {
@@ -206,8 +240,9 @@ impl Db {
             .map_or(Ok(true), |wal| wal.checkpoint(&self.paths));
         let readers = (!self.is_writable()).then(|| std::mem::take(&mut inner.read_only().readers));
         let left_behind = std::mem::take(&mut self.handles.lock().left_behind);
+        let old_file = self.old_file.lock().take();
         match is_in_use {
-            true => std::mem::forget((readers, left_behind)),
+            true => std::mem::forget((readers, left_behind, old_file)),
             false => self.handles.lock().serving = Serving::Nothing,
         }
         copied.and(checked)

@@ -54,7 +54,7 @@ const WRITE_LEN: usize = 1 << 20;
 pub(in crate::db) struct ReplicaWal {
     node: Arc<NodeContext>,
     /// Opened through the mount, for its locks alone.
-    _main: File,
+    locked: Arc<File>,
     /// Backing file of the database.
     main_backing: File,
     /// The state in which litefs left that file.
@@ -77,16 +77,14 @@ pub(in crate::db) struct ReplicaWal {
 }
 
 impl ReplicaWal {
-    /// Takes over the serving of a database that nobody has open.
-    ///
-    /// Runs on a thread that the volume lets through (`NodeContext::own_threads`), never on a session thread.
+    /// Makes an empty WAL and its wal-index. SQLite ignores them until [`show`](Self::show).
     pub(in crate::db) fn prepare(
         files: &DbFiles,
+        main: Arc<File>,
         page_size: PageSize,
         page_count: u32,
     ) -> Result<ReplicaWal, DbError> {
         let (node, paths) = (&files.node, &*files.paths);
-        let main = files.open_for_locks()?;
         let shm = files.open_companion("-shm")?;
         files.open_companion("-wal")?;
         lock(&main, db::SHARED, false, "SHARED", &paths.main)?;
@@ -95,7 +93,7 @@ impl ReplicaWal {
         lock(&shm, shm_lock::CKPT, true, "CKPT", &paths.shm)?;
         node.in_mount(|| node.disk.set_len(steps::REPLICA_WAL_PREPARE, &shm, 0))
             .map_err(DbError::io("truncate", &paths.shm))?;
-        ReplicaWal::anew(files, main, shm, page_size, page_count)
+        ReplicaWal::build(files, main, shm, page_size, page_count)
     }
 
     /// Begins a WAL beside a file that has everything; `shm` is empty, and no program is in a transaction.
@@ -104,6 +102,20 @@ impl ReplicaWal {
     pub(in crate::db) fn anew(
         files: &DbFiles,
         main: File,
+        shm: File,
+        page_size: PageSize,
+        page_count: u32,
+    ) -> Result<ReplicaWal, DbError> {
+        let wal = ReplicaWal::build(files, Arc::new(main), shm, page_size, page_count)?;
+        wal.show(&files.paths)?;
+        wal.let_everybody_in()
+            .map_err(DbError::io("lock", &files.paths.main))?;
+        Ok(wal)
+    }
+
+    fn build(
+        files: &DbFiles,
+        main: Arc<File>,
         shm: File,
         page_size: PageSize,
         page_count: u32,
@@ -120,18 +132,14 @@ impl ReplicaWal {
             checkpoint_seq: 0,
             salts: WalSalts(rand::random(), rand::random()),
         };
-        // SQLite takes an empty WAL of a database in a rollback mode for none, and would read the file without a snapshot.
-        node.disk
-            .write_all_at(steps::REPLICA_WAL_PREPARE, &wal, &wal_header.encode(), 0)
-            .map_err(DbError::io("write", &paths.wal))?;
         let mut index = WalIndex::new(MappedShm::new(shm, node.clone()));
         crash_point(steps::REPLICA_WAL_BUILD);
         let header = index
             .build([], &WalIndexHeader::of_empty(&wal_header, page_count))
             .map_err(|e| DbError::io("build", &paths.shm)(io::Error::other(e)))?;
-        let replica_wal = ReplicaWal {
+        Ok(ReplicaWal {
             node: node.clone(),
-            _main: main,
+            locked: main,
             seal: Seal::of(&main_backing).map_err(DbError::io("read", &paths.main))?,
             main_backing,
             unsummed: 0,
@@ -143,19 +151,26 @@ impl ReplicaWal {
             buffer: Vec::new(),
             last_attempt: 0,
             held_off: None,
-        };
-        replica_wal
-            .tell_kernel(&replica_wal.wal, &with_suffix(&paths.relative, "-wal"))
-            .map_err(DbError::io("read", &paths.wal))?;
-        replica_wal
-            .let_everybody_in()
-            .map_err(DbError::io("lock", &paths.main))?;
-        Ok(replica_wal)
+        })
+    }
+
+    /// Writes the header of a new WAL. From then on SQLite uses it, whatever the journal mode.
+    pub(super) fn show(&self, paths: &DbPaths) -> Result<(), DbError> {
+        self.node
+            .disk
+            .write_all_at(
+                steps::REPLICA_WAL_PREPARE,
+                &self.wal,
+                &self.wal_header.encode(),
+                0,
+            )
+            .and_then(|()| self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal")))
+            .map_err(DbError::io("write", &paths.wal))
     }
 
     /// Gives back locks by which readers were kept out while there was no WAL for them.
-    fn let_everybody_in(&self) -> io::Result<()> {
-        let main = OfdLocks::new(self._main.as_fd());
+    pub(super) fn let_everybody_in(&self) -> io::Result<()> {
+        let main = OfdLocks::new(self.locked.as_fd());
         main.try_read(db::SHARED)?;
         main.unlock(db::PENDING)?;
         main.unlock(db::RESERVED)?;
@@ -388,7 +403,7 @@ impl ReplicaWal {
     }
 }
 
-fn open_backing(path: &Path) -> Result<File, DbError> {
+pub(super) fn open_backing(path: &Path) -> Result<File, DbError> {
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -397,7 +412,7 @@ fn open_backing(path: &Path) -> Result<File, DbError> {
 }
 
 /// Takes a lock that nobody can be holding for long.
-fn lock(
+pub(super) fn lock(
     file: &File,
     range: LockRange,
     exclusive: bool,

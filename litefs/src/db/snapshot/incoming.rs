@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -283,7 +282,7 @@ impl IncomingSnapshot {
         // Programs may have the empty file open that it is to be: then it comes into that one.
         if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
             self.install_difference(&mut inner, page_count, target)?;
-        } else if !(is_read && self.replace(&mut inner, page_count)) {
+        } else if !(is_read && self.replace_for_readers(&mut inner, page_count)?) {
             if is_other_size {
                 db.abandon_readers(&mut inner)?;
             }
@@ -344,6 +343,17 @@ impl IncomingSnapshot {
         })?;
         db.begin_giving_way(target)?;
         Ok(older)
+    }
+
+    /// Puts a database of another page size into the file that programs have open, if it can.
+    fn replace_for_readers(&self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
+        let pages = InFile {
+            file: &self.file,
+            page_size: self.page_size,
+            page_count,
+            sums: &self.sums,
+        };
+        Ok(self.db.write_for_file_readers(inner, &pages)? || self.replace(inner, page_count))
     }
 
     /// Gives those who read the database the copy, if they let us: no WAL leads from one page size to another. If not,

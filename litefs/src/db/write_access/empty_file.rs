@@ -120,6 +120,10 @@ impl Db {
         let file = self.open_to_overwrite(inner)?;
         write_file(&*self.node.disk, &file, pages).map_err(io())?;
         (self.node).invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
+        if self.begins_without_wal() {
+            self.set_readers(inner, Readers::of_file(&self.files, main)?);
+            return Ok(true);
+        }
         let shm = self.files.open_companion("-shm")?;
         self.files.open_companion("-wal")?;
         if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {

@@ -19,11 +19,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ltx::{Pgno, page_checksum};
-use sqlite_format::header::DB_HEADER_LEN;
+use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::base::files::read_full;
 use crate::db::files::markers::Marker;
 use crate::db::replica::readers::Readers;
+use crate::db::replica::rollback_mode::Cause;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Db, DbError, Inner, Stamp};
 
@@ -68,6 +69,10 @@ pub(in crate::db) struct Seal {
 }
 
 impl Seal {
+    pub(in crate::db) fn header(&self) -> Option<DbHeader> {
+        DbHeader::parse(&self.header)
+    }
+
     pub(in crate::db) fn of(main: &File) -> io::Result<Seal> {
         let mut header = [0; DB_HEADER_LEN];
         read_full(main, &mut header, 0)?;
@@ -128,11 +133,12 @@ impl Db {
     /// Returns whether a program has written this replica's database file.
     #[must_use]
     pub fn was_written_by_program(&self) -> bool {
-        self.inner
-            .try_lock_for(LOCK_PATIENCE)
-            .is_none_or(|mut inner| {
-                inner.is_damaged() || inner.replica_wal().is_some_and(|wal| !wal.is_sealed())
-            })
+        self.inner.try_lock_for(LOCK_PATIENCE).is_none_or(|inner| {
+            inner.is_damaged()
+                || inner
+                    .as_read_only()
+                    .is_some_and(|state| !state.readers.is_sealed())
+        })
     }
 
     /// Compares all pages if a program has written this replica's database file. If pages differ,
@@ -142,9 +148,13 @@ impl Db {
     /// Disk.
     pub fn check_for_foreign_writes(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if inner.replica_wal().is_none_or(|wal| wal.is_sealed()) {
+        if inner
+            .as_read_only()
+            .is_none_or(|state| state.readers.is_sealed())
+        {
             return Ok(());
         }
+        self.switch_to_wal(&mut inner, Cause::ForeignWrite)?;
         let mut readers = std::mem::take(&mut inner.read_only().readers);
         let compared = match &mut readers {
             Readers::Wal(wal) => self.compare_unsealed(&mut inner, wal),
@@ -171,6 +181,7 @@ impl Db {
                 "a program without POSIX locks wrote this database on a replica: its changes are \
                  kept in a copy and undone here; run such a program on the primary only"
             );
+            self.has_lockless_writer.store(true, Ordering::Release);
             self.files.keep_copy_of_files()?;
         }
         if differs {

@@ -261,7 +261,14 @@ impl Db {
         if !seize(&main, db::RESERVED, until).map_err(io())? {
             return Ok(Try::Held(Busy::Lock("RESERVED")));
         }
-        if !keep_readers_out(&main).map_err(io())? {
+        // Readers may go on, unless the file is about to change or they have to find a new WAL.
+        let stays_as_it_is =
+            self.begins_without_wal() && !self.is_in_doubt() && !self.files.has_hot_journal()?;
+        let is_locked = match stays_as_it_is {
+            true => main.try_read(db::SHARED),
+            false => keep_readers_out(&main),
+        };
+        if !is_locked.map_err(io())? {
             give_back();
             return Ok(Try::Held(Busy::Lock("SHARED")));
         }
@@ -295,6 +302,9 @@ impl Db {
             drop(bar);
             give_back();
             return Ok(Try::Held(Busy::BeingReplaced));
+        }
+        if stays_as_it_is || self.begins_without_wal() {
+            return self.serve_file(opened, stays_as_it_is);
         }
         // The last program to close the database removes it, so each try opens it again.
         files.shm = Some(self.files.open_companion("-shm")?);
@@ -347,13 +357,47 @@ impl Db {
         Ok(Try::Fenced)
     }
 
+    /// Captures the rest of a database in a rollback mode, whose readers go on with the file.
+    /// litefs holds RESERVED, and EXCLUSIVE too unless there are `readers_inside`.
+    fn serve_file(
+        &self,
+        opened: &mut Option<Opened>,
+        readers_inside: bool,
+    ) -> Result<Try, DbError> {
+        let Some(Opened { main, .. }) = opened.take() else {
+            return Ok(Try::Held(Busy::NotReady));
+        };
+        let is_half_written = match readers_inside {
+            true => self.files.has_hot_journal()?,
+            false => self.roll_back_journal()? == Rollback::Left,
+        };
+        if is_half_written {
+            return Ok(Try::Held(Busy::Journal));
+        }
+        let mut inner = self.lock();
+        let doubtful = self.doubtful(&inner)?;
+        if doubtful.is_none() && !self.capture_all(&mut inner, false)? {
+            return Ok(Try::Held(Busy::BeingReplaced));
+        }
+        // The rollback may have emptied the file, or brought it back to WAL mode.
+        if inner.page_size.is_none() || !self.begins_without_wal() {
+            return Ok(Try::Held(Busy::NotReady));
+        }
+        self.node
+            .invalidate(|inv| inv.attributes(&self.paths.relative));
+        let readers = Readers::of_file(&self.files, main)?;
+        let hidden = self.hide_in_doubt(&mut inner, None, doubtful)?;
+        self.become_read_only(&mut inner, readers, hidden);
+        Ok(Try::Fenced)
+    }
+
     fn serve_through(
         &self,
         inner: &mut Inner,
         wal: ReplicaWal,
         doubtful: Option<Merged>,
     ) -> Result<(), DbError> {
-        let hidden = self.hide_in_doubt(inner, &wal, doubtful)?;
+        let hidden = self.hide_in_doubt(inner, Some(&wal), doubtful)?;
         self.become_read_only(inner, Readers::Wal(Box::new(wal)), hidden);
         Ok(())
     }
@@ -376,7 +420,7 @@ impl Db {
     }
 
     /// Returns how many pages readers find without what is in doubt.
-    fn pages_in_file(&self, inner: &Inner, is_in_doubt: bool) -> u32 {
+    pub(in crate::db) fn pages_in_file(&self, inner: &Inner, is_in_doubt: bool) -> u32 {
         let page_size = inner.page_size.map_or(1, |size| u64::from(size.get()));
         match std::fs::metadata(&self.paths.main) {
             Ok(m) if is_in_doubt => u32::try_from(m.len() / page_size).unwrap_or(u32::MAX),

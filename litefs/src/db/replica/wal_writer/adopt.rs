@@ -17,7 +17,6 @@ use crate::base::files::with_suffix;
 use crate::db::capture::wal::is_unsigned;
 use crate::db::files::DbFiles;
 use crate::db::files::view::has_page_sums;
-use crate::db::replica::pages::Pages;
 use crate::db::replica::shm::MappedShm;
 use crate::db::write_access::lockless::Seal;
 use crate::db::{DbError, DbPaths, steps};
@@ -68,7 +67,7 @@ impl ReplicaWal {
         let main_backing = open_backing(&paths.main)?;
         Ok(ReplicaWal {
             node: node.clone(),
-            _main: main,
+            locked: std::sync::Arc::new(main),
             seal: Seal::of(&main_backing).map_err(DbError::io("read", &paths.main))?,
             unsummed: match has_page_sums(&main_backing) {
                 true => header.mx_frame,

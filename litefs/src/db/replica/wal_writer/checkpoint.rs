@@ -12,7 +12,6 @@ use sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
 
 use super::{CHECKPOINT_FRAMES, ReplicaWal};
 use crate::base::disk::crash_point;
-use crate::db::replica::pages::Pages;
 use crate::db::write_access::lockless::Seal;
 use crate::db::{DbError, DbPaths, steps};
 

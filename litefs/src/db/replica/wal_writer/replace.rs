@@ -11,7 +11,6 @@ use sqlite_format::wal_index::WalIndexHeader;
 
 use super::ReplicaWal;
 use crate::base::files::with_suffix;
-use crate::db::replica::pages::Pages;
 use crate::db::{DbError, DbPaths, steps};
 
 impl ReplicaWal {

@@ -1,0 +1,216 @@
+//! Writes pages into the file of a database in a rollback mode, between two read transactions.
+//!
+//! litefs holds RESERVED, so no program writes. It holds SHARED too, so none gets EXCLUSIVE.
+//!
+//! Under an EXCLUSIVE lock of litefs, a reader without a busy timeout would fail. So readers wait at
+//! a gate instead. A transaction takes SHARED, then looks for a journal, and only then reads
+//! (`sqlite3PagerSharedLock` in pager.c). The gate is at the journal's name:
+//!
+//! ```text
+//! close the gate ─▶ does a program hold SHARED? ─no─▶ write the pages ─▶ open the gate
+//!                                └─yes─▶ open the gate, and try again
+//! ```
+//!
+//! INV-DB-8: the file changes only while no read transaction is past the gate, and its change
+//! counter only grows. Connections keep their cached pages while they find the same counter.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ltx::{PageSize, Pgno};
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+use sqlite_format::header::DbHeader;
+use sqlite_format::locks::{LockKind, OfdLocks, db};
+
+use super::apply::write_file;
+use super::pages::Pages;
+use super::wal_writer::{lock, open_backing};
+use crate::base::files::with_suffix;
+use crate::config::WalPolicy;
+use crate::db::files::DbFiles;
+use crate::db::write_access::lockless::Seal;
+use crate::db::{DbError, steps};
+
+/// How long new pages wait for a moment without readers.
+pub(in crate::db) const READERS_PATIENCE: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_micros(20);
+
+/// The file of a read-only database that programs read without a WAL.
+#[derive(Debug)]
+pub(in crate::db) struct ReplicaFile {
+    files: DbFiles,
+    /// Opened through the mount, for its locks.
+    pub(super) locked: Arc<File>,
+    pub(super) backing: File,
+    /// The state in which litefs left the file.
+    pub(super) seal: Seal,
+}
+
+/// The outcome of a write.
+#[derive(Debug)]
+pub(super) enum Written {
+    All,
+    /// Readers were in the way all the time.
+    Nothing,
+    /// The file has a part of the pages. Its programs are cut off.
+    Torn(DbError),
+}
+
+impl ReplicaFile {
+    /// Takes the locks on a file in the mount. It may hold stronger ones, which are released.
+    pub(in crate::db) fn new(files: &DbFiles, locked: File) -> Result<ReplicaFile, DbError> {
+        let path = &files.paths.main;
+        let backing = open_backing(path)?;
+        let seal = Seal::of(&backing).map_err(DbError::io("read", path))?;
+        lock(&locked, db::RESERVED, true, "RESERVED", path)?;
+        lock(&locked, db::SHARED, false, "SHARED", path)?;
+        OfdLocks::new(locked.as_fd())
+            .unlock(db::PENDING)
+            .map_err(DbError::io("lock", path))?;
+        Ok(ReplicaFile {
+            files: files.clone(),
+            locked: Arc::new(locked),
+            backing,
+            seal,
+        })
+    }
+
+    /// Returns whether the file is as litefs left it (INV-FENCE-2).
+    pub(super) fn is_sealed(&self) -> bool {
+        Seal::of(&self.backing).is_ok_and(|now| now == self.seal)
+    }
+
+    /// Returns whether open connections would notice that page 1 has this header now.
+    pub(super) fn is_noticed(&self, new: &DbHeader) -> bool {
+        self.seal.header().is_some_and(|old| {
+            new.change_counter
+                .wrapping_sub(old.change_counter)
+                .cast_signed()
+                > 0
+        })
+    }
+
+    /// Writes pages, among them page 1, as soon as no program is in a transaction.
+    ///
+    /// # Errors
+    /// Disk. Nothing is written then.
+    pub(super) fn write(&mut self, pages: &dyn Pages) -> Result<Written, DbError> {
+        let DbFiles { node, paths, .. } = &self.files;
+        let io = || DbError::io("write", &paths.main);
+        let mut seal = self.seal;
+        let written = self.between_transactions(READERS_PATIENCE, || {
+            if !self.is_sealed() {
+                return Ok(Written::Nothing);
+            }
+            let written = self.reserve_room(pages).map(|()| {
+                match write_file(&*node.disk, &self.backing, &FirstPageLast(pages)) {
+                    Ok(()) => Written::All,
+                    Err(error) => Written::Torn(io()(error)),
+                }
+            });
+            // After an error the old seal stays, and the file is compared.
+            seal = Seal::of(&self.backing).unwrap_or(seal);
+            node.invalidate(|inv| {
+                inv.data(&paths.relative, 0, 0);
+                if let Ok(Written::Torn(_)) = written
+                    && let Some(file) = inv.file(&paths.relative)
+                {
+                    file.cut_off(true);
+                    file.replaced();
+                }
+            });
+            written.map_err(io())
+        });
+        self.seal = seal;
+        written?.unwrap_or(Ok(Written::Nothing))
+    }
+
+    /// Makes a full disk show before the first page is overwritten.
+    fn reserve_room(&self, pages: &dyn Pages) -> io::Result<()> {
+        let len = self.backing.metadata()?.len();
+        let new_len = u64::from(pages.page_count()) * u64::from(pages.page_size().get());
+        if new_len <= len {
+            return Ok(());
+        }
+        self.files
+            .node
+            .disk
+            .change(steps::APPLY_FILE, &mut || match rustix::fs::fallocate(
+                &self.backing,
+                FallocateFlags::KEEP_SIZE,
+                len,
+                new_len - len,
+            ) {
+                Err(Errno::OPNOTSUPP) => Ok(()),
+                reserved => Ok(reserved?),
+            })
+    }
+
+    /// Runs `change` behind the closed gate. Returns `None` if readers leave no moment for it.
+    pub(super) fn between_transactions<T>(
+        &self,
+        patience: Duration,
+        mut change: impl FnMut() -> T,
+    ) -> Result<Option<T>, DbError> {
+        let DbFiles { node, paths, .. } = &self.files;
+        let invalidator = node.mount.invalidator.lock().clone();
+        let journal = with_suffix(&paths.relative, "-journal");
+        let Some(gate) = invalidator.and_then(|inv| inv.gate(&journal, &paths.relative)) else {
+            return Ok(None);
+        };
+        let locks = OfdLocks::new(self.locked.as_fd());
+        let began = Instant::now();
+        let mut wait = || loop {
+            // Before the try, so that a process that was stopped tries once more.
+            let waited = began.elapsed();
+            let done = gate.closed(|| {
+                self.is_unread()
+                    .map(|is_unread| is_unread.then(&mut change))
+            })?;
+            if done.is_some() || waited >= patience {
+                return io::Result::Ok(done);
+            }
+            if node.mount.replica_wal == WalPolicy::Avoid && waited > patience / 10 {
+                // As a writer does in SQLite: overlapping readers could go on for ever.
+                locks.try_write(db::PENDING)?;
+            }
+            std::thread::sleep(POLL);
+        };
+        let done = wait();
+        let unlocked = locks.unlock(db::PENDING);
+        unlocked.and(done).map_err(DbError::io("lock", &paths.main))
+    }
+
+    fn is_unread(&self) -> io::Result<bool> {
+        let reader = OfdLocks::new(self.locked.as_fd()).conflict(LockKind::Write, db::SHARED)?;
+        // `unix-dotfile` and some WebAssembly builds lock by creating this directory.
+        Ok(reader.is_none() && !with_suffix(&self.files.paths.main, ".lock").is_dir())
+    }
+}
+
+/// Writes the change counter last. A reader without locks then drops what it cached meanwhile.
+struct FirstPageLast<'a>(&'a dyn Pages);
+
+impl Pages for FirstPageLast<'_> {
+    fn page_size(&self) -> PageSize {
+        self.0.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.0.page_count()
+    }
+
+    fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
+        let mut pgnos = self.0.pgnos();
+        let first = pgnos.next();
+        Box::new(pgnos.chain(first))
+    }
+
+    fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()> {
+        self.0.read(pgno, to)
+    }
+}

@@ -1,0 +1,181 @@
+//! Chooses between the file and a WAL for the readers of a database in a rollback mode (adr/0002).
+//!
+//! ```text
+//! first open ─▶ file ─(a Cause)─▶ WAL ─(last close)─▶ not served
+//! ```
+//! A connection that has seen a WAL uses it until it closes, so there is no other way back.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ltx::Pgno;
+use sqlite_format::header::DbHeader;
+
+use super::file_writer::{READERS_PATIENCE, ReplicaFile, Written};
+use super::old_file::OldFile;
+use super::pages::Pages;
+use super::readers::Readers;
+use super::wal_writer::ReplicaWal;
+use crate::config::WalPolicy;
+use crate::db::files::inspect::read_header;
+use crate::db::{Busy, Db, DbError, Inner};
+
+/// Why readers of the file get a WAL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum Cause {
+    /// The primary switched the database to WAL mode.
+    WalMode,
+    /// Readers left no moment to write.
+    LongReader,
+    /// The change counter does not grow (INV-DB-8).
+    SameCounter,
+    /// A program wrote the file. SQLite without locks cannot open a database that has a WAL.
+    ForeignWrite,
+}
+
+impl Cause {
+    fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Cause::WalMode => return None,
+            Cause::LongReader => {
+                "readers held up replication; `fuse.replica-wal: avoid` waits for them"
+            }
+            Cause::SameCounter => {
+                "the database was replaced, or written with locking_mode=EXCLUSIVE"
+            }
+            Cause::ForeignWrite => "a program changed the file on this node",
+        })
+    }
+}
+
+impl Db {
+    /// Returns whether readers could do without a WAL, if the file had all pages.
+    fn allows_file_readers(&self) -> bool {
+        let header = || read_header(&File::open(&self.paths.main).ok()?);
+        // A writer of the file would hold SHARED while this node has to catch up for its loan.
+        !self.node.role.forwards_writes
+            && self.node.mount.replica_wal != WalPolicy::Always
+            && !self.has_lockless_writer.load(Ordering::Acquire)
+            && header().is_some_and(|header| !header.is_wal())
+    }
+
+    /// Returns whether readers begin with the file.
+    pub(in crate::db) fn begins_without_wal(&self) -> bool {
+        self.allows_file_readers() && !self.files.has_wal_bytes()
+    }
+
+    /// Writes pages for the readers of the file, if there are such. After `false` there are none, and
+    /// the pages are still to be written.
+    pub(in crate::db) fn write_for_file_readers(
+        &self,
+        inner: &mut Inner,
+        pages: &dyn Pages,
+    ) -> Result<bool, DbError> {
+        let Readers::File(file) = &mut inner.read_only().readers else {
+            return Ok(false);
+        };
+        let mut first_page = Vec::new();
+        match pages.pgnos().next() {
+            None => return Ok(true),
+            Some(Pgno::ONE) => pages
+                .read(Pgno::ONE, &mut first_page)
+                .map_err(DbError::io("read a page for", &self.paths.main))?,
+            Some(_) => {}
+        }
+        let cause = match DbHeader::parse(&first_page) {
+            Some(header) if header.is_wal() => Cause::WalMode,
+            Some(header) if file.is_noticed(&header) => match file.write(pages)? {
+                Written::All => return Ok(true),
+                Written::Nothing if !file.is_sealed() => Cause::ForeignWrite,
+                Written::Nothing if self.node.mount.replica_wal == WalPolicy::Avoid => {
+                    return Err(self.busy(Busy::Lock("SHARED")));
+                }
+                Written::Nothing => Cause::LongReader,
+                Written::Torn(error) => {
+                    tracing::error!(db = %self.name, "a write of pages failed half way: programs get I/O errors until they reopen the database");
+                    inner.trouble = Some(error.to_string());
+                    self.set_readers(inner, Readers::None);
+                    self.node.invalidate_name(&self.paths.relative);
+                    return Err(error);
+                }
+            },
+            _ => Cause::SameCounter,
+        };
+        if !self.release_readers_locked(inner)? {
+            self.switch_to_wal(inner, cause)?;
+        }
+        Ok(false)
+    }
+
+    /// Gives the readers of the file a WAL. Each connection finds it at its next transaction
+    /// (`pagerOpenWalIfPresent` in pager.c).
+    pub(in crate::db) fn switch_to_wal(
+        &self,
+        inner: &mut Inner,
+        cause: Cause,
+    ) -> Result<(), DbError> {
+        let page_count = inner.page_count;
+        let (Some(page_size), Readers::File(file)) = (inner.page_size, &inner.read_only().readers)
+        else {
+            return Ok(());
+        };
+        let mut wal = ReplicaWal::prepare(&self.files, file.locked.clone(), page_size, page_count)?;
+        wal.reseal(&self.paths, file.seal)?;
+        let old_file = self.show_wal(file, &wal, cause)?;
+        let unlocked = if old_file.is_none() {
+            wal.let_everybody_in()
+        } else {
+            Ok(())
+        };
+        *self.old_file.lock() = old_file;
+        self.set_readers(inner, Readers::Wal(Box::new(wal)));
+        if let Some(why) = cause.advice() {
+            tracing::warn!(
+                db = %self.name, why,
+                "programs read this database through a WAL until all have closed it; meanwhile \
+                 `PRAGMA journal_mode=DELETE` and SQLite without locks fail on this node"
+            );
+        }
+        unlocked.map_err(DbError::io("lock", &self.paths.main))
+    }
+
+    /// Makes a WAL visible. Returns the protection of transactions that began without it, if any.
+    fn show_wal(
+        &self,
+        file: &ReplicaFile,
+        wal: &ReplicaWal,
+        cause: Cause,
+    ) -> Result<Option<OldFile>, DbError> {
+        let patience = match cause {
+            Cause::LongReader => Duration::ZERO,
+            _ => READERS_PATIENCE,
+        };
+        if let Some(shown) = file.between_transactions(patience, || wal.show(&self.paths))? {
+            return shown.map(|()| None);
+        }
+        let old_file = OldFile::protect(&self.files, file)?;
+        wal.show(&self.paths).map(|()| Some(old_file))
+    }
+
+    /// Removes the WAL of a database in a rollback mode that no program has open. A program is about
+    /// to open it, and would keep the WAL in use.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn remove_unused_wal(&self) -> Result<(), DbError> {
+        if !self.files.has_wal_bytes() || self.reader_count() > 0 || !self.allows_file_readers() {
+            return Ok(());
+        }
+        self.release_old_file();
+        let mut inner = self.lock();
+        let Some(wal) = inner.replica_wal() else {
+            return Ok(());
+        };
+        if wal.checkpoint(&self.paths)? {
+            self.files.sync_contents()?; // the log lacks pages that came by a snapshot
+            self.release_readers_locked(&mut inner)?;
+        }
+        Ok(())
+    }
+}
