@@ -229,6 +229,12 @@ pub trait Volume: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a removal of this name succeeds without an effect. The next lookup finds the
+    /// same inode again, with its locks.
+    fn outlives_removal(&self, _path: &Path) -> bool {
+        false
+    }
+
     /// Returns whether a name that stands for nothing may become that of a virtual file.
     fn may_appear(&self, _path: &Path) -> bool {
         false

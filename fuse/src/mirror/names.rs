@@ -183,6 +183,9 @@ impl<V: Volume> Shared<V> {
         } else {
             Op::Rmdir { path }
         };
+        if self.volume.outlives_removal(path) {
+            return Ok(());
+        }
         self.with_before(&op, caller, || {
             let c = cstr(path)?;
             // SAFETY: `c` is NUL-terminated and lives through the call.

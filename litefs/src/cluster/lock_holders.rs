@@ -123,10 +123,10 @@ fn cut_off(db: &Db, data_dir: &DataDir) {
         )
     };
     let is_committed_by_kernel = db.is_committed_by_kernel();
-    let end_writes = |file: &File| survivors::fence(file, &db.paths().wal);
+    let end_writes = |file: &File| survivors::freeze(file, &db.paths().wal);
     let done = db.cut_off(end_writes, || match replace(true) {
         // Its commits come to us, and are refused.
-        Err(CutOffError::NotFenceable { .. }) if !is_committed_by_kernel => replace(false),
+        Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false),
         done => done,
     });
     match done {

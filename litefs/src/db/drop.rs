@@ -70,7 +70,7 @@ impl Db {
             tx_count: 1,
             pages: Vec::new(),
             cursor: None,
-            is_held: false,
+            is_forwarded: false,
         };
         self.commit_range(inner, &range)?;
         self.forget_replaced(inner)

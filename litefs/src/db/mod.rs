@@ -126,7 +126,7 @@ pub struct Db {
     /// When the database was opened, in milliseconds since 1970.
     opened_ms: i64,
     /// The commit that was unconfirmed then.
-    hidden_at_start: OnceLock<(Instant, Pos)>,
+    unconfirmed_at_start: OnceLock<(Instant, Pos)>,
 }
 
 impl std::fmt::Debug for Db {
@@ -163,7 +163,7 @@ pub struct Published {
     /// Bytes per page; 0 while there are none.
     pub page_size: u32,
     /// Where the database is with a commit that readers do not see yet.
-    pub hidden: Option<Pos>,
+    pub unconfirmed: Option<Pos>,
     /// The position whose pages a replica is writing. Readers may see them already.
     pub arriving: Option<Pos>,
 }
@@ -208,7 +208,7 @@ impl Db {
             captured_bytes: AtomicU64::new(0),
             captured_at_upkeep: AtomicU64::new(0),
             opened_ms: crate::base::clock::wall_ms(),
-            hidden_at_start: OnceLock::new(),
+            unconfirmed_at_start: OnceLock::new(),
         }
     }
 
@@ -314,8 +314,8 @@ impl Db {
             return None;
         }
         let end = self.log.end_pos();
-        let is_hidden = inner.unconfirmed_pos() == Some(end);
-        if is_hidden {
+        let is_unconfirmed = inner.unconfirmed_pos() == Some(end);
+        if is_unconfirmed {
             return Some(end); // INV-HIDE-3
         }
         (inner.pos.txid != end.txid || inner.pos == end).then_some(inner.pos)
@@ -332,7 +332,7 @@ impl Db {
             timestamp_ms,
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),
-            hidden: inner.unconfirmed_pos(),
+            unconfirmed: inner.unconfirmed_pos(),
             arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);

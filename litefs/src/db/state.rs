@@ -24,13 +24,13 @@ use ltx::{Checksum, PageSize, Pgno, Pos};
 use super::capture::stand_in::Since;
 use super::log::WalCursor;
 use super::page_checksums::PageChecksums;
-use super::quorum_commit::oversized::Ahead;
-use super::quorum_commit::pending::Unseen;
-use super::quorum_commit::unconfirmed::Hidden;
+use super::quorum_commit::oversized::OversizedUndo;
+use super::quorum_commit::pending::PendingCommit;
+use super::quorum_commit::unconfirmed::Unconfirmed;
 use super::replica::readers::Readers;
 use super::replica::wal_writer::ReplicaWal;
 use super::write_access::cut_off::CutOff;
-use super::write_access::loan::Held;
+use super::write_access::loan::ForwardedCommit;
 use super::{Db, DbError, Stamp};
 use crate::db::replica::readers::Serving;
 
@@ -72,9 +72,9 @@ pub(super) struct Writable {
     pub(super) wal: WalCapture,
     pub(super) last_commit: LastCommit,
     /// Undoes the last commit, if that is oversized and was written before other nodes had it.
-    pub(super) oversized: Option<Ahead>,
+    pub(super) oversized: Option<OversizedUndo>,
     /// A borrower's commit that waits for the primary's answer.
-    pub(super) forwarded: Option<Held>,
+    pub(super) forwarded: Option<ForwardedCommit>,
 }
 
 /// What exists only while litefs writes.
@@ -83,7 +83,7 @@ pub(super) struct ReadOnly {
     /// Change it with [`Db::set_readers`].
     pub(super) readers: Readers,
     /// A commit that is logged, and that readers do not see yet (INV-HIDE-1).
-    pub(super) unconfirmed: Option<Hidden>,
+    pub(super) unconfirmed: Option<Unconfirmed>,
     /// The position at which the files were last synced.
     pub(super) synced: Option<Pos>,
 }
@@ -109,7 +109,7 @@ pub(super) enum LastCommit {
     #[default]
     Visible,
     /// It was logged first, and its program has yet to show it in the wal-index (INV-HELD-2).
-    Pending(Unseen),
+    Pending(PendingCommit),
     /// Its program rolled it back to `before`, but other nodes may have it (INV-HELD-1).
     InDoubt { before: Pos },
 }
@@ -163,7 +163,7 @@ impl Db {
         &self,
         inner: &mut Inner,
         readers: Readers,
-        unconfirmed: Option<Hidden>,
+        unconfirmed: Option<Unconfirmed>,
     ) {
         let serving = readers.serving();
         inner.access = Access::ReadOnly(Box::new(ReadOnly {
@@ -287,7 +287,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn pending(&self) -> Option<Unseen> {
+    pub(super) fn pending(&self) -> Option<PendingCommit> {
         match self.as_writable()?.last_commit {
             LastCommit::Pending(pending) => Some(pending),
             _ => None,
@@ -311,7 +311,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn forwarded(&self) -> Option<&Held> {
+    pub(super) fn forwarded(&self) -> Option<&ForwardedCommit> {
         self.as_writable()?.forwarded.as_ref()
     }
 
@@ -334,7 +334,7 @@ impl Inner {
         Some(self.as_read_only()?.unconfirmed.as_ref()?.end)
     }
 
-    pub(super) fn take_unconfirmed(&mut self) -> Option<Hidden> {
+    pub(super) fn take_unconfirmed(&mut self) -> Option<Unconfirmed> {
         self.as_read_only()?;
         self.read_only().unconfirmed.take()
     }

@@ -35,7 +35,7 @@ impl Db {
         let end = self.log.end_pos();
         if inner.unconfirmed_pos().is_some_and(|pos| pos != end) {
             inner.take_unconfirmed(); // the primary sends it again
-            self.note_hidden(&inner);
+            self.publish_unconfirmed(&inner);
         }
         // A replica logs first; it comes again to what it has not applied.
         let is_ahead = !self.is_writable() && end.txid > inner.pos.txid;

@@ -13,7 +13,7 @@ use crate::db::capture::super_journal::is_super_journal;
 
 impl LiteVolume {
     /// Returns whether a path is that of a WAL whose commits the primary may have to take first.
-    pub(super) fn may_be_on_loan(&self, path: &Path) -> bool {
+    pub(super) fn may_be_borrowed(&self, path: &Path) -> bool {
         let Role::Wal(main) = Role::of(path) else {
             return false;
         };
@@ -132,7 +132,7 @@ impl LiteVolume {
     }
 
     /// Returns the database that an operation may have made a commit of.
-    pub(super) fn held_at(&self, op: &Op<'_>) -> Option<Arc<Db>> {
+    pub(super) fn committing_db(&self, op: &Op<'_>) -> Option<Arc<Db>> {
         let (Op::Write { path, .. } | Op::Truncate { path, .. } | Op::Unlink { path }) = op else {
             return None;
         };
@@ -175,10 +175,10 @@ impl LiteVolume {
     }
 
     /// A database that is on loan is written here by transactions, and in no other way.
-    pub(super) fn refuse_on_loan(&self, op: &Op<'_>) -> Result<(), Errno> {
-        let is_on_loan = |path: &Path| self.store.at(path).is_some_and(|db| db.is_borrowed());
+    pub(super) fn refuse_if_borrowed(&self, op: &Op<'_>) -> Result<(), Errno> {
+        let is_borrowed = |path: &Path| self.store.at(path).is_some_and(|db| db.is_borrowed());
         let is_refused = match op {
-            Op::Unlink { path } | Op::Truncate { path, size: 0 } => is_on_loan(path),
+            Op::Unlink { path } | Op::Truncate { path, size: 0 } => is_borrowed(path),
             Op::Rename { from, to, .. } => {
                 let mut all = self.store.below(from);
                 all.extend(self.store.below(to));

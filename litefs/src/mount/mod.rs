@@ -147,7 +147,7 @@ impl LiteVolume {
         self.refuse_broken(request.path)?;
         let own = self.is_own(request.caller);
         if self.begins_database(request)
-            && let Some(answer) = self.open_unborn(request.path)?
+            && let Some(answer) = self.open_empty(request.path)?
         {
             return Ok(answer);
         }
@@ -239,7 +239,7 @@ impl LiteVolume {
     /// How a file is opened stays for as long as it is open, whatever this node becomes meanwhile: what a replica would be
     /// served has to be served from the beginning.
     fn serve_in_any_role(&self, path: &Path) -> Serve {
-        if self.may_be_on_loan(path) {
+        if self.may_be_borrowed(path) {
             return Serve::Direct;
         }
         let (Role::Main | Role::Wal(_)) = Role::of(path) else {
@@ -308,7 +308,7 @@ impl LiteVolume {
     /// Where the kernel cannot serve a replica's database and WAL from their backing files, it is to keep nothing of
     /// them: they change under it, and it may drop the length that it is told while a request of its own is under way.
     fn serve_on_replica(&self, path: &Path) -> Serve {
-        if self.node.role.is_candidate || self.may_be_on_loan(path) {
+        if self.node.role.is_candidate || self.may_be_borrowed(path) {
             return self.serve_in_any_role(path);
         }
         let main = match Role::of(path) {
@@ -470,6 +470,14 @@ impl fuse::Volume for LiteVolume {
         }
     }
 
+    /// Start scripts remove what a killed program may have left. These two are litefs's own files.
+    fn outlives_removal(&self, path: &Path) -> bool {
+        let (Role::Wal(main) | Role::Shm(main)) = Role::of(path) else {
+            return false;
+        };
+        self.replica_at(&main).is_some_and(|db| db.serves_readers())
+    }
+
     fn is_virtual_name(&self, path: &Path) -> bool {
         path == Path::new(".primary")
             || path == Path::new(".lag")
@@ -583,7 +591,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn failed(&self, op: &Op<'_>) -> Option<Errno> {
-        let db = self.held_at(op)?;
+        let db = self.committing_db(op)?;
         let before = db.written()?;
         db.leave_in_doubt(before);
         tracing::error!(
@@ -663,7 +671,7 @@ impl fuse::Volume for LiteVolume {
             self.commit_super_journal(path)?;
         }
         if self.is_primary_for(op) {
-            self.refuse_on_loan(op)?;
+            self.refuse_if_borrowed(op)?;
             return self.before_on_primary(op, caller);
         }
         if self.is_own(caller) {
@@ -722,7 +730,7 @@ impl fuse::Volume for LiteVolume {
             let (node, to) = (self.node.clone(), to.to_path_buf());
             let _ = std::thread::Builder::new().spawn(move || node.invalidate_name(&to));
         }
-        if let Some(db) = self.held_at(op) {
+        if let Some(db) = self.committing_db(op) {
             db.was_written();
         }
         if self.is_primary_for(op) {

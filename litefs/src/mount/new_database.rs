@@ -33,7 +33,7 @@ impl LiteVolume {
 
     /// Lets SQLite open a file that it is to make a database of. There is a record of it from now on, so that whatever changes
     /// this node's role finds it.
-    pub(super) fn open_unborn(&self, path: &Path) -> Result<Option<OpenAnswer>, Errno> {
+    pub(super) fn open_empty(&self, path: &Path) -> Result<Option<OpenAnswer>, Errno> {
         let Some(name) = path.to_str().and_then(|name| name.parse().ok()) else {
             return Ok(None);
         };
@@ -41,7 +41,7 @@ impl LiteVolume {
             tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so it is not made");
             Errno::from_i32(error.errno())
         })?;
-        let opened = db.open_unborn().and_then(|()| {
+        let opened = db.open_empty().and_then(|()| {
             // A role that came meanwhile may have missed this one.
             match self.node.takes_writes() {
                 true => db.grant_writes(),

@@ -635,7 +635,7 @@ async fn cut_off_survivors(
                     programs: found,
                 }));
             }
-            Err(error @ survivors::CutOffError::NotFenceable { .. }) => {
+            Err(error @ survivors::CutOffError::CannotFreeze { .. }) => {
                 if waits.is_multiple_of(50) {
                     tracing::error!(
                         programs = list,

@@ -117,7 +117,7 @@ impl ProxyNode for Proxied {
             });
         };
         let mut at = db.published();
-        if let Some(hidden) = at.hidden.filter(|_| self.ports.node.is_primary()) {
+        if let Some(hidden) = at.unconfirmed.filter(|_| self.ports.node.is_primary()) {
             at.pos = hidden; // a client may have been told of it: who asks waits until it `is_seen`
         }
         // Where the log is ahead of what readers see, its last transaction joins what they see: that is of the same history.

@@ -375,7 +375,7 @@ fn parse_mountinfo(table: &str) -> impl Iterator<Item = MountInfo<'_>> {
 pub enum CutOffError {
     /// Files cannot be made immutable here, so the programs could go on writing.
     #[error("cannot make {path} immutable, which ends writes through open descriptors")]
-    NotFenceable {
+    CannotFreeze {
         /// The file.
         path: PathBuf,
         /// The cause.
@@ -418,10 +418,12 @@ pub fn cut_off(
     for main in mains {
         replace(&files.join(main), tmp, marker, may_write)?;
     }
-    for survivor in found
-        .iter()
-        .filter(|s| s.path.to_string_lossy().ends_with("-shm"))
-    {
+    for survivor in found.iter().filter(|s| {
+        s.path
+            .to_string_lossy()
+            .trim_end_matches(" (deleted)")
+            .ends_with("-shm")
+    }) {
         if let Err(error) = mapped_index::end(survivor) {
             tracing::warn!(
                 %survivor, %error,
@@ -491,7 +493,7 @@ fn replace_all(
         how.read(true).write(main_of(path) == *path);
         let file = how.open(path).map_err(CutOffError::io("open", path))?;
         if may_write {
-            fence(&file, path)?;
+            freeze(&file, path)?;
         }
         let stamp = stamp(&file).map_err(CutOffError::io("stat", path))?;
         olds.push(Old {
@@ -514,7 +516,7 @@ fn replace_all(
         )]
         let renamed = fs::rename(&copy, &old.path);
         if may_write {
-            fence(&old.file, &old.path)?;
+            freeze(&old.file, &old.path)?;
         }
         renamed.map_err(CutOffError::io("replace", &old.path))?;
         copies.insert(&old.path, made);
@@ -569,7 +571,7 @@ fn end_reads(old: &Old, copy: &File, may_write: bool) -> Result<(), CutOffError>
     }
     let ended = frozen::end_by_header(&old.file);
     if may_write {
-        fence(&old.file, &old.path)?;
+        freeze(&old.file, &old.path)?;
     }
     ended.map_err(io("write"))?;
     // Written in the moment in which it could be, as above.
@@ -583,22 +585,22 @@ fn end_reads(old: &Old, copy: &File, may_write: bool) -> Result<(), CutOffError>
 /// Ends writes to an inode, through descriptors that are open as well.
 ///
 /// # Errors
-/// `NotFenceable` where that cannot be done.
-pub fn fence(file: &File, path: &Path) -> Result<(), CutOffError> {
-    let not_fenceable = |source| CutOffError::NotFenceable {
+/// `CannotFreeze` where that cannot be done.
+pub fn freeze(file: &File, path: &Path) -> Result<(), CutOffError> {
+    let cannot_freeze = |source| CutOffError::CannotFreeze {
         path: path.to_owned(),
         source,
     };
     let kind = rustix::fs::fstatfs(file)
-        .map_err(|e| not_fenceable(e.into()))?
+        .map_err(|e| cannot_freeze(e.into()))?
         .f_type;
     if kind != EXT4_MAGIC {
         // Others look at the flag when a file is opened, not at each write.
-        return Err(not_fenceable(io::Error::other(
+        return Err(cannot_freeze(io::Error::other(
             "only ext4 looks at the flag at each write",
         )));
     }
-    set_immutable(file, true).map_err(not_fenceable)
+    set_immutable(file, true).map_err(cannot_freeze)
 }
 
 const EXT4_MAGIC: rustix::fs::FsWord = 0xef53;

@@ -8,7 +8,7 @@ use std::process::Command;
 use rusqlite::Connection;
 
 use crate::election::create;
-use crate::harness::{NOBODY, Node, assert_same, wait_for};
+use crate::harness::{Cluster, NOBODY, Node, Options, assert_same, wait_for};
 use crate::loans::{count, insert};
 
 const PATHS: [&str; 2] = ["", ", passthrough: \"off\""];
@@ -88,6 +88,37 @@ fn a_user_who_may_only_read_sees_each_commit_on_a_replica() {
                 format!("{}\n", count(&writer)).as_bytes(),
                 "{read:?}"
             );
+        }
+    }
+}
+
+#[test]
+fn removing_the_wal_on_a_replica_succeeds_and_changes_nothing() {
+    for keys in PATHS {
+        let dir = testkit::fixture!();
+        let options = Options {
+            fuse_keys: keys.into(),
+            ..Options::default()
+        };
+        let cluster = Cluster::start(dir.path(), 3, &options);
+        let writer = create(&cluster.nodes[cluster.primary()], "a.db", "wal");
+        let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];
+        cluster.assert_same("a.db");
+        let mut readers = Vec::new();
+        for rows in 1..=2 {
+            fs::remove_file(replica.path("a.db-wal")).unwrap();
+            fs::remove_file(replica.path("a.db-shm")).unwrap();
+            readers.push(replica.open("a.db"));
+            insert(&writer, "new").unwrap();
+            for reader in &readers {
+                wait_for("the row", || count(reader) == rows);
+                reader.busy_timeout(std::time::Duration::ZERO).unwrap();
+                let refused = insert(reader, "on a replica").unwrap_err();
+                assert_eq!(
+                    refused.sqlite_error_code(),
+                    Some(rusqlite::ErrorCode::DatabaseBusy)
+                );
+            }
         }
     }
 }

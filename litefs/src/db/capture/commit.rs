@@ -7,7 +7,7 @@ use ltx::{Checksum, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, pag
 use crate::base::clock;
 use crate::base::disk::crash_point;
 use crate::db::log::{RecordMeta, WalCursor};
-use crate::db::write_access::loan::Held;
+use crate::db::write_access::loan::ForwardedCommit;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// Pages that some transactions left behind.
@@ -23,7 +23,7 @@ pub(in crate::db) struct Range<'a> {
     /// Where the WAL stands after them.
     pub(in crate::db) cursor: Option<WalCursor>,
     /// Whether the primary has to take them first, which is another node (`loan`).
-    pub(in crate::db) is_held: bool,
+    pub(in crate::db) is_forwarded: bool,
 }
 
 impl Db {
@@ -45,8 +45,8 @@ impl Db {
         // Also where it was dropped: a log has one page size.
         let logged = inner.page_size.or(self.log.end().map(|end| end.page_size));
         if logged.is_some_and(|size| size != range.page_size) && range.page_count > 0 {
-            if range.is_held {
-                return Err(self.not_on_loan("changes the page size"));
+            if range.is_forwarded {
+                return Err(self.not_forwardable("changes the page size"));
             }
             return self.restart_with_page_size(inner, range, &sums);
         }
@@ -65,8 +65,8 @@ impl Db {
         };
         let encoded = self.encode(std::mem::take(&mut inner.encoded), &meta, &range.pages)?;
         crash_point(steps::COMMIT_ENCODED);
-        if range.is_held {
-            inner.writable()?.forwarded = Some(Held::new(meta, encoded, sums));
+        if range.is_forwarded {
+            inner.writable()?.forwarded = Some(ForwardedCommit::new(meta, encoded, sums));
             return Ok(());
         }
         let appended = self.log.append(&meta, &encoded).map_err(self.log_error());
@@ -78,12 +78,12 @@ impl Db {
         }
         appended?;
         crash_point(steps::COMMIT_LOGGED);
-        self.take_over(inner, &meta, &sums);
+        self.advance_to_logged(inner, &meta, &sums);
         Ok(())
     }
 
     /// Moves the position, checksums, page count and cursor to what a range that is logged left behind.
-    pub(in crate::db) fn take_over(
+    pub(in crate::db) fn advance_to_logged(
         &self,
         inner: &mut Inner,
         meta: &RecordMeta,

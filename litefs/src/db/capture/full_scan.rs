@@ -103,7 +103,7 @@ impl Db {
         }
         let Some((view, seen)) = seen else {
             return match found {
-                Found::StandIn(what) => self.meet(&mut inner, what, stamp),
+                Found::StandIn(what) => self.handle_stand_in(&mut inner, what, stamp),
                 _ => {
                     self.forget_provisional(&mut inner)?;
                     inner.stamp = Some(stamp);
@@ -149,7 +149,7 @@ impl Db {
         let before = wal_stamp();
         let view = match self.find(inner, true)? {
             Found::Whole(view) => view,
-            Found::StandIn(what) => return self.meet(inner, what, stamp),
+            Found::StandIn(what) => return self.handle_stand_in(inner, what, stamp),
             Found::Nothing | Found::AsCaptured => return Ok(Scanned::Busy),
         };
         let is_in_use = self.is_index_open();
@@ -319,7 +319,7 @@ impl Db {
                     tx_count: 1,
                     pages,
                     cursor,
-                    is_held: false,
+                    is_forwarded: false,
                 };
                 self.commit_range(inner, &range)
             }

@@ -162,7 +162,7 @@ impl Db {
         }
         if let Some(sums) = too_large {
             if self.is_borrowed() {
-                return Err(self.not_on_loan("is too large"));
+                return Err(self.not_forwardable("is too large"));
             }
             self.restart_at(inner, sums, page_size, page_count, None)?;
         } else if !changed.is_empty() || page_count != inner.page_count {
@@ -176,7 +176,7 @@ impl Db {
                 tx_count: 1,
                 pages,
                 cursor: None,
-                is_held: self.is_borrowed(),
+                is_forwarded: self.is_borrowed(),
             };
             let counts_up = range.pages.first().is_some_and(|(p, _)| *p == Pgno::ONE);
             crash_point(steps::CAPTURE_JOURNAL);

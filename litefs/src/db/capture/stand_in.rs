@@ -121,7 +121,7 @@ impl Db {
 
     /// Learns what stands in for the database, whose file is `stamp`, and drops the database once
     /// it counts as replaced.
-    pub(in crate::db) fn meet(
+    pub(in crate::db) fn handle_stand_in(
         &self,
         inner: &mut Inner,
         what: StandIn,
@@ -196,7 +196,7 @@ impl Db {
             // A handoff takes the locks again and again, which keeps the watcher from doing this.
             let main = &self.paths.main;
             let file = main.metadata().map_err(DbError::io("look at", main))?;
-            self.meet(&mut inner, what, Stamp::from(&file))?;
+            self.handle_stand_in(&mut inner, what, Stamp::from(&file))?;
         }
         Ok(true)
     }
@@ -216,15 +216,15 @@ impl Db {
             return Ok(false);
         };
         self.files.move_files_aside()?;
-        self.have_nothing(&mut inner);
+        self.forget_pages(&mut inner);
         drop(inner);
         // An empty file stays, and no program may fill it (INV-ROLE-4).
-        let fenced = self.fence_unborn(Instant::now())?;
-        Ok(matches!(fenced, Some(Try::Fenced)))
+        let revoked = self.revoke_empty(Instant::now())?;
+        Ok(matches!(revoked, Some(Try::Revoked)))
     }
 
     /// Learns that nothing is here of the database that the log is about: the primary sends it.
-    pub(in crate::db) fn have_nothing(&self, inner: &mut Inner) {
+    pub(in crate::db) fn forget_pages(&self, inner: &mut Inner) {
         inner.take_unconfirmed();
         inner.stand_in = None;
         inner.page_count = 0;

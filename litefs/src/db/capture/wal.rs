@@ -200,7 +200,7 @@ impl Db {
         let last = match extent {
             Extent::Index(index)
                 if index.mx_frame < start.frame_no
-                    && inner.pending().map(|unseen| unseen.frame_no) == Some(start.frame_no) =>
+                    && inner.pending().map(|pending| pending.frame_no) == Some(start.frame_no) =>
             {
                 return Ok(Step::Done); // its program is about to publish it
             }
@@ -326,7 +326,7 @@ impl Db {
                     tx_count: u64::from(tx_count),
                     page_count: head.commit,
                     cursor,
-                    is_held: false,
+                    is_forwarded: false,
                 };
                 self.commit_pages(inner, page_size, &commit, pages)
                     .map(Some)
@@ -356,7 +356,7 @@ impl Db {
             if frames.len() >= MAX_RANGE_LEN {
                 inner.frames = Vec::new();
                 drop(frames);
-                return self.read_large(inner, wal, scan);
+                return self.read_oversized(inner, wal, scan);
             }
             let old = frames.len();
             let offset = frame_offset(page_size, start.frame_no + 1) + old as u64;
@@ -463,7 +463,7 @@ impl Db {
             tx_count: commit.tx_count,
             pages,
             cursor: Some(commit.cursor),
-            is_held: commit.is_held,
+            is_forwarded: commit.is_forwarded,
         };
         if known == 0 && !filler.is_empty() && !self.is_index_open() {
             self.mark_provisional(inner)?;
@@ -552,7 +552,7 @@ pub(in crate::db) struct Commit {
     pub(in crate::db) page_count: u32,
     pub(in crate::db) cursor: WalCursor,
     /// Whether the primary has to take it first, which is another node (`loan`).
-    pub(in crate::db) is_held: bool,
+    pub(in crate::db) is_forwarded: bool,
 }
 
 /// Walks frames, keeping the page number of each and the last commit.
@@ -624,7 +624,7 @@ impl<'a> Scan<'a> {
                         checksum2: head.checksum.1,
                         ..self.start
                     },
-                    is_held: false,
+                    is_forwarded: false,
                 });
             }
         }

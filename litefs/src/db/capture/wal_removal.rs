@@ -1,6 +1,6 @@
 //! Captures a WAL for the last time, before a program removes or empties it (INV-DB-2).
 
-use crate::db::diverged::{Losing, Reason};
+use crate::db::diverged::{Divergence, Reason};
 use crate::db::files::view::View;
 use crate::db::{Db, DbError, Inner, Stamp};
 use ltx::{Checksum, page_checksum};
@@ -27,7 +27,7 @@ impl Db {
     /// the database file has all commits before it (INV-HELD-2). Returns whether that is so.
     fn doubt_abandoned_commit(&self) -> Result<bool, DbError> {
         let mut inner = self.lock();
-        let Some(unseen) = inner.pending() else {
+        let Some(pending) = inner.pending() else {
             return Ok(false);
         };
         let Some(file) = View::open(&self.paths, false)? else {
@@ -36,9 +36,9 @@ impl Db {
         let sums = file
             .checksums()
             .map_err(DbError::io("read", &self.paths.main))?;
-        let is_abandoned = sums.total() == unseen.before.post_apply_checksum;
+        let is_abandoned = sums.total() == pending.before.post_apply_checksum;
         if is_abandoned {
-            self.doubt_unseen(&mut inner);
+            self.doubt_pending(&mut inner);
         }
         Ok(is_abandoned)
     }
@@ -79,7 +79,7 @@ impl Db {
         let fork = fork
             .map(|record| record.meta.pre_apply_pos())
             .find(|pos| pos.post_apply_checksum == of_file);
-        self.keep_lost(&Losing {
+        self.save_diverged(&Divergence {
             reason: Reason::Replaced,
             last: inner.pos,
             fork,

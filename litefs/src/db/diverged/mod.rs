@@ -306,11 +306,11 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
         after.map(|m| m.epoch).filter(|epoch| *epoch > 0)
     };
     // One tenure has one history.
-    let is_other_tenure = match (next_of(ours), next_of(theirs)) {
+    let is_other_epoch = match (next_of(ours), next_of(theirs)) {
         (Some(ours), Some(theirs)) => ours != theirs,
         _ => false,
     };
-    if differs || is_other_tenure {
+    if differs || is_other_epoch {
         Relation::Parted(Some(fork))
     } else {
         Relation::Unknown(Some(fork))
@@ -318,7 +318,7 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
 }
 
 /// What is to be kept, and why.
-pub(super) struct Losing {
+pub(super) struct Divergence {
     pub(super) reason: Reason,
     /// Where the branch ends.
     pub(super) last: Pos,
@@ -336,7 +336,7 @@ impl Db {
     }
 
     /// Says that what is here is kept, and that the files become what the log is going to say; until then they are nothing.
-    pub(super) fn begin_giving_way(&self, target: Pos) -> Result<(), DbError> {
+    pub(super) fn mark_diverged_saved(&self, target: Pos) -> Result<(), DbError> {
         let (mark, tmp) = (
             self.files.marker_path(Marker::DivergedSaved),
             self.paths.meta.join("giving-way.tmp"),
@@ -349,13 +349,13 @@ impl Db {
     }
 
     /// Returns whether the files may be the remains of a branch that is kept, and of what takes its place.
-    pub(super) fn is_giving_way(&self) -> bool {
+    pub(super) fn is_diverged_saved(&self) -> bool {
         fs::read_to_string(self.files.marker_path(Marker::DivergedSaved))
             .is_ok_and(|target| target == self.log.end_pos().to_string())
     }
 
     /// From now on what the files have is their own.
-    pub(super) fn end_giving_way(&self) -> Result<(), DbError> {
+    pub(super) fn unmark_diverged_saved(&self) -> Result<(), DbError> {
         if !self.files.is_marked(Marker::DivergedSaved) {
             return Ok(());
         }
@@ -363,13 +363,13 @@ impl Db {
         self.files.unmark(Marker::DivergedSaved)
     }
 
-    fn lost_dir(&self) -> PathBuf {
+    fn diverged_dir(&self) -> PathBuf {
         self.paths.meta.join(DIR)
     }
 
     /// Removes what an interrupted start or a full disk left of an entry in the making.
-    pub(super) fn clean_lost(&self) -> Result<(), DbError> {
-        let Ok(dirs) = fs::read_dir(self.lost_dir()) else {
+    pub(super) fn clean_diverged(&self) -> Result<(), DbError> {
+        let Ok(dirs) = fs::read_dir(self.diverged_dir()) else {
             return Ok(());
         };
         for dir in dirs.filter_map(Result::ok).map(|entry| entry.path()) {
@@ -384,19 +384,19 @@ impl Db {
     }
 
     /// Keeps the database and what the log has since the fork, durably (INV-LOST-1). Returns what may become of the log.
-    pub(super) fn keep_lost(&self, losing: &Losing) -> Result<Older, DbError> {
-        let dir = self.lost_dir();
-        let id = entry_id(self.name.as_str(), &losing.last.to_string());
+    pub(super) fn save_diverged(&self, divergence: &Divergence) -> Result<Older, DbError> {
+        let dir = self.diverged_dir();
+        let id = entry_id(self.name.as_str(), &divergence.last.to_string());
         let (path, tmp) = (dir.join(&id), dir.join(format!("{id}.{UNFINISHED}")));
         if let Ok(kept) = Entry::read(&path)
-            && is_as_whole(&kept, losing.fork)
+            && is_as_whole(&kept, divergence.fork)
         {
             // A start that died before the branch was let go, most likely; it is the same one.
             self.say_kept(&kept, &path);
             // What the entry has of the log may go.
             return Ok(older(kept.transactions.is_whole));
         }
-        let made = self.make_entry(losing, &id, &tmp);
+        let made = self.make_entry(divergence, &id, &tmp);
         let (entry, older) = match made {
             Ok(made) => made,
             Err(error) => {
@@ -443,7 +443,12 @@ impl Db {
         );
     }
 
-    fn make_entry(&self, losing: &Losing, id: &str, tmp: &Path) -> Result<(Entry, Older), DbError> {
+    fn make_entry(
+        &self,
+        divergence: &Divergence,
+        id: &str,
+        tmp: &Path,
+    ) -> Result<(Entry, Older), DbError> {
         let disk = &self.node.disk;
         disk.remove_tree(steps::DIR, tmp)
             .map_err(DbError::io("remove", tmp))?;
@@ -453,13 +458,13 @@ impl Db {
         disk.sync_dir(steps::DIR, &self.paths.meta)
             .map_err(DbError::io("sync", &self.paths.meta))?;
         // Pages that no log has are copied however many copies there are (INV-FILE-1).
-        let is_needed = losing.reason == Reason::NotInLog;
+        let is_needed = divergence.reason == Reason::NotInLog;
         let (copy, note) = self.copy_database(&tmp.join(DATABASE), is_needed)?;
-        let mut note = note.or_else(|| losing.note.map(str::to_owned));
+        let mut note = note.or_else(|| divergence.note.map(str::to_owned));
         if let Some(copy) = &copy
-            && copy.checksum != losing.last.post_apply_checksum.to_string()
+            && copy.checksum != divergence.last.post_apply_checksum.to_string()
         {
-            let last = losing.last;
+            let last = divergence.last;
             note = Some(format!(
                 "the copy has checksum {}, but the diverged history ended at {last}: it was half \
                  written, or its pages were damaged",
@@ -467,7 +472,7 @@ impl Db {
             ));
         }
         let path = tmp.join(TRANSACTIONS);
-        let after = losing.fork.map_or(Txid::ZERO, |fork| fork.txid);
+        let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
         let apart = write_apart(&self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
             .map_err(DbError::io("write", &path))?;
         let end = self.log.end();
@@ -477,28 +482,29 @@ impl Db {
             id: id.to_owned(),
             database: self.name.to_string(),
             when_ms: crate::base::clock::wall_ms(),
-            reason: match losing.reason {
+            reason: match divergence.reason {
                 // What was lost to a later tenure was lost to an election.
-                Reason::Replaced if losing.winner.is_some_and(|(of, _)| of > epoch) => {
+                Reason::Replaced if divergence.winner.is_some_and(|(of, _)| of > epoch) => {
                     Reason::LostElection
                 }
                 reason => reason,
             },
             node_id: format!("{:016X}", self.node.node_id),
             hostname: self.node.hostname.clone(),
-            last: losing.last.to_string(),
+            last: divergence.last.to_string(),
             epoch,
-            fork: losing.fork.map(|fork| fork.to_string()),
-            winner: losing.winner.map(|(epoch, pos)| Winner {
+            fork: divergence.fork.map(|fork| fork.to_string()),
+            winner: divergence.winner.map(|(epoch, pos)| Winner {
                 epoch,
                 pos: pos.to_string(),
             }),
-            lost_count: losing
+            lost_count: divergence
                 .fork
-                .filter(|_| losing.reason != Reason::NotInLog)
-                .map(|fork| losing.last.txid.0.saturating_sub(fork.txid.0)),
+                .filter(|_| divergence.reason != Reason::NotInLog)
+                .map(|fork| divergence.last.txid.0.saturating_sub(fork.txid.0)),
             transactions: Logged {
-                is_whole: apart.is_all_there_is && (losing.fork.is_none() || apart.is_from_there),
+                is_whole: apart.is_all_there_is
+                    && (divergence.fork.is_none() || apart.is_from_there),
                 ..Logged::from(apart)
             },
             copy,
@@ -521,7 +527,7 @@ impl Db {
             return Ok((None, None));
         };
         let bytes = u64::from(view.page_count) * u64::from(view.page_size.get());
-        let copies = copies_in(&self.lost_dir());
+        let copies = copies_in(&self.diverged_dir());
         let are_many = copies.len() >= KEPT_COPIES;
         if !is_needed && are_many && copies.iter().sum::<u64>() + bytes > KEPT_BYTES {
             let note = format!(

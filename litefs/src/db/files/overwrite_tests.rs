@@ -176,7 +176,7 @@ fn a_page_copy_that_a_start_puts_in_place_keeps_the_file_that_it_replaces() {
     let mut fixture = Fixture::new();
     let db = fixture.db();
     fs::write(db.files.copy_path(), page(2)).unwrap();
-    db.begin_replacing(db.pos(), None).unwrap();
+    db.mark_installing(db.pos(), None).unwrap();
     drop(db);
     fixture.replace();
     fixture.open(Trust::PageCache, false);

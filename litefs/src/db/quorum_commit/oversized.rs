@@ -32,7 +32,7 @@ const SALTS_OFFSET: u64 = 8;
 
 /// A commit that is in the WAL before others have it, and what was before it.
 #[derive(Debug)]
-pub(in crate::db) struct Ahead {
+pub(in crate::db) struct OversizedUndo {
     /// Where the database is with it.
     pub(in crate::db) end: Pos,
     /// At which byte of the WAL its commit frame is, and which salts that has.
@@ -71,7 +71,7 @@ impl Frames<'_> {
 
 impl Db {
     /// Captures a transaction that is too large to be held in memory.
-    pub(in crate::db) fn read_large(
+    pub(in crate::db) fn read_oversized(
         &self,
         inner: &mut Inner,
         wal: &File,
@@ -79,15 +79,15 @@ impl Db {
     ) -> Result<Step, DbError> {
         let coming = (0, &[][..]);
         let frames = Frames { wal, coming };
-        self.scan_large(&frames, &mut scan, None)?;
+        self.scan_oversized(&frames, &mut scan, None)?;
         match scan.commit {
-            Some(commit) => self.commit_large(inner, &frames, &scan, &commit),
+            Some(commit) => self.commit_oversized(inner, &frames, &scan, &commit),
             None => Ok(Step::Done), // under way, or rolled back
         }
     }
 
     /// Walks on piece by piece, up to the first commit or to a certain frame.
-    fn scan_large(
+    fn scan_oversized(
         &self,
         frames: &Frames<'_>,
         scan: &mut Scan<'_>,
@@ -115,7 +115,7 @@ impl Db {
     }
 
     /// Of each page the last frame is looked up; if the pages are too many for a range as well, the log begins anew at the state after them.
-    fn commit_large(
+    fn commit_oversized(
         &self,
         inner: &mut Inner,
         frames: &Frames<'_>,
@@ -173,7 +173,7 @@ impl Db {
     }
 
     /// As [`hold_commit`](Db::hold_commit), of one that ends with frame `last`, which is completed by `data` at a byte of the WAL.
-    pub(in crate::db) fn hold_large(
+    pub(in crate::db) fn hold_oversized(
         &self,
         inner: &mut Inner,
         wal: &File,
@@ -182,14 +182,14 @@ impl Db {
         (offset, data): (u64, &[u8]),
     ) -> Result<Option<Pos>, DbError> {
         if self.is_borrowed() {
-            return Err(self.not_on_loan("is too large"));
+            return Err(self.not_forwardable("is too large"));
         }
         if !self.node.is_primary() {
             return Err(DbError::WritesRevoked);
         }
         let coming = (offset, data);
         let frames = Frames { wal, coming };
-        self.scan_large(&frames, &mut scan, Some(last))?;
+        self.scan_oversized(&frames, &mut scan, Some(last))?;
         let Some(commit) = scan.commit.filter(|c| c.cursor.frame_no == last) else {
             return Ok(None); // the checksums are written anew after this
         };
@@ -200,7 +200,7 @@ impl Db {
             });
         }
         let page_size = scan.header.page_size;
-        let ahead = Ahead {
+        let undo = OversizedUndo {
             end: inner.pos,
             commit_frame: frame_offset(page_size, last),
             salts: [commit.cursor.salt1, commit.cursor.salt2],
@@ -213,11 +213,11 @@ impl Db {
         let before = inner.pos;
         // The log is about to let go of what was acknowledged before, which the files may have without a sync.
         self.files.sync()?;
-        self.commit_large(inner, &frames, &scan, &commit)?;
+        self.commit_oversized(inner, &frames, &scan, &commit)?;
         crash_point(steps::role::LARGE_LOGGED);
         self.expect_to_be_shown(inner, commit.cursor, before);
         let end = inner.pos;
-        inner.writable()?.oversized = Some(Ahead { end, ..ahead });
+        inner.writable()?.oversized = Some(OversizedUndo { end, ..undo });
         // No log has it, by which it would be there after a power cut.
         let written = (OpenOptions::new().write(true).open(&self.paths.wal))
             .and_then(|wal| {
@@ -228,7 +228,7 @@ impl Db {
             .map_err(DbError::io("write", &self.paths.wal))
             .and_then(|()| self.files.sync());
         if let Err(error) = written {
-            self.doubt_unseen(inner);
+            self.doubt_pending(inner);
             return Err(error);
         }
         crash_point(steps::role::LARGE_WRITTEN);
@@ -238,11 +238,11 @@ impl Db {
     /// Takes the last commit, which is in doubt, out of the WAL if it was there before others had it: its program rolls it back, or is gone.
     /// If the log does not have it either, the database is what it was, which is a transaction of its own.
     pub(in crate::db) fn take_back(&self, inner: &mut Inner) {
-        let ahead = inner.writable().ok().and_then(|w| w.oversized.take());
-        let Some(ahead) = ahead.filter(|ahead| ahead.end == inner.pos) else {
+        let undo = inner.writable().ok().and_then(|w| w.oversized.take());
+        let Some(undo) = undo.filter(|undo| undo.end == inner.pos) else {
             return;
         };
-        match self.invalidate_frame(&ahead) {
+        match self.invalidate_frame(&undo) {
             Ok(true) => {}
             Ok(false) => {
                 // Another program has found it, and put it into the file.
@@ -254,17 +254,17 @@ impl Db {
                 "a refused commit stays in the WAL: it may reappear after a crash"
             ),
         }
-        if self.log.base() <= ahead.before.txid {
+        if self.log.base() <= undo.before.txid {
             return;
         }
         crash_point(steps::role::LARGE_TAKEN_BACK);
-        let Ahead {
+        let OversizedUndo {
             checksums,
             page_size,
             page_count,
             cursor,
             ..
-        } = ahead;
+        } = undo;
         if let Err(error) = self.restart_at(inner, checksums, page_size, page_count, cursor) {
             tracing::error!(db = %self.name, error = crate::base::chain(&error), "cannot undo a refused commit: all pages will be compared");
             inner.trouble = Some("a commit was taken back".into());
@@ -272,16 +272,16 @@ impl Db {
     }
 
     /// Makes a commit frame one of another WAL, if it is there. The file keeps its length, which programs may have asked for.
-    fn invalidate_frame(&self, ahead: &Ahead) -> std::io::Result<bool> {
-        let at = ahead.commit_frame + SALTS_OFFSET;
+    fn invalidate_frame(&self, undo: &OversizedUndo) -> std::io::Result<bool> {
+        let at = undo.commit_frame + SALTS_OFFSET;
         let mut how = OpenOptions::new();
         let wal = how.read(true).write(true).open(&self.paths.wal)?;
         let (mut head, mut salts) = ([0; WAL_HEADER_LEN], [0; 8]);
         wal.read_exact_at(&mut head, 0)?;
         wal.read_exact_at(&mut salts, at)?;
-        let wanted = ahead.salts.map(u32::to_be_bytes).concat();
+        let wanted = undo.salts.map(u32::to_be_bytes).concat();
         let of_wal = WalHeader::decode(&head).map(|header| [header.salts.0, header.salts.1]);
-        if salts[..] != wanted[..] || of_wal.ok() != Some(ahead.salts) {
+        if salts[..] != wanted[..] || of_wal.ok() != Some(undo.salts) {
             return Ok(false);
         }
         self.node.disk.write_all_at(

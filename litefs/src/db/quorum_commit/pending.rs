@@ -11,7 +11,7 @@
 //! has to be rewritten.
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
-//! [`Db::revoke_writes`] makes it an unconfirmed commit (`hidden`), and the cluster decides about it.
+//! [`Db::revoke_writes`] makes it an unconfirmed commit (`unconfirmed`), and the cluster decides about it.
 //! A node that ends before that keeps the commit at its next start.
 //!
 //! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
@@ -54,7 +54,7 @@ pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
     file.metadata().map(id).ok() == path.metadata().map(id).ok()
 }
 
-impl Unseen {
+impl PendingCommit {
     /// Returns whether a wal-index shows this commit.
     pub(in crate::db) fn is_shown_by(&self, index: &WalIndexHeader) -> bool {
         // SQLite resets a WAL once all of it was shown, and then counts up in the first salt.
@@ -83,8 +83,8 @@ impl Db {
         if !self.is_writable() {
             return Err(DbError::WritesRevoked);
         }
-        if self.is_in_place_of_unseen(&inner, wal, offset, data)? && !is_gone() {
-            self.doubt_unseen(&mut inner);
+        if self.overwrites_pending(&inner, wal, offset, data)? && !is_gone() {
+            self.doubt_pending(&mut inner);
             tracing::warn!(
                 db = %self.name,
                 "a program ended while its commit waited for others: the commit is in doubt, and the next transaction gets an I/O error"
@@ -123,7 +123,7 @@ impl Db {
         let mut scan = Scan::new(&frame.header, start, None);
         scan.ends_unsigned = frame.is_unsigned;
         if len > MAX_RANGE_LEN {
-            return self.hold_large(&mut inner, wal, scan, frame.no, (offset, data));
+            return self.hold_oversized(&mut inner, wal, scan, frame.no, (offset, data));
         }
         let mut frames = vec![0; len];
         let at = frame_offset(page_size, start.frame_no + 1);
@@ -137,12 +137,12 @@ impl Db {
             let captured = inner.cursor;
             self.capture_wal_locked(&mut inner)?;
             if inner.cursor == captured {
-                return Err(self.not_on_loan("follows one that is not captured"));
+                return Err(self.not_forwardable("follows one that is not captured"));
             }
             drop(inner);
             return self.hold_commit(wal, offset, data);
         }
-        commit.is_held = self.is_borrowed();
+        commit.is_forwarded = self.is_borrowed();
         self.commit_frames(
             &mut inner,
             &frames,
@@ -151,7 +151,7 @@ impl Db {
             &commit,
             &scan.pgnos,
         )?;
-        if !commit.is_held {
+        if !commit.is_forwarded {
             self.expect_to_be_shown(&mut inner, commit.cursor, before);
         }
         Ok(Some(before))
@@ -170,7 +170,7 @@ impl Db {
             .pending()
             .filter(|earlier| earlier.salts == salts && !self.is_shown(*earlier));
         inner.forget_index_change();
-        inner.set_last_commit(LastCommit::Pending(Unseen {
+        inner.set_last_commit(LastCommit::Pending(PendingCommit {
             frame_no: commit.frame_no,
             salts,
             before: earlier.map_or(before, |earlier| earlier.before),
@@ -178,44 +178,44 @@ impl Db {
         let end = inner.pos;
         if let Ok(writable) = inner.writable() {
             match (earlier, &mut writable.oversized) {
-                (Some(_), Some(ahead)) => ahead.end = end,
+                (Some(_), Some(undo)) => undo.end = end,
                 _ => writable.oversized = None,
             }
         }
     }
 
     /// Returns whether a transaction that begins now sees a commit.
-    fn is_shown(&self, unseen: Unseen) -> bool {
+    fn is_shown(&self, pending: PendingCommit) -> bool {
         match self.live_header() {
             Ok(LiveHeader::Absent) => true,
-            Ok(LiveHeader::Valid(index)) => unseen.is_shown_by(&index),
+            Ok(LiveHeader::Valid(index)) => pending.is_shown_by(&index),
             Ok(LiveHeader::Invalid) | Err(_) => false,
         }
     }
 
     /// Returns whether a write, whose program has SQLite's lock for it, takes the place of a commit that was never shown.
-    fn is_in_place_of_unseen(
+    fn overwrites_pending(
         &self,
         inner: &Inner,
         wal: &File,
         offset: u64,
         data: &[u8],
     ) -> Result<bool, DbError> {
-        let (Some(unseen), Some(page_size)) = (inner.pending(), inner.page_size) else {
+        let (Some(pending), Some(page_size)) = (inner.pending(), inner.page_size) else {
             return Ok(false);
         };
         if offset < WAL_HEADER_LEN as u64 {
             // The WAL begins anew. Had the commit been shown, a checkpoint would have found that.
             return Ok(self.trusts_index());
         }
-        if offset >= frame_offset(page_size, unseen.frame_no + 1) {
+        if offset >= frame_offset(page_size, pending.frame_no + 1) {
             return Ok(false);
         }
         let io = || DbError::io("read", &self.paths.wal);
         let mut head = [0; WAL_HEADER_LEN];
         let n = read_full(wal, &mut head, 0).map_err(io())?;
         let is_same_wal = n == head.len()
-            && WalHeader::decode(&head).is_ok_and(|h| (h.salts.0, h.salts.1) == unseen.salts);
+            && WalHeader::decode(&head).is_ok_and(|h| (h.salts.0, h.salts.1) == pending.salts);
         if !is_same_wal {
             return Ok(false);
         }
@@ -226,10 +226,10 @@ impl Db {
     }
 
     /// Leaves in doubt what was never shown, if there is something: nobody is about to show it.
-    pub(in crate::db) fn doubt_unseen(&self, inner: &mut Inner) {
-        if let Some(unseen) = inner.pending() {
+    pub(in crate::db) fn doubt_pending(&self, inner: &mut Inner) {
+        if let Some(pending) = inner.pending() {
             inner.set_last_commit(LastCommit::InDoubt {
-                before: unseen.before,
+                before: pending.before,
             });
             self.take_back(inner);
             self.node.role.has_doubts.store(true, Ordering::Release);
@@ -349,13 +349,13 @@ impl Db {
             return; // its program was cut off meanwhile, and the files are no longer its own
         }
         let cursor = inner.cursor;
-        let is_last = |unseen: &Unseen| {
+        let is_last = |pending: &PendingCommit| {
             cursor.is_some_and(|c| {
-                (c.frame_no, (c.salt1, c.salt2)) == (unseen.frame_no, unseen.salts)
+                (c.frame_no, (c.salt1, c.salt2)) == (pending.frame_no, pending.salts)
             })
         };
         // One in several steps began before the last of them.
-        let before = (inner.pending().filter(is_last)).map_or(before, |unseen| unseen.before);
+        let before = (inner.pending().filter(is_last)).map_or(before, |pending| pending.before);
         inner.set_last_commit(LastCommit::InDoubt { before });
         self.take_back(&mut inner);
         if let Err(error) = self.undo_in_file() {
@@ -390,7 +390,7 @@ impl Db {
     /// answer is no. Without passthrough it may use the mount.
     #[must_use]
     pub fn is_last_seen(&self) -> bool {
-        let unseen = {
+        let pending = {
             let Some(inner) = self.inner.try_lock() else {
                 return false;
             };
@@ -402,7 +402,7 @@ impl Db {
             inner.pending()
         };
         // Its program shows it once the write has returned, and a sync where it asks for one.
-        unseen.is_none_or(|unseen| self.is_shown(unseen))
+        pending.is_none_or(|pending| self.is_shown(pending))
     }
 
     /// Returns whether a logged transaction waits for the cluster's word.
@@ -498,7 +498,7 @@ pub(in crate::db) const UNSIGNED: (u32, u32) = (0, 0);
 
 /// A commit that is captured, and that its program may not have shown by the wal-index yet.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::db) struct Unseen {
+pub(in crate::db) struct PendingCommit {
     /// Its last frame, in the WAL whose salts these are.
     pub(in crate::db) frame_no: u32,
     salts: (u32, u32),

@@ -382,7 +382,7 @@ impl Writer {
 
     /// Copies everything into the file and begins the WAL anew as Turso's engine does: it sets no
     /// length but that of the WAL, once its header is that of the next round.
-    pub(in crate::db) fn begin_anew_without_a_sign(&mut self) -> Result<(), DbError> {
+    pub(in crate::db) fn reset_without_a_sign(&mut self) -> Result<(), DbError> {
         let Some(old) = self.wal_header else {
             return Ok(());
         };

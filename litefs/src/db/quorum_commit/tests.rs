@@ -126,7 +126,7 @@ proptest! {
     }
 
     #[test]
-    fn a_wal_that_begins_anew_without_a_sign_is_captured_to_its_end(
+    fn a_wal_that_is_reset_without_a_sign_is_captured_to_its_end(
         rounds in proptest::collection::vec(proptest::collection::vec(pages(), 0..5), 1..6),
         looks in proptest::collection::vec(any::<bool>(), 30),
     ) {
@@ -142,7 +142,7 @@ proptest! {
                     writer.db.capture_wal().unwrap();
                 }
             }
-            writer.begin_anew_without_a_sign().unwrap();
+            writer.reset_without_a_sign().unwrap();
             writer.assert_captured();
         }
     }

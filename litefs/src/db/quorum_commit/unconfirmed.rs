@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ltx::{Checksum, Pgno, Pos, page_checksum};
 
-use crate::db::diverged::{Losing, Reason};
+use crate::db::diverged::{Divergence, Reason};
 use crate::db::files::markers::Marker;
 use crate::db::log::{Older, RecordMeta};
 use crate::db::page_checksums::PageChecksums;
@@ -36,7 +36,7 @@ const POLL: Duration = Duration::from_millis(2);
 
 /// A commit that is logged and that readers do not see.
 #[derive(Debug)]
-pub(in crate::db) struct Hidden {
+pub(in crate::db) struct Unconfirmed {
     /// Where the database is with it.
     pub(in crate::db) end: Pos,
     timestamp_ms: i64,
@@ -44,9 +44,9 @@ pub(in crate::db) struct Hidden {
     sums: Vec<(Pgno, Checksum)>,
 }
 
-impl Hidden {
-    pub(in crate::db) fn new(end: Pos, timestamp_ms: i64, merged: Merged) -> Hidden {
-        Hidden {
+impl Unconfirmed {
+    pub(in crate::db) fn new(end: Pos, timestamp_ms: i64, merged: Merged) -> Unconfirmed {
+        Unconfirmed {
             end,
             timestamp_ms,
             sums: merged.sums(),
@@ -59,40 +59,40 @@ impl Db {
     /// Returns where the database is with a commit that readers do not see yet, if there is one.
     #[must_use]
     pub fn unconfirmed_pos(&self) -> Option<Pos> {
-        self.published().hidden
+        self.published().unconfirmed
     }
 
     /// Returns where the database is with all that it has, also what readers do not see yet.
     #[must_use]
     pub fn logged_pos(&self) -> Pos {
         let published = self.published();
-        published.hidden.unwrap_or(published.pos)
+        published.unconfirmed.unwrap_or(published.pos)
     }
 
     /// Makes room for records: shows what is hidden if they follow it, and lets go of it if they take its place.
-    pub(in crate::db) fn meet_hidden(
+    pub(in crate::db) fn decide_by_next_ranges(
         &self,
         inner: &mut Inner,
         records: &[LtxRange],
         sender_epoch: u64,
         hides_last: bool,
     ) -> Result<(), DbError> {
-        let (Some(hidden), Some(first), Some(last)) = (
+        let (Some(unconfirmed), Some(first), Some(last)) = (
             inner.unconfirmed_pos(),
             records.first().map(|record| &record.meta),
             records.last().map(|record| record.meta.post_pos()),
         ) else {
             return Ok(());
         };
-        if last == hidden && hides_last {
+        if last == unconfirmed && hides_last {
             return Ok(()); // it is sent again
         }
-        let is_among = records.iter().any(|r| r.meta.post_pos() == hidden);
-        if is_among || first.pre_pos() == hidden {
-            return self.show_hidden(inner);
+        let is_among = records.iter().any(|r| r.meta.post_pos() == unconfirmed);
+        if is_among || first.pre_pos() == unconfirmed {
+            return self.show_unconfirmed(inner);
         }
         let is_spanned = |r: &LtxRange| {
-            (r.meta.min_txid..r.meta.max_txid).contains(&hidden.txid)
+            (r.meta.min_txid..r.meta.max_txid).contains(&unconfirmed.txid)
                 && r.meta.max_txid > r.meta.min_txid
         };
         if records.iter().any(is_spanned) {
@@ -103,7 +103,7 @@ impl Db {
             });
         }
         match first.pre_pos() == inner.pos {
-            true => self.let_go_of_hidden(inner, Some((sender_epoch, last))),
+            true => self.discard_unconfirmed(inner, Some((sender_epoch, last))),
             false => Ok(()), // they do not fit, which is found next
         }
     }
@@ -118,8 +118,8 @@ impl Db {
         sync: bool,
     ) -> Result<Pos, DbError> {
         let (end, begin) = (record.meta.post_pos(), record.meta.pre_pos());
-        let is_hidden = inner.unconfirmed_pos() == Some(end);
-        if !is_hidden {
+        let is_unconfirmed = inner.unconfirmed_pos() == Some(end);
+        if !is_unconfirmed {
             let logged = self.log.end_pos();
             let is_other_size = inner.page_count > 0
                 && inner.page_size.map(ltx::PageSize::get) != Some(record.meta.page_size);
@@ -135,8 +135,9 @@ impl Db {
             let Some(merged) = Merged::of(self, std::slice::from_ref(record))? else {
                 return Ok(inner.pos);
             };
-            let hidden = Hidden::new(end, record.meta.timestamp_ms, merged);
-            let total = (inner.checksums).total_after(hidden.merged.page_count, &hidden.sums);
+            let unconfirmed = Unconfirmed::new(end, record.meta.timestamp_ms, merged);
+            let total =
+                (inner.checksums).total_after(unconfirmed.merged.page_count, &unconfirmed.sums);
             if total != end.post_apply_checksum {
                 let (have, want) = (inner.pos, begin);
                 return Err(DbError::PosMismatch { have, want });
@@ -145,8 +146,8 @@ impl Db {
             if logged != end {
                 self.append_records(std::slice::from_ref(record))?;
             }
-            inner.read_only().unconfirmed = Some(hidden);
-            self.note_hidden(inner);
+            inner.read_only().unconfirmed = Some(unconfirmed);
+            self.publish_unconfirmed(inner);
         }
         if sync {
             self.log.sync().map_err(self.log_error())?;
@@ -159,19 +160,25 @@ impl Db {
     ///
     /// # Errors
     /// Disk; it is hidden still, and the same can be tried again.
-    pub(in crate::db) fn show_hidden(&self, inner: &mut Inner) -> Result<(), DbError> {
-        let Some(hidden) = inner.take_unconfirmed() else {
+    pub(in crate::db) fn show_unconfirmed(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some(unconfirmed) = inner.take_unconfirmed() else {
             return Ok(());
         };
-        if self.log.end_pos() != hidden.end {
-            self.note_hidden(inner); // the log lost it
+        if self.log.end_pos() != unconfirmed.end {
+            self.publish_unconfirmed(inner); // the log lost it
             return Ok(());
         }
-        let sums = hidden.sums.clone();
-        let shown = self.install(inner, &hidden.merged, sums, hidden.end, hidden.timestamp_ms);
+        let sums = unconfirmed.sums.clone();
+        let shown = self.install(
+            inner,
+            &unconfirmed.merged,
+            sums,
+            unconfirmed.end,
+            unconfirmed.timestamp_ms,
+        );
         if shown.is_err() {
             // On a full disk: it stays as it was, and is tried again.
-            inner.read_only().unconfirmed = Some(hidden);
+            inner.read_only().unconfirmed = Some(unconfirmed);
         }
         shown
     }
@@ -183,26 +190,26 @@ impl Db {
     /// Disk, log.
     pub fn decided(
         &self,
-        hidden: Pos,
+        unconfirmed: Pos,
         took_place: bool,
         winner: Option<u64>,
     ) -> Result<(), DbError> {
         let mut inner = self.lock();
-        if inner.unconfirmed_pos() != Some(hidden) {
+        if inner.unconfirmed_pos() != Some(unconfirmed) {
             return Ok(()); // something followed it, or took its place
         }
         match took_place {
-            true => self.show_hidden(&mut inner),
+            true => self.show_unconfirmed(&mut inner),
             false => {
                 let here = inner.pos;
-                self.let_go_of_hidden(&mut inner, winner.map(|epoch| (epoch, here)))
+                self.discard_unconfirmed(&mut inner, winner.map(|epoch| (epoch, here)))
             }
         }
     }
 
     /// The primary's history goes on without it: the log begins anew where readers are. What this node may have committed itself is
     /// kept.
-    fn let_go_of_hidden(
+    fn discard_unconfirmed(
         &self,
         inner: &mut Inner,
         winner: Option<(u64, Pos)>,
@@ -211,7 +218,7 @@ impl Db {
             return Ok(());
         };
         let older = match self.node.role.was_primary.load(Ordering::Acquire) {
-            true => self.keep_lost(&Losing {
+            true => self.save_diverged(&Divergence {
                 reason: Reason::Replaced,
                 last,
                 fork: Some(inner.pos),
@@ -230,7 +237,7 @@ impl Db {
         self.log.restart(&meta, older).map_err(self.log_error())?;
         *self.durable.lock() = inner.pos;
         inner.take_unconfirmed();
-        self.note_hidden(inner);
+        self.publish_unconfirmed(inner);
         tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
         Ok(())
     }
@@ -241,7 +248,7 @@ impl Db {
         inner: &mut Inner,
         wal: Option<&ReplicaWal>,
         doubtful: Option<Merged>,
-    ) -> Result<Option<Hidden>, DbError> {
+    ) -> Result<Option<Unconfirmed>, DbError> {
         let (Some(merged), Some(before)) = (doubtful, inner.in_doubt()) else {
             return Ok(None);
         };
@@ -286,7 +293,7 @@ impl Db {
             post_apply_checksum: inner.checksums.total(),
             ..before
         };
-        Ok(Some(Hidden::new(end, timestamp_ms, merged)))
+        Ok(Some(Unconfirmed::new(end, timestamp_ms, merged)))
     }
 
     /// Hides the first transaction of a database. Of the file, which is empty, the locks are held by which nobody fills it (INV-ROLE-4).
@@ -324,8 +331,8 @@ impl Db {
         inner.page_count = 0;
         inner.page_size = None;
         inner.checksums = PageChecksums::new(merged.page_size);
-        let hidden = Hidden::new(end, timestamp_ms, merged);
-        self.become_read_only(&mut inner, Readers::EmptyFile(reserved), Some(hidden));
+        let unconfirmed = Unconfirmed::new(end, timestamp_ms, merged);
+        self.become_read_only(&mut inner, Readers::EmptyFile(reserved), Some(unconfirmed));
         Ok(true)
     }
 
@@ -364,49 +371,50 @@ impl Db {
         let Some(merged) = Merged::of(self, &[record])? else {
             return Ok(false);
         };
-        inner.read_only().unconfirmed = Some(Hidden::new(meta.pos(), meta.timestamp_ms, merged));
+        inner.read_only().unconfirmed =
+            Some(Unconfirmed::new(meta.pos(), meta.timestamp_ms, merged));
         Ok(true)
     }
 
     /// Returns whether the files have what a start took for hidden: readers saw it, so it stays.
     pub(in crate::db) fn was_shown(&self, inner: &mut Inner, actual: &PageChecksums) -> bool {
-        let Some(hidden) = &inner.read_only().unconfirmed else {
+        let Some(unconfirmed) = &inner.read_only().unconfirmed else {
             return false;
         };
-        let was_shown = actual.total() == hidden.end.post_apply_checksum
-            && actual.page_count() == hidden.merged.page_count;
+        let was_shown = actual.total() == unconfirmed.end.post_apply_checksum
+            && actual.page_count() == unconfirmed.merged.page_count;
         was_shown && self.give_up_hiding(inner)
     }
 
     /// Takes what is hidden for what the files have, or will have once they are healed. Returns whether there was something.
     pub(in crate::db) fn give_up_hiding(&self, inner: &mut Inner) -> bool {
-        let Some(hidden) = inner.take_unconfirmed() else {
+        let Some(unconfirmed) = inner.take_unconfirmed() else {
             return false;
         };
-        let merged = &hidden.merged;
+        let merged = &unconfirmed.merged;
         inner.advance(
-            hidden.end,
+            unconfirmed.end,
             merged.page_size,
             merged.page_count,
-            &hidden.sums,
+            &unconfirmed.sums,
         );
         true
     }
 
     /// Waits, in the first seconds of a node, for the primary to say whether what is hidden took place: programs may have seen it before
     /// the node lost its power.
-    pub(in crate::db) fn wait_for_hidden(&self) {
-        let Some((since, hidden)) = self.hidden_at_start.get() else {
+    pub(in crate::db) fn wait_for_confirmation(&self) {
+        let Some((since, unconfirmed)) = self.unconfirmed_at_start.get() else {
             return;
         };
-        while self.unconfirmed_pos() == Some(*hidden) && since.elapsed() < PATIENCE_AT_START {
+        while self.unconfirmed_pos() == Some(*unconfirmed) && since.elapsed() < PATIENCE_AT_START {
             std::thread::sleep(POLL);
         }
     }
 
     /// Makes known whether something is hidden.
-    pub(in crate::db) fn note_hidden(&self, inner: &Inner) {
-        self.published.lock().hidden = inner.unconfirmed_pos();
+    pub(in crate::db) fn publish_unconfirmed(&self, inner: &Inner) {
+        self.published.lock().unconfirmed = inner.unconfirmed_pos();
         if self.node.is_primary() {
             // Its replicas take it from the log.
             self.node.hub.publish(&self.name);

@@ -95,7 +95,7 @@ impl Db {
             is_lent: self.files.is_marked(Marker::Lent),
             is_replaced: self.files.is_marked(Marker::Replaced),
             is_installing: self.files.is_marked(Marker::Installing),
-            is_diverged_saved: self.is_giving_way(),
+            is_diverged_saved: self.is_diverged_saved(),
         }
     }
 
@@ -108,12 +108,12 @@ impl Db {
         journal: &mut Rollback,
     ) -> Result<(), DbError> {
         match step {
-            Step::SkipTxids => self.leave_numbers_out(inner)?,
-            Step::FinishSnapshot => self.finish_replacing(inner)?,
+            Step::SkipTxids => self.skip_txids(inner)?,
+            Step::FinishSnapshot => self.finish_installing(inner)?,
             Step::CleanDiverged { keeps_marker } => {
-                self.clean_lost()?;
+                self.clean_diverged()?;
                 if !keeps_marker {
-                    self.end_giving_way()?;
+                    self.unmark_diverged_saved()?;
                 }
             }
             Step::RollBack => *journal = self.roll_back_journal()?,
@@ -139,10 +139,10 @@ impl Db {
             writable.wal.round_end = cursor;
         }
         self.publish(inner, self.log.end().map_or(0, |end| end.timestamp_ms));
-        if let Some(hidden) = inner.unconfirmed_pos() {
+        if let Some(unconfirmed) = inner.unconfirmed_pos() {
             let _ = self
-                .hidden_at_start
-                .set((std::time::Instant::now(), hidden));
+                .unconfirmed_at_start
+                .set((std::time::Instant::now(), unconfirmed));
         }
     }
 }

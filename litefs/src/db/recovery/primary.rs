@@ -32,7 +32,7 @@ enum Age {
 /// A WAL that was removed begins anew with random salts; one that was reset so often since is taken for such.
 const MAX_RESETS: i32 = 1 << 12;
 /// More transactions than a log ever lost by damage to its end.
-const NUMBERS_LEFT_OUT: u64 = 1 << 20;
+const SKIPPED_TXID_COUNT: u64 = 1 << 20;
 
 impl Db {
     pub(super) fn recover_primary(
@@ -45,10 +45,10 @@ impl Db {
     ) -> Result<(), DbError> {
         let stamp = self.files.stamp();
         let is_replaced = trust == Trust::CleanEnd && inner.page_count > 0 && stamp != end_stamp;
-        let is_held = self.wal_ends_before_log(inner)?;
+        let has_unwritten_commit = self.wal_ends_before_log(inner)?;
         if trust != Trust::Nothing
             && !is_replaced
-            && !is_held
+            && !has_unwritten_commit
             && inner.page_count > 0
             && self.capture_tail(inner)?
         {
@@ -66,7 +66,7 @@ impl Db {
             true => Age::Newer,
             false => self.age_of_files(inner)?,
         };
-        if is_log_right || is_held {
+        if is_log_right || has_unwritten_commit {
             // Neither the old state nor the new one: only the log knows.
             age = Age::Older;
         }
@@ -150,14 +150,14 @@ impl Db {
     }
 
     /// Leaves out TXIDs that transactions lost by the log may have had: a number never means two of them.
-    pub(super) fn leave_numbers_out(&self, inner: &mut Inner) -> Result<(), DbError> {
+    pub(super) fn skip_txids(&self, inner: &mut Inner) -> Result<(), DbError> {
         let Some(end) = self.log.end().filter(|end| end.pos() == inner.pos) else {
             return Ok(());
         };
         if self.log.base() == end.max_txid {
             return Ok(()); // it goes on from the page checksums
         }
-        let txid = ltx::Txid(end.max_txid.0 + NUMBERS_LEFT_OUT);
+        let txid = ltx::Txid(end.max_txid.0 + SKIPPED_TXID_COUNT);
         let meta = log::RecordMeta {
             min_txid: txid,
             max_txid: txid,

@@ -61,7 +61,7 @@ impl Db {
                 self.files.move_files_aside()?;
             }
             if !self.heal_from_log(inner, &PageChecksums::new(inner.checksums.page_size()))? {
-                self.have_nothing(inner);
+                self.forget_pages(inner);
             }
             return Ok(());
         };
@@ -82,13 +82,13 @@ impl Db {
         }
         let page_size = view.page_size;
         drop(view);
-        if self.node.role.was_primary.load(Ordering::Acquire) && !self.is_giving_way() {
+        if self.node.role.was_primary.load(Ordering::Acquire) && !self.is_diverged_saved() {
             // What a tenure ended with, and the log does not have.
             let last = Pos {
                 post_apply_checksum: actual.total(),
                 ..inner.pos
             };
-            self.keep_lost(&diverged::Losing {
+            self.save_diverged(&diverged::Divergence {
                 reason: Reason::NotInLog,
                 last,
                 fork: Some(inner.pos),

@@ -15,7 +15,7 @@ use crate::db::{Db, DbError, Inner, Stamp, Trust};
 
 /// What is kept with the page checksums.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Extra {
+struct SavedState {
     cursor: Option<[u32; 5]>,
     stamp: Option<(u64, i64, i64, u64)>,
     page_count: u32,
@@ -62,13 +62,13 @@ impl Db {
         };
 
         let loaded = loaded.map(|table| {
-            let extra: Extra = serde_json::from_slice(&table.extra).unwrap_or_default();
+            let extra: SavedState = serde_json::from_slice(&table.extra).unwrap_or_default();
             (table, extra)
         });
         if log == LogHealth::EndLost
             && let Some((table, extra)) = &loaded
         {
-            self.go_on_from_table(table, extra)?;
+            self.continue_from_checksums(table, extra)?;
         }
         Ok(Restored {
             end_stamp: loaded
@@ -86,12 +86,12 @@ impl Db {
         meta: &std::path::Path,
     ) -> Option<DbName> {
         let loaded = PageChecksums::load(disk, meta).ok()?;
-        let extra: Extra = serde_json::from_slice(&loaded.extra).ok()?;
+        let extra: SavedState = serde_json::from_slice(&loaded.extra).ok()?;
         extra.name.parse().ok()
     }
 
     /// Begins the log anew at the position of the page checksums, if damage made it end before that.
-    fn go_on_from_table(&self, table: &Loaded, extra: &Extra) -> Result<(), DbError> {
+    fn continue_from_checksums(&self, table: &Loaded, extra: &SavedState) -> Result<(), DbError> {
         let (Some(end), Some(page_size)) = (self.log.end(), PageSize::new(extra.page_size)) else {
             return Ok(());
         };
@@ -117,7 +117,7 @@ impl Db {
     fn restore_checksums(
         &self,
         inner: &mut Inner,
-        loaded: Option<(Loaded, Extra)>,
+        loaded: Option<(Loaded, SavedState)>,
     ) -> Result<bool, DbError> {
         let end = self.log.end_pos();
         if let Some((loaded, extra)) = loaded {
@@ -210,7 +210,7 @@ impl Db {
         let end = durable
             .then(|| Stamp::of(&File::open(&self.paths.main).ok()?).ok())
             .flatten();
-        let extra = Extra {
+        let extra = SavedState {
             name: self.name.to_string(),
             end: end.map(stamp_into),
             cursor: inner.cursor.map(cursor_into),

@@ -11,7 +11,7 @@ use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
 
 use super::pages::Pages;
 use crate::base::disk::{Disk, OpenMode, crash_point};
-use crate::db::diverged::{Losing, Reason};
+use crate::db::diverged::{Divergence, Reason};
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::range::{Applied, LtxRange, Wants};
 use crate::db::{Busy, Db, DbError, Inner, steps};
@@ -74,10 +74,10 @@ impl Db {
     ) -> Result<Pos, DbError> {
         let mut inner = self.lock();
         if self.is_writable() && self.is_borrowed() {
-            return self.hear_own(&mut inner, records, wants.sync);
+            return self.receive_own_commits(&mut inner, records, wants.sync);
         }
         self.check_is_replica()?;
-        self.meet_hidden(&mut inner, records, sender_epoch, wants.hides_last)?;
+        self.decide_by_next_ranges(&mut inner, records, sender_epoch, wants.hides_last)?;
         match records.split_last() {
             Some((last, before)) if wants.hides_last => {
                 if !before.is_empty() {
@@ -163,12 +163,12 @@ impl Db {
                 want: first.meta.pre_pos(),
             });
         }
-        let begins_anew = self.log_records(inner, records, overlaps, &merged)?;
+        let is_log_reset = self.log_records(inner, records, overlaps, &merged)?;
         if sync {
             self.log.sync().map_err(self.log_error())?;
         }
         self.install(inner, &merged, sums, target, last.meta.timestamp_ms)?;
-        if begins_anew {
+        if is_log_reset {
             self.files.sync()?; // the log has none of these pages
         }
         if sync {
@@ -183,8 +183,8 @@ impl Db {
     fn is_surely_within(&self, committed: u64, sender_epoch: u64) -> bool {
         use std::sync::atomic::Ordering;
         let ours = self.log.end().map_or(0, |end| end.epoch);
-        let is_one_tenure = sender_epoch <= ours || committed == ours;
-        is_one_tenure && !self.node.role.was_primary.load(Ordering::Acquire)
+        let is_one_epoch = sender_epoch <= ours || committed == ours;
+        is_one_epoch && !self.node.role.was_primary.load(Ordering::Acquire)
     }
 
     /// Refuses what others wrote while programs here may write, or once it is closed.
@@ -265,14 +265,14 @@ impl Db {
         let was_primary = &self.node.role.was_primary;
         let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
         let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
-            let older = self.keep_lost(&Losing {
+            let older = self.save_diverged(&Divergence {
                 reason: Reason::Dropped,
                 last: inner.pos,
                 fork: None,
                 winner: Some((sender_epoch, at)),
                 note: None,
             })?;
-            self.begin_giving_way(at)?;
+            self.mark_diverged_saved(at)?;
             older
         } else {
             Older::Remove
@@ -395,7 +395,7 @@ impl Db {
         let mut inner = self.lock();
         let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
         if !self.is_writable() && inner.unconfirmed_pos().is_none() && is_current {
-            self.finish_difference(&mut inner)?;
+            self.finish_delta(&mut inner)?;
         }
         self.finish_locked(&mut inner)
     }

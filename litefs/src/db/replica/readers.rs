@@ -110,7 +110,7 @@ impl Db {
         if self.open_if_ready() {
             return Ok(());
         }
-        self.wait_for_hidden();
+        self.wait_for_confirmation();
         let mut inner = self.lock();
         // Writes may have been granted while this open was on its way.
         if !self.is_writable() && !inner.has_readers() {

@@ -124,7 +124,7 @@ impl Db {
         wal.reseal(&self.paths, file.seal)?;
         let old_file = self.show_wal(file, &wal, cause)?;
         let unlocked = if old_file.is_none() {
-            wal.let_everybody_in()
+            wal.admit_readers()
         } else {
             Ok(())
         };

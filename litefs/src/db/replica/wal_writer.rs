@@ -99,7 +99,7 @@ impl ReplicaWal {
     /// Begins a WAL beside a file that has everything; `shm` is empty, and no program is in a transaction.
     ///
     /// Of the files opened through the mount the locks DMS, WRITE and CKPT are held, and SHARED in whatever way.
-    pub(in crate::db) fn anew(
+    pub(in crate::db) fn begin_empty(
         files: &DbFiles,
         main: File,
         shm: File,
@@ -108,7 +108,7 @@ impl ReplicaWal {
     ) -> Result<ReplicaWal, DbError> {
         let wal = ReplicaWal::build(files, Arc::new(main), shm, page_size, page_count)?;
         wal.show(&files.paths)?;
-        wal.let_everybody_in()
+        wal.admit_readers()
             .map_err(DbError::io("lock", &files.paths.main))?;
         Ok(wal)
     }
@@ -169,7 +169,7 @@ impl ReplicaWal {
     }
 
     /// Gives back locks by which readers were kept out while there was no WAL for them.
-    pub(super) fn let_everybody_in(&self) -> io::Result<()> {
+    pub(super) fn admit_readers(&self) -> io::Result<()> {
         let main = OfdLocks::new(self.locked.as_fd());
         main.try_read(db::SHARED)?;
         main.unlock(db::PENDING)?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::base::disk::OpenMode;
-use crate::db::diverged::{Losing, Reason, Relation, lineage};
+use crate::db::diverged::{Divergence, Reason, Relation, lineage};
 use crate::db::files::markers::Marker;
 use crate::db::log::{Milestone, Older, RecordMeta};
 use crate::db::page_checksums::PageChecksums;
@@ -18,7 +18,7 @@ use crate::db::range::{LtxRange, SnapshotStart};
 use crate::db::replica::apply::Merged;
 use crate::db::replica::pages::InFile;
 use crate::db::replica::readers::Serving;
-use crate::db::snapshot::install::Difference;
+use crate::db::snapshot::install::Delta;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// How long a change of the page size waits for readers to end their transactions; new ones wait meanwhile.
@@ -233,7 +233,7 @@ impl IncomingSnapshot {
         let mut inner = db.lock();
         db.check_is_replica()?;
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
-        let older = self.let_go(&inner, target)?;
+        let older = self.save_if_diverged(&inner, target)?;
         let meta = RecordMeta {
             // Not that of the log it replaces: who takes over goes by it (INV-TAKEOVER-2).
             epoch: self.sender_epoch,
@@ -259,29 +259,29 @@ impl IncomingSnapshot {
                 .map_err(DbError::io("truncate", &path))?;
         }
         let is_read = is_other_size && inner.has_readers();
-        let difference = (!is_whole).then(|| {
+        let delta = (!is_whole).then(|| {
             let pages = self.sums.keys().copied();
-            Difference::new(self.page_size, page_count, pages)
+            Delta::new(self.page_size, page_count, pages)
         });
         // The log lets go of what was here before the copy has its place; of what a difference leaves as it is, only the log may be on disk.
         db.node
             .disk
             .sync_data(steps::COPY_WRITE, &self.file)
             .map_err(DbError::io("sync", &path))?;
-        if difference.is_some() {
+        if delta.is_some() {
             db.files.sync()?;
         }
         if inner.page_count > 0 {
             db.open_to_overwrite(&inner)?;
         }
-        db.begin_replacing(target, difference.as_ref())?;
+        db.mark_installing(target, delta.as_ref())?;
         *db.durable.lock() = Pos::ZERO;
         db.log.restart(&meta, older).map_err(db.log_error())?;
         inner.take_unconfirmed();
         crate::base::disk::crash_point(steps::COPY_LOGGED);
         // Programs may have the empty file open that it is to be: then it comes into that one.
         if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
-            self.install_difference(&mut inner, page_count, target)?;
+            self.install_delta(&mut inner, page_count, target)?;
         } else if !(is_read && self.replace_for_readers(&mut inner, page_count)?) {
             if is_other_size {
                 db.abandon_readers(&mut inner)?;
@@ -294,20 +294,20 @@ impl IncomingSnapshot {
     }
 
     /// Keeps what is here if it is not of the history that takes its place. Returns what may become of the log.
-    fn let_go(&self, inner: &Inner, target: Pos) -> Result<Older, DbError> {
+    fn save_if_diverged(&self, inner: &Inner, target: Pos) -> Result<Older, DbError> {
         let db = &self.db;
-        let hidden = inner.unconfirmed_pos();
-        if let Some(last) = hidden.filter(|end| ![self.start, target].contains(end))
+        let unconfirmed = inner.unconfirmed_pos();
+        if let Some(last) = unconfirmed.filter(|end| ![self.start, target].contains(end))
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
-            let older = db.keep_lost(&Losing {
+            let older = db.save_diverged(&Divergence {
                 reason: Reason::Replaced,
                 last,
                 fork: db.relation(inner, &self.history).fork(),
                 winner: Some((self.sender_epoch, target)),
                 note: None,
             })?;
-            db.begin_giving_way(target)?;
+            db.mark_diverged_saved(target)?;
             return Ok(older);
         }
         let was_removed = inner.page_count == 0 && inner.pos != Pos::ZERO;
@@ -318,7 +318,7 @@ impl IncomingSnapshot {
             true => Relation::Within,
             false => db.relation(inner, &self.history),
         };
-        let is_lost = match relation {
+        let has_diverged = match relation {
             Relation::Within => false,
             Relation::Parted(_) => true,
             Relation::Unknown(_) => {
@@ -328,20 +328,20 @@ impl IncomingSnapshot {
             }
         };
         // The remains of what was kept before are no branch, and the log has nothing of it.
-        if !is_lost || (db.is_giving_way() && inner.pos != db.log.end_pos()) {
+        if !has_diverged || (db.is_diverged_saved() && inner.pos != db.log.end_pos()) {
             return Ok(Older::Remove);
         }
         if inner.pos.txid == Txid::ZERO {
             return Ok(Older::Quarantine);
         }
-        let older = db.keep_lost(&Losing {
+        let older = db.save_diverged(&Divergence {
             reason: Reason::Replaced,
             last: inner.pos,
             fork: relation.fork(),
             winner: Some((self.sender_epoch, target)),
             note: None,
         })?;
-        db.begin_giving_way(target)?;
+        db.mark_diverged_saved(target)?;
         Ok(older)
     }
 
@@ -379,7 +379,7 @@ impl IncomingSnapshot {
         false
     }
 
-    fn install_difference(
+    fn install_delta(
         &self,
         inner: &mut Inner,
         page_count: u32,

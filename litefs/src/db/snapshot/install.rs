@@ -26,7 +26,7 @@ use crate::db::{Db, DbError, Inner, steps};
 
 /// Which pages of a database a difference has, in a file of its own.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::db) struct Difference {
+pub(in crate::db) struct Delta {
     page_size: PageSize,
     /// Pages that the database has afterwards.
     page_count: u32,
@@ -34,12 +34,12 @@ pub(in crate::db) struct Difference {
     runs: Vec<(u32, u32)>,
 }
 
-impl Difference {
+impl Delta {
     pub(in crate::db) fn new(
         page_size: PageSize,
         page_count: u32,
         pages: impl Iterator<Item = Pgno>,
-    ) -> Difference {
+    ) -> Delta {
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for pgno in pages.map(Pgno::get).filter(|pgno| *pgno <= page_count) {
             match runs.last_mut() {
@@ -47,7 +47,7 @@ impl Difference {
                 _ => runs.push((pgno, pgno)),
             }
         }
-        Difference {
+        Delta {
             page_size,
             page_count,
             runs,
@@ -60,7 +60,7 @@ impl Difference {
     }
 }
 
-impl std::fmt::Display for Difference {
+impl std::fmt::Display for Delta {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.page_size.get(), self.page_count)?;
         let mut runs = self.runs.iter();
@@ -68,9 +68,9 @@ impl std::fmt::Display for Difference {
     }
 }
 
-impl std::str::FromStr for Difference {
+impl std::str::FromStr for Delta {
     type Err = ();
-    fn from_str(text: &str) -> Result<Difference, ()> {
+    fn from_str(text: &str) -> Result<Delta, ()> {
         let mut words = text.split(' ');
         let mut number = || words.next().and_then(|word| word.parse().ok());
         let page_size = number().and_then(PageSize::new).ok_or(())?;
@@ -80,7 +80,7 @@ impl std::str::FromStr for Difference {
             Some((first.parse().ok()?, last.parse().ok()?))
         };
         let runs = words.map(run).collect::<Option<_>>().ok_or(())?;
-        Ok(Difference {
+        Ok(Delta {
             page_size,
             page_count,
             runs,
@@ -89,29 +89,29 @@ impl std::str::FromStr for Difference {
 }
 
 impl Db {
-    pub(in crate::db) fn begin_replacing(
+    pub(in crate::db) fn mark_installing(
         &self,
         target: Pos,
-        difference: Option<&Difference>,
+        delta: Option<&Delta>,
     ) -> Result<(), DbError> {
         let mark = self.files.marker_path(Marker::Installing);
-        let difference = difference.map(|d| format!("\n{d}")).unwrap_or_default();
+        let delta = delta.map(|d| format!("\n{d}")).unwrap_or_default();
         let (disk, step) = (&self.node.disk, steps::MARKER_WRITE);
-        disk.write_synced(step, &mark, format!("{target}{difference}").as_bytes())
+        disk.write_synced(step, &mark, format!("{target}{delta}").as_bytes())
             .and_then(|()| disk.sync_dir(step, &self.paths.meta))
             .map_err(DbError::io("write", &mark))
     }
 
     /// Ends a replacement that was interrupted, before anything of the database is looked at.
-    pub(in crate::db) fn finish_replacing(&self, inner: &Inner) -> Result<(), DbError> {
-        let Some((target, difference)) = self.replacing() else {
+    pub(in crate::db) fn finish_installing(&self, inner: &Inner) -> Result<(), DbError> {
+        let Some((target, delta)) = self.installing() else {
             return Ok(());
         };
         let copy = self.files.copy_path();
         // The log tells whether it was decided.
         if target == self.log.end_pos().to_string() && copy.exists() {
-            if let Some(difference) = difference {
-                let is_whole = self.put_over(inner, &copy, &difference)?;
+            if let Some(delta) = delta {
+                let is_whole = self.put_over(inner, &copy, &delta)?;
                 if is_whole {
                     tracing::info!(db = %self.name, pos = %target, "finished installing an interrupted delta snapshot");
                     self.files.unmark(Marker::Installing)?;
@@ -136,31 +136,26 @@ impl Db {
     }
 
     /// Reads the mark.
-    fn replacing(&self) -> Option<(String, Option<Difference>)> {
+    fn installing(&self) -> Option<(String, Option<Delta>)> {
         let text = std::fs::read_to_string(self.files.marker_path(Marker::Installing)).ok()?;
-        let (target, difference) = match text.split_once('\n') {
-            Some((target, difference)) => (target, Some(difference.parse().ok()?)),
+        let (target, delta) = match text.split_once('\n') {
+            Some((target, delta)) => (target, Some(delta.parse().ok()?)),
             None => (text.as_str(), None),
         };
-        Some((target.to_owned(), difference))
+        Some((target.to_owned(), delta))
     }
 
     /// Writes a difference into the file, whatever part of it is there; nobody has the database open. Returns whether there was room: if
     /// not, nothing has changed.
-    fn put_over(
-        &self,
-        inner: &Inner,
-        copy: &Path,
-        difference: &Difference,
-    ) -> Result<bool, DbError> {
+    fn put_over(&self, inner: &Inner, copy: &Path, delta: &Delta) -> Result<bool, DbError> {
         // Frames of before must not be put on top of it.
         self.fold_wal_into_file(inner)?;
         let copy_file = File::open(copy).map_err(DbError::io("open", copy))?;
         let main = &self.paths.main;
         let io = || DbError::io("write", main);
         let file = self.open_to_overwrite(inner)?;
-        let size = difference.page_size;
-        let len = u64::from(difference.page_count) * u64::from(size.get());
+        let size = delta.page_size;
+        let len = u64::from(delta.page_count) * u64::from(size.get());
         if file.metadata().map_err(io())?.len() < len
             && let Err(error) = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)
             && error != Errno::OPNOTSUPP
@@ -169,7 +164,7 @@ impl Db {
             return Ok(false);
         }
         let mut page = vec![0; size.len()];
-        for pgno in difference.pages() {
+        for pgno in delta.pages() {
             copy_file
                 .read_exact_at(&mut page, size.offset(pgno))
                 .map_err(DbError::io("read", copy))?;
@@ -190,10 +185,10 @@ impl Db {
     }
 
     /// Returns whether a page copy has been decided for, and is not in the files yet.
-    fn is_replacing(&self, pos: Pos) -> bool {
+    fn is_installing(&self, pos: Pos) -> bool {
         let end = self.log.end_pos();
         let is_behind = !self.is_writable() && pos.txid < end.txid;
-        is_behind && (self.replacing()).is_some_and(|(target, _)| target == end.to_string())
+        is_behind && (self.installing()).is_some_and(|(target, _)| target == end.to_string())
     }
 
     /// Returns where this copy is to a primary that it begins to follow.
@@ -205,7 +200,7 @@ impl Db {
             .inner
             .try_lock_for(std::time::Duration::from_millis(100));
         let is_damaged = inner.is_some_and(|inner| inner.is_damaged());
-        match self.is_replacing(pos) || is_damaged {
+        match self.is_installing(pos) || is_damaged {
             true => Pos {
                 post_apply_checksum: Checksum::new(!pos.post_apply_checksum.get()),
                 ..pos
@@ -218,8 +213,8 @@ impl Db {
     ///
     /// # Errors
     /// Disk.
-    pub(in crate::db) fn finish_difference(&self, inner: &mut Inner) -> Result<(), DbError> {
-        let Some((target, Some(difference))) = self.replacing() else {
+    pub(in crate::db) fn finish_delta(&self, inner: &mut Inner) -> Result<(), DbError> {
+        let Some((target, Some(delta))) = self.installing() else {
             return Ok(());
         };
         let Some(end) = self.log.end().filter(|end| {
@@ -230,22 +225,22 @@ impl Db {
         let path = self.files.copy_path();
         let file = File::open(&path).map_err(DbError::io("open", &path))?;
         let mut sums = BTreeMap::new();
-        let mut page = vec![0; difference.page_size.len()];
-        for pgno in difference.pages() {
-            file.read_exact_at(&mut page, difference.page_size.offset(pgno))
+        let mut page = vec![0; delta.page_size.len()];
+        for pgno in delta.pages() {
+            file.read_exact_at(&mut page, delta.page_size.offset(pgno))
                 .map_err(DbError::io("read", &path))?;
             sums.insert(pgno, page_checksum(pgno, &page));
         }
         let mut all = inner.checksums.clone();
         sums.iter().for_each(|(pgno, sum)| all.set(*pgno, *sum));
-        all.truncate(difference.page_count);
+        all.truncate(delta.page_count);
         if all.total() != end.post_apply_checksum {
             return Ok(()); // the primary sends another
         }
         let pages = InFile {
             file: &file,
-            page_size: difference.page_size,
-            page_count: difference.page_count,
+            page_size: delta.page_size,
+            page_count: delta.page_count,
             sums: &sums,
         };
         self.show_pages(inner, &pages, end.pos())?;
@@ -286,15 +281,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_read_as_it_was_written() {
+    fn a_delta_is_read_as_it_was_written() {
         let pages = [1, 2, 3, 7, 9, 10, 12].into_iter().filter_map(Pgno::new);
-        let difference = Difference::new(PageSize::DEFAULT, 10, pages);
-        assert_eq!(difference.runs, [(1, 3), (7, 7), (9, 10)]);
-        assert_eq!(difference.to_string().parse(), Ok(difference));
-        let nothing = Difference::new(PageSize::DEFAULT, 10, std::iter::empty());
+        let delta = Delta::new(PageSize::DEFAULT, 10, pages);
+        assert_eq!(delta.runs, [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!(delta.to_string().parse(), Ok(delta));
+        let nothing = Delta::new(PageSize::DEFAULT, 10, std::iter::empty());
         assert_eq!(nothing.to_string().parse(), Ok(nothing));
         for bad in ["", "4096", "4096 x", "4096 10 1", "5 10 1-2"] {
-            assert_eq!(bad.parse::<Difference>(), Err(()), "{bad}");
+            assert_eq!(bad.parse::<Delta>(), Err(()), "{bad}");
         }
     }
 }

@@ -190,7 +190,7 @@ impl OutgoingSnapshot {
             // A rollback-mode transaction is under way: its journal has what the page was. Or a commit is held, maybe until this
             // copy is there: the log alone has it.
             let elsewhere =
-                elsewhere.get_or_insert_with(|| [self.pages_in_journal(), self.pages_held()]);
+                elsewhere.get_or_insert_with(|| [self.pages_in_journal(), self.pending_pages()]);
             let mut versions = elsewhere.iter().filter_map(|pages| pages.get(pgno));
             match versions.find(|p| page_checksum(*pgno, p) == want) {
                 Some(old) => page.copy_from_slice(old),
@@ -227,7 +227,7 @@ impl OutgoingSnapshot {
     }
 
     /// Reads from the log what the last transaction wrote, if programs do not see it yet.
-    fn pages_held(&self) -> BTreeMap<Pgno, Vec<u8>> {
+    fn pending_pages(&self) -> BTreeMap<Pgno, Vec<u8>> {
         let mut pages = BTreeMap::new();
         if self.db.is_last_seen() {
             return pages;

@@ -50,7 +50,7 @@ impl Db {
     ///
     /// # Errors
     /// Disk, or a lock that somebody holds.
-    pub fn open_unborn(&self) -> Result<(), DbError> {
+    pub fn open_empty(&self) -> Result<(), DbError> {
         let is_held = || self.is_writable() || self.serving() == Serving::EmptyFile;
         let reserved = match is_held() {
             true => None,
@@ -70,9 +70,9 @@ impl Db {
     }
 
     /// Fences a database that has no pages; not if it gets some just now.
-    pub(in crate::db) fn fence_unborn(&self, until: Instant) -> Result<Option<Try>, DbError> {
+    pub(in crate::db) fn revoke_empty(&self, until: Instant) -> Result<Option<Try>, DbError> {
         let reserved = match self.reserve(until)? {
-            Some((_, false)) => return Ok(Some(Try::Held(Busy::Lock("RESERVED")))),
+            Some((_, false)) => return Ok(Some(Try::Blocked(Busy::Lock("RESERVED")))),
             Some((file, true)) => Some(file),
             None => None,
         };
@@ -91,7 +91,7 @@ impl Db {
             let readers = reserved.map_or(Readers::None, Readers::EmptyFile);
             self.become_read_only(&mut inner, readers, None);
         }
-        Ok(Some(Try::Fenced))
+        Ok(Some(Try::Revoked))
     }
 
     /// Brings a database that is new to this node into the empty file that programs have open. Returns whether it could: a
@@ -129,7 +129,7 @@ impl Db {
         if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {
             return Err(self.busy(Busy::Lock("WRITE")));
         }
-        let wal = ReplicaWal::anew(
+        let wal = ReplicaWal::begin_empty(
             &self.files,
             main,
             shm,

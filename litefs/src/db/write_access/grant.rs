@@ -43,7 +43,7 @@ impl Db {
         }
         if inner.unconfirmed_pos().is_none() {
             // Nobody who was asked has more than this.
-            self.finish_difference(&mut inner)?;
+            self.finish_delta(&mut inner)?;
         }
         self.finish_locked(&mut inner)?;
         if inner.is_damaged() {
@@ -101,13 +101,13 @@ impl Db {
         if self.is_writable() {
             return Ok(());
         }
-        let was_hidden = inner.unconfirmed_pos().is_some();
-        if was_hidden {
+        let was_unconfirmed = inner.unconfirmed_pos().is_some();
+        if was_unconfirmed {
             // Also where a full disk kept it from the files until now.
-            self.show_hidden(&mut inner)?;
+            self.show_unconfirmed(&mut inner)?;
         }
         self.check_is_finished(&inner)?;
-        if was_hidden {
+        if was_unconfirmed {
             self.files.sync()?;
             inner.read_only().synced = Some(inner.pos);
             self.files.unmark(Marker::Healing)?;
@@ -115,7 +115,7 @@ impl Db {
         self.sync_for_writers(&mut inner)?;
         self.files.sync_and_unmark(Marker::Installing)?;
         crash_point(steps::role::PROMOTE);
-        self.end_giving_way()?;
+        self.unmark_diverged_saved()?;
         if let Some(wal) = inner.replica_wal() {
             wal.write_header(&self.paths)?;
         }

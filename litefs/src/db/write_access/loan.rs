@@ -55,16 +55,20 @@ pub trait Loans: Send + Sync {
 
 /// A commit that is encoded, and neither logged nor in the files.
 #[derive(Debug)]
-pub(in crate::db) struct Held {
+pub(in crate::db) struct ForwardedCommit {
     meta: RecordMeta,
     ltx: Bytes,
     sums: Vec<(Pgno, Checksum)>,
 }
 
-impl Held {
-    pub(in crate::db) fn new(meta: RecordMeta, ltx: Vec<u8>, sums: Vec<(Pgno, Checksum)>) -> Held {
+impl ForwardedCommit {
+    pub(in crate::db) fn new(
+        meta: RecordMeta,
+        ltx: Vec<u8>,
+        sums: Vec<(Pgno, Checksum)>,
+    ) -> ForwardedCommit {
         let ltx = ltx.into();
-        Held { meta, ltx, sums }
+        ForwardedCommit { meta, ltx, sums }
     }
 
     /// Where the WAL stands once the commit is written.
@@ -109,7 +113,7 @@ impl Db {
         self.borrowed_in.store(0, Ordering::Release);
     }
 
-    pub(in crate::db) fn not_on_loan(&self, why: &'static str) -> DbError {
+    pub(in crate::db) fn not_forwardable(&self, why: &'static str) -> DbError {
         DbError::NotForwardable {
             why,
             path: self.paths.main.clone(),
@@ -120,8 +124,8 @@ impl Db {
     #[must_use]
     pub fn forwarded_commit(&self) -> Option<(Pos, Bytes)> {
         let inner = self.lock();
-        let held = inner.forwarded();
-        held.map(|held| (held.meta.pos(), held.ltx.clone()))
+        let forwarded = inner.forwarded();
+        forwarded.map(|forwarded| (forwarded.meta.pos(), forwarded.ltx.clone()))
     }
 
     /// Learns that the primary has all up to `pos`. Returns whether that is so here too: what was held is logged then, and its
@@ -131,7 +135,7 @@ impl Db {
     /// Log.
     pub fn accept_forwarded(&self, pos: Pos) -> Result<bool, DbError> {
         let mut inner = self.lock();
-        self.log_held(&mut inner, pos)?;
+        self.log_forwarded(&mut inner, pos)?;
         Ok(inner.pos == pos)
     }
 
@@ -182,7 +186,7 @@ impl Db {
         while goes_on {
             let (old, wanted) = (frames.len(), FRAMES_AT_ONCE * frame_len);
             if old > MAX_RANGE_LEN {
-                return Err(self.not_on_loan("is too large"));
+                return Err(self.not_forwardable("is too large"));
             }
             frames.resize(old + wanted, 0);
             let at = frame_offset(header.page_size, start.frame_no + 1) + old as u64;
@@ -193,7 +197,7 @@ impl Db {
         let Some(mut commit) = scan.commit else {
             return Ok(None);
         };
-        commit.is_held = true;
+        commit.is_forwarded = true;
         let page_size = header.page_size;
         self.commit_frames(
             &mut inner,
@@ -220,32 +224,32 @@ impl Db {
         .map_err(DbError::io("cut", &self.paths.wal))
     }
 
-    fn log_held(&self, inner: &mut Inner, pos: Pos) -> Result<(), DbError> {
+    fn log_forwarded(&self, inner: &mut Inner, pos: Pos) -> Result<(), DbError> {
         let before = inner.pos;
-        let is_this = |held: &&Held| {
-            let begins_here = held.meta.min_txid == before.txid.next()
-                && held.meta.pre_apply_checksum == before.post_apply_checksum;
-            held.meta.pos() == pos && begins_here
+        let is_this = |forwarded: &&ForwardedCommit| {
+            let begins_here = forwarded.meta.min_txid == before.txid.next()
+                && forwarded.meta.pre_apply_checksum == before.post_apply_checksum;
+            forwarded.meta.pos() == pos && begins_here
         };
-        let Some(held) = inner.forwarded().filter(is_this) else {
+        let Some(forwarded) = inner.forwarded().filter(is_this) else {
             return Ok(());
         };
         self.log
-            .append(&held.meta, &held.ltx)
+            .append(&forwarded.meta, &forwarded.ltx)
             .map_err(self.log_error())?;
         crash_point(steps::COMMIT_LOGGED);
-        if let Some(held) = inner.writable()?.forwarded.take() {
-            match held.cursor() {
+        if let Some(forwarded) = inner.writable()?.forwarded.take() {
+            match forwarded.cursor() {
                 Some(cursor) => self.expect_to_be_shown(inner, cursor, before),
                 None => inner.set_last_commit(LastCommit::Visible),
             }
-            self.take_over(inner, &held.meta, &held.sums);
+            self.advance_to_logged(inner, &forwarded.meta, &forwarded.sums);
         }
         Ok(())
     }
 
     /// Takes what the primary sends of a database that is on loan here: what was committed here, and nothing else.
-    pub(in crate::db) fn hear_own(
+    pub(in crate::db) fn receive_own_commits(
         &self,
         inner: &mut Inner,
         records: &[LtxRange],
@@ -253,10 +257,12 @@ impl Db {
     ) -> Result<Pos, DbError> {
         if let Some(last) = records.last() {
             // Another node may have committed the same change, from which ours has to be told.
-            let is_ours = inner.forwarded().is_some_and(|held| held.ltx == last.ltx);
+            let is_ours = inner
+                .forwarded()
+                .is_some_and(|forwarded| forwarded.ltx == last.ltx);
             let last = last.meta.post_pos();
             if is_ours {
-                self.log_held(inner, last)?;
+                self.log_forwarded(inner, last)?;
             }
             if last.txid > inner.pos.txid || last.txid == inner.pos.txid && last != inner.pos {
                 return Err(self.busy(Busy::StillBorrowed));
@@ -293,7 +299,7 @@ impl Db {
             return Err(DbError::PosMismatch { have, want });
         }
         self.check_is_replica()?;
-        self.show_hidden(&mut inner)?;
+        self.show_unconfirmed(&mut inner)?;
         match wants.hides_last {
             true => self.hide(&mut inner, record, epoch, wants.sync)?,
             false => {
@@ -318,7 +324,7 @@ impl Db {
                 Ok(records.map(|r| (r.meta.pos(), r.ltx)).collect())
             }
             ReadAfter::CaughtUp => Ok(Vec::new()),
-            ReadAfter::NotAvailable { .. } => Err(self.not_on_loan("is too large")),
+            ReadAfter::NotAvailable { .. } => Err(self.not_forwardable("is too large")),
         }
     }
 

@@ -38,9 +38,9 @@ const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 
 /// What was found at one try to fence.
 pub(in crate::db) enum Try {
-    Fenced,
+    Revoked,
     /// A program holds this lock.
-    Held(Busy),
+    Blocked(Busy),
 }
 
 /// The files of a database opened through the mount, for their locks.
@@ -95,24 +95,24 @@ impl Db {
             return Err(self.busy(Busy::CuttingOff));
         }
         while self.is_writable() {
-            let tried = match self.try_fence(&mut opened, deadline) {
-                Err(error) if self.fence_unopened(&error) => break,
+            let tried = match self.try_revoke(&mut opened, deadline) {
+                Err(error) if self.revoke_unopened(&error) => break,
                 tried => tried?,
             };
             match tried {
-                Try::Fenced => break,
-                Try::Held(why) if Instant::now() >= deadline => {
+                Try::Revoked => break,
+                Try::Blocked(why) if Instant::now() >= deadline => {
                     return Err(self.busy(why));
                 }
-                Try::Held(_) => std::thread::sleep(POLL),
+                Try::Blocked(_) => std::thread::sleep(POLL),
             }
         }
         Ok(())
     }
 
-    fn try_fence(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
+    fn try_revoke(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
         if self.published().page_count == 0
-            && let Some(tried) = self.fence_unborn(until)?
+            && let Some(tried) = self.revoke_empty(until)?
         {
             return Ok(tried);
         }
@@ -121,22 +121,22 @@ impl Db {
                 main: self.files.open_for_locks()?,
                 shm: None,
             });
-            return self.try_fence(opened, until);
+            return self.try_revoke(opened, until);
         };
         if self.removed_wal().is_some() {
-            return Ok(Try::Held(Busy::RemovedWal));
+            return Ok(Try::Blocked(Busy::RemovedWal));
         }
         let has_wal = self.files.has_wal_bytes();
         if has_wal || is_wal_mode(&files.main) {
-            self.try_fence_wal(opened, until)
+            self.try_revoke_wal(opened, until)
         } else {
-            self.try_fence_journal(opened, until)
+            self.try_revoke_journal(opened, until)
         }
     }
 
-    fn try_fence_wal(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
+    fn try_revoke_wal(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let io = || DbError::io("lock", &self.paths.shm);
         // Keeps whoever closes the database from removing its companions.
@@ -144,7 +144,7 @@ impl Db {
             .try_read(db::SHARED)
             .map_err(io())?
         {
-            return Ok(Try::Held(Busy::Lock("SHARED")));
+            return Ok(Try::Blocked(Busy::Lock("SHARED")));
         }
         // The last program to close the database removes it, so each try opens it again.
         files.shm = Some(self.files.open_companion("-shm")?);
@@ -153,7 +153,7 @@ impl Db {
             files.shm.as_ref().map(|f| OfdLocks::new(f.as_fd())),
         );
         let Some(index) = index else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let give_back = || {
             let _ = index.unlock(shm::ALL_BUT_DMS);
@@ -162,7 +162,7 @@ impl Db {
         };
         if !seize(&index, shm::WRITE, until).map_err(io())? {
             give_back();
-            return Ok(Try::Held(Busy::Lock("WRITE")));
+            return Ok(Try::Blocked(Busy::Lock("WRITE")));
         }
         let wanted: [(LockRange, bool, &'static str); 2] =
             [(shm::DMS, false, "DMS"), (shm::CKPT, true, "CKPT")];
@@ -173,7 +173,7 @@ impl Db {
             };
             if !taken.map_err(io())? {
                 give_back();
-                return Ok(Try::Held(Busy::Lock(name)));
+                return Ok(Try::Blocked(Busy::Lock(name)));
             }
         }
         crash_point(steps::role::FENCE_LOCKED);
@@ -188,40 +188,40 @@ impl Db {
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
                 if !index.try_write(range).map_err(io())? {
                     give_back();
-                    return Ok(Try::Held(Busy::Lock("READ")));
+                    return Ok(Try::Blocked(Busy::Lock("READ")));
                 }
             }
-            return self.fence_anew(opened, true);
+            return self.serve_new_wal(opened, true);
         }
         let Some(files) = opened.take() else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let Some(shm) = files.shm else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let mut wal = ReplicaWal::adopt(&self.files, files.main, shm)?;
         let mut inner = self.lock();
         if inner
             .pending()
-            .is_some_and(|unseen| !unseen.is_shown_by(&wal.index_header()))
+            .is_some_and(|pending| !pending.is_shown_by(&wal.index_header()))
         {
             // INV-HELD-2: the lock of a writer is ours.
-            self.doubt_unseen(&mut inner);
+            self.doubt_pending(&mut inner);
         }
         let doubtful = self.doubtful(&inner)?;
         if doubtful.is_none() {
             self.capture_wal_to(&mut inner, wal.index_header())?;
             if !self.capture_all(&mut inner, true)? {
-                return Ok(Try::Held(Busy::BeingReplaced));
+                return Ok(Try::Blocked(Busy::BeingReplaced));
             }
         }
         let Some(page_size) = inner.page_size else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let page_count = self.pages_in_file(&inner, doubtful.is_some());
-        wal.take_over(&self.paths, page_size, page_count)?;
+        wal.finish_adoption(&self.paths, page_size, page_count)?;
         self.serve_through(&mut inner, wal, doubtful)?;
-        Ok(Try::Fenced)
+        Ok(Try::Revoked)
     }
 
     /// Returns whether a dead program left a wal-index that lacks commits of the WAL. The next
@@ -243,13 +243,13 @@ impl Db {
     }
 
     /// A writer of a rollback mode keeps everybody out at its commit; so do we, for a moment.
-    fn try_fence_journal(
+    fn try_revoke_journal(
         &self,
         opened: &mut Option<Opened>,
         until: Instant,
     ) -> Result<Try, DbError> {
         let Some(files) = opened else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let main = OfdLocks::new(files.main.as_fd());
         let io = || DbError::io("lock", &self.paths.main);
@@ -259,7 +259,7 @@ impl Db {
             }
         };
         if !seize(&main, db::RESERVED, until).map_err(io())? {
-            return Ok(Try::Held(Busy::Lock("RESERVED")));
+            return Ok(Try::Blocked(Busy::Lock("RESERVED")));
         }
         // Readers may go on, unless the file is about to change or they have to find a new WAL.
         let stays_as_it_is =
@@ -270,18 +270,18 @@ impl Db {
         };
         if !is_locked.map_err(io())? {
             give_back();
-            return Ok(Try::Held(Busy::Lock("SHARED")));
+            return Ok(Try::Blocked(Busy::Lock("SHARED")));
         }
         if self.files.has_wal_bytes() || is_wal_mode(&files.main) {
             give_back();
-            return Ok(Try::Held(Busy::NotReady)); // its mode was changed a moment ago
+            return Ok(Try::Blocked(Busy::NotReady)); // its mode was changed a moment ago
         }
         // The locks outlast the bar, so a program with POSIX locks never meets it.
         let _locks = files.main.try_clone().map_err(io())?;
         let Some(bar) = self.bar_journal() else {
             // A program without POSIX locks is waited for like any other.
             give_back();
-            return Ok(Try::Held(Busy::Journal));
+            return Ok(Try::Blocked(Busy::Journal));
         };
         crash_point(steps::role::FENCE_LOCKED);
         if self.is_in_doubt()
@@ -291,34 +291,34 @@ impl Db {
             // Its first transaction is in doubt: to readers there is no database yet.
             main.unlock(db::SHARED).map_err(io())?;
             let Some(Opened { main, .. }) = opened.take() else {
-                return Ok(Try::Held(Busy::NotReady));
+                return Ok(Try::Blocked(Busy::NotReady));
             };
             return Ok(match self.hide_first(main)? {
-                true => Try::Fenced,
-                false => Try::Held(Busy::NotReady),
+                true => Try::Revoked,
+                false => Try::Blocked(Busy::NotReady),
             });
         }
         if self.is_to_be_replaced()? {
             drop(bar);
             give_back();
-            return Ok(Try::Held(Busy::BeingReplaced));
+            return Ok(Try::Blocked(Busy::BeingReplaced));
         }
         if stays_as_it_is || self.begins_without_wal() {
             return self.serve_file(opened, stays_as_it_is);
         }
         // The last program to close the database removes it, so each try opens it again.
         files.shm = Some(self.files.open_companion("-shm")?);
-        self.fence_anew(opened, false)
+        self.serve_new_wal(opened, false)
     }
 
     /// Nobody is in a transaction, and nobody can begin one: makes a WAL of ours beside a file that has everything.
-    fn fence_anew(&self, opened: &mut Option<Opened>, with_wal: bool) -> Result<Try, DbError> {
+    fn serve_new_wal(&self, opened: &mut Option<Opened>, with_wal: bool) -> Result<Try, DbError> {
         let Some(Opened {
             main,
             shm: Some(shm),
         }) = opened.take()
         else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         self.files.open_companion("-wal")?;
         // What the database has after this is known before the lock of `Inner` is taken: who could write is kept out.
@@ -327,10 +327,10 @@ impl Db {
             false => self.roll_back_journal()?,
         };
         if rolled_back == Rollback::Left {
-            return Ok(Try::Held(Busy::Journal));
+            return Ok(Try::Blocked(Busy::Journal));
         }
         if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {
-            return Ok(Try::Held(Busy::Lock("WRITE")));
+            return Ok(Try::Blocked(Busy::Lock("WRITE")));
         }
         let (page_size, page_count, doubtful) = {
             let mut inner = self.lock();
@@ -340,7 +340,7 @@ impl Db {
                 self.capture_wal_by_frames(&mut inner)?;
             }
             if captures && !self.capture_all(&mut inner, with_wal)? {
-                return Ok(Try::Held(Busy::BeingReplaced));
+                return Ok(Try::Blocked(Busy::BeingReplaced));
             }
             if with_wal {
                 self.fold_into_file(&inner)?;
@@ -349,12 +349,12 @@ impl Db {
             (inner.page_size, page_count, doubtful)
         };
         let Some(page_size) = page_size else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
-        let wal = ReplicaWal::anew(&self.files, main, shm, page_size, page_count)?;
+        let wal = ReplicaWal::begin_empty(&self.files, main, shm, page_size, page_count)?;
         let mut inner = self.lock();
         self.serve_through(&mut inner, wal, doubtful)?;
-        Ok(Try::Fenced)
+        Ok(Try::Revoked)
     }
 
     /// Captures the rest of a database in a rollback mode, whose readers go on with the file.
@@ -365,30 +365,30 @@ impl Db {
         readers_inside: bool,
     ) -> Result<Try, DbError> {
         let Some(Opened { main, .. }) = opened.take() else {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         };
         let is_half_written = match readers_inside {
             true => self.files.has_hot_journal()?,
             false => self.roll_back_journal()? == Rollback::Left,
         };
         if is_half_written {
-            return Ok(Try::Held(Busy::Journal));
+            return Ok(Try::Blocked(Busy::Journal));
         }
         let mut inner = self.lock();
         let doubtful = self.doubtful(&inner)?;
         if doubtful.is_none() && !self.capture_all(&mut inner, false)? {
-            return Ok(Try::Held(Busy::BeingReplaced));
+            return Ok(Try::Blocked(Busy::BeingReplaced));
         }
         // The rollback may have emptied the file, or brought it back to WAL mode.
         if inner.page_size.is_none() || !self.begins_without_wal() {
-            return Ok(Try::Held(Busy::NotReady));
+            return Ok(Try::Blocked(Busy::NotReady));
         }
         self.node
             .invalidate(|inv| inv.attributes(&self.paths.relative));
         let readers = Readers::of_file(&self.files, main)?;
-        let hidden = self.hide_in_doubt(&mut inner, None, doubtful)?;
-        self.become_read_only(&mut inner, readers, hidden);
-        Ok(Try::Fenced)
+        let unconfirmed = self.hide_in_doubt(&mut inner, None, doubtful)?;
+        self.become_read_only(&mut inner, readers, unconfirmed);
+        Ok(Try::Revoked)
     }
 
     fn serve_through(
@@ -397,8 +397,8 @@ impl Db {
         wal: ReplicaWal,
         doubtful: Option<Merged>,
     ) -> Result<(), DbError> {
-        let hidden = self.hide_in_doubt(inner, Some(&wal), doubtful)?;
-        self.become_read_only(inner, Readers::Wal(Box::new(wal)), hidden);
+        let unconfirmed = self.hide_in_doubt(inner, Some(&wal), doubtful)?;
+        self.become_read_only(inner, Readers::Wal(Box::new(wal)), unconfirmed);
         Ok(())
     }
 

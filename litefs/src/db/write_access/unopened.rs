@@ -12,7 +12,7 @@ impl Db {
     /// Makes a replica's of a database that could not be opened for its locks, if no program has it
     /// open: then none can be writing it, and all that it has is captured. Returns whether that is
     /// done.
-    pub(in crate::db) fn fence_unopened(&self, error: &DbError) -> bool {
+    pub(in crate::db) fn revoke_unopened(&self, error: &DbError) -> bool {
         let is_of_file = match error {
             DbError::Io { path, source, .. } => {
                 let is_of_all = source

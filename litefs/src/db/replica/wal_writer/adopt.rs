@@ -37,7 +37,7 @@ impl ReplicaWal {
         }
     }
 
-    /// Takes over a WAL and wal-index that programs have made and go on reading by; [`take_over`](Self::take_over) follows.
+    /// Takes over a WAL and wal-index that programs have made and go on reading by; [`finish_adoption`](Self::finish_adoption) follows.
     ///
     /// Of the files opened through the mount the locks SHARED (shared), DMS, WRITE and CKPT are held.
     pub(in crate::db) fn adopt(
@@ -86,7 +86,7 @@ impl ReplicaWal {
     }
 
     /// Ends the adoption: what programs left in the WAL is captured. An empty one becomes ours.
-    pub(in crate::db) fn take_over(
+    pub(in crate::db) fn finish_adoption(
         &mut self,
         paths: &DbPaths,
         page_size: PageSize,
