@@ -1,12 +1,15 @@
 //! The `Disk` port: every file operation of the daemon that a crash or a full disk could interrupt.
 //!
 //! Each call names its [`Step`], such as `"log.append"`, so that a test can fail exactly that one.
-//! [`RealDisk`] does the work, [`FailingDisk`] wraps it and fails on cue, in this process. A whole
-//! process can be killed at a step with `LITEFS_CRASH_AT=step[:n]`: it dies of SIGKILL just before
-//! the n-th call (from 1) of that step; with `LITEFS_CRASH_WHEN=file` only calls made while that file exists count.
-//! `LITEFS_STEPS_TO=file` adds a line to a file for each step instead, so that a
-//! test can tell which ones a workload reaches. These hooks are compiled into debug builds and with the
-//! feature `failpoints`; elsewhere they are an empty inline function. [`crate::steps`] lists every step there is.
+//! [`RealDisk`] does the work. [`FailingDisk`] wraps it and fails on cue. [`crate::steps`] lists
+//! all steps.
+//!
+//! Debug builds and the feature `failpoints` also read these variables. In other builds the hook is
+//! an empty inline function.
+//!
+//! - `LITEFS_CRASH_AT=step[:n]` kills the process with SIGKILL just before the n-th call (from 1).
+//! - `LITEFS_CRASH_WHEN=file` counts only the calls made while that file exists.
+//! - `LITEFS_STEPS_TO=file` appends each step to a file, to show which ones a workload reaches.
 //!
 //! Files are plain [`std::fs::File`]s, always read and written at an offset, so that one handle
 //! serves a writer and any number of readers.
@@ -25,7 +28,8 @@ use parking_lot::Mutex;
 /// Name of one kind of disk operation, `area.operation` or `area.operation:part`.
 pub type Step = &'static str;
 
-/// Declares the steps of a module, `NAME = "label"`, and lists them as `ALL`, which [`crate::steps`] collects.
+/// Declares the steps of a module, `NAME = "label"`, and lists them as `ALL`, which
+/// [`crate::steps`] collects.
 macro_rules! steps {
     ($($name:ident = $label:literal),* $(,)?) => {
         $(
@@ -45,16 +49,16 @@ pub enum OpenMode {
     Read,
     /// An existing file, to read and write.
     Write,
-    /// To read and write, made if missing, kept as it is otherwise.
+    /// To read and write. A missing file is created.
     Create,
-    /// To read and write, made if missing, emptied otherwise.
+    /// To read and write. The file is created or emptied.
     Truncate,
 }
 
 /// File operations, each under the name of its step.
 ///
-/// Nothing here is durable until [`sync_data`](Disk::sync_data) or
-/// [`sync_dir`](Disk::sync_dir) says so, except [`rename`](Disk::rename).
+/// Nothing here is durable until [`sync_data`](Disk::sync_data) or [`sync_dir`](Disk::sync_dir)
+/// returns, except [`rename`](Disk::rename).
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file.
     ///
@@ -62,7 +66,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// As `open(2)`.
     fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File>;
 
-    /// Reads at an offset; fewer bytes than asked for only at the end of the file.
+    /// Reads at an offset. The read is short only at the end of the file.
     ///
     /// # Errors
     /// As `pread(2)`.
@@ -83,10 +87,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Makes a file's bytes and length survive a power loss.
     ///
     /// # Errors
-    /// As `fdatasync(2)`. What was not synced before may be lost even if a second call succeeds.
+    /// As `fdatasync(2)`. Unsynced bytes may be lost even if a second call succeeds.
     fn sync_data(&self, step: Step, file: &File) -> io::Result<()>;
 
-    /// Cuts or extends (with zeros) a file.
+    /// Truncates a file, or extends it with zeros.
     ///
     /// # Errors
     /// As `ftruncate(2)`.
@@ -106,7 +110,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// As `rename(2)` and `fsync(2)`; in the second case the move has happened, maybe not durably.
     fn rename(&self, step: Step, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file; the name is gone for good only after [`sync_dir`](Disk::sync_dir).
+    /// Removes a file. The removal is durable only after [`sync_dir`](Disk::sync_dir).
     ///
     /// # Errors
     /// As `unlink(2)`.
@@ -219,7 +223,7 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// The file systems of this machine.
+/// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -390,13 +394,13 @@ fn parse_crash_at(text: &str) -> (&str, u64) {
 /// What [`FailingDisk`] does in place of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// Nothing is done, and this errno returned.
+    /// The step does nothing, and returns this errno.
     Errno(i32),
-    /// Of a write only so many bytes reach the file, then this errno is returned.
+    /// A write stores only its first bytes, and then fails.
     Torn {
         /// Bytes that are written.
         written_len: usize,
-        /// What the caller is told.
+        /// The error that the caller gets.
         errno: i32,
     },
     /// The "process" dies before the step: it and every later one fail.
@@ -429,13 +433,13 @@ impl FailingDisk {
             .push((step.to_owned(), done + nth, failure));
     }
 
-    /// Fails no more; a crashed disk works again.
+    /// Cancels all failures. A crashed disk works again.
     pub fn heal(&self) {
         self.rules.lock().clear();
         self.crashed.store(false, Ordering::Relaxed);
     }
 
-    /// Says whether a crash was reached.
+    /// Returns whether a crash was reached.
     #[must_use]
     pub fn crashed(&self) -> bool {
         self.crashed.load(Ordering::Relaxed)

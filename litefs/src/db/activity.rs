@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::{Db, Published};
 use crate::base::DbName;
 
-/// Is told each new position of a database, in order, under the database's lock. Must not block.
+/// Receives each new position of a database, in order, under the database's lock. Must not block.
 pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;
 
 /// Counters of one database since the node started.
@@ -28,7 +28,7 @@ impl Db {
 
     /// Reports a step from one published state to the next, if it is a transaction.
     pub(super) fn report(&self, before: &Published, now: &Published) {
-        // It is set once the databases are open: positions found at the start are no news.
+        // The hook is set once the databases are open, so recovered positions are not reported.
         let Some(on_position) = self.node.hooks.on_position.get() else {
             return;
         };

@@ -28,7 +28,7 @@ pub trait CommitGate: Send + Sync {
     fn has(&self, db: &Db, pos: Pos) -> bool;
 }
 
-/// Is told of each new entry of diverged transactions.
+/// Receives each new entry of diverged transactions.
 pub type OnDiverged = Box<dyn Fn(&diverged::Entry) + Send + Sync>;
 
 /// What all databases of a node share.
@@ -122,9 +122,9 @@ pub struct Hooks {
     pub gate: OnceLock<Arc<dyn CommitGate>>,
     /// Borrows databases from the primary.
     pub loans: OnceLock<Arc<dyn Loans>>,
-    /// Is told of diverged transactions.
+    /// Receives diverged transactions.
     pub on_diverged: OnceLock<OnDiverged>,
-    /// Is told of each new position.
+    /// Receives each new position.
     pub on_position: OnceLock<OnPosition>,
 }
 
@@ -171,7 +171,7 @@ impl NodeContext {
         self.is_primary() && !self.role.is_settling.load(Ordering::Acquire)
     }
 
-    /// Returns who says when commits of a database may be acknowledged, if they wait.
+    /// Returns the commit gate, if the commits of this database wait for other nodes.
     #[must_use]
     pub fn gate_of(&self, db: &DbName) -> Option<&dyn CommitGate> {
         self.hooks
@@ -181,8 +181,8 @@ impl NodeContext {
             .filter(|gate| gate.waits(db))
     }
 
-    /// Returns whether programs here may come to write a database that they cannot write now: they may then open it for
-    /// writing all the same.
+    /// Returns whether a read-only database may become writable here. Programs may then open it for
+    /// writing.
     #[must_use]
     pub fn keeps_writers(&self) -> bool {
         self.role.is_candidate || self.role.forwards_writes || self.is_primary()
@@ -194,12 +194,12 @@ impl NodeContext {
         self.is_primary() && !self.role.is_draining.load(Ordering::Acquire)
     }
 
-    /// Returns whether programs share a wal-index with us by its backing file, which passthrough makes so.
+    /// Returns whether programs and litefs share the backing file of a wal-index (passthrough).
     pub(crate) fn shm_is_shared(&self) -> bool {
         self.mount.passthrough.load(Ordering::Acquire)
     }
 
-    /// Does something in the mount that the volume lets through from no program's thread.
+    /// Runs `call`, and makes the mount treat this thread's requests as litefs's own.
     pub(crate) fn in_mount<T>(&self, call: impl FnOnce() -> T) -> T {
         let tid = thread_id();
         let is_outermost = self.mount.own_threads.lock().insert(tid);
@@ -215,7 +215,8 @@ impl NodeContext {
         self.invalidate(|inv| inv.name(path));
     }
 
-    /// Returns whether programs have a file open whose reads and writes the kernel serves by itself.
+    /// Returns whether programs have a file open whose reads and writes the kernel serves by
+    /// itself.
     #[must_use]
     pub fn is_passed_through(&self, path: &std::path::Path) -> bool {
         let invalidator = self.mount.invalidator.lock().clone();
@@ -223,7 +224,8 @@ impl NodeContext {
     }
 
     pub(super) fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
-        // The kernel may keep the caller waiting, for a directory in which a commit waits for other nodes.
+        // Release the lock first. The call may wait for a directory that a pending commit has
+        // locked.
         let invalidator = self.mount.invalidator.lock().clone();
         if let Some(inv) = invalidator {
             call(&inv);
@@ -231,7 +233,7 @@ impl NodeContext {
     }
 }
 
-/// A thread of ours is let through until this is dropped.
+/// The mount treats a thread as litefs's own until this is dropped.
 struct OwnThread<'a> {
     node: &'a NodeContext,
     tid: Option<u32>,

@@ -21,7 +21,7 @@ use crate::db::steps;
 pub struct Ended {
     /// Position after its removal.
     pub pos: Pos,
-    /// Tenure in which it was removed.
+    /// Epoch in which it was removed.
     pub epoch: u64,
     /// When, in milliseconds since 1970.
     pub when_ms: i64,
@@ -31,7 +31,7 @@ impl Db {
     /// Records that the database file is gone.
     ///
     /// # Errors
-    /// Log.
+    /// The log fails.
     pub fn dropped(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() {
@@ -42,7 +42,7 @@ impl Db {
         }
         inner.forget_wal();
         (inner.cursor, inner.stamp) = (None, None);
-        // Whether its last commit took place or not, this came after it.
+        // The drop follows the last commit, whether or not that took place.
         let last_commit = std::mem::take(&mut inner.writable()?.last_commit);
         if matches!(last_commit, LastCommit::InDoubt { .. }) {
             self.files.unmark(Marker::Healing)?;
@@ -50,10 +50,10 @@ impl Db {
         Ok(())
     }
 
-    /// Records the same durably. A database that is gone keeps no file open.
+    /// Records the drop durably, and closes the files of the log.
     ///
     /// # Errors
-    /// Log.
+    /// The log fails.
     pub fn dropped_for_good(&self) -> Result<(), DbError> {
         self.dropped()?;
         self.sync_log()?;
@@ -76,8 +76,8 @@ impl Db {
         self.forget_replaced(inner)
     }
 
-    /// Returns where a database ended of which nothing is left here but its log: no file, no
-    /// program that has one open, no commit that waits, and nothing that is kept for an operator.
+    /// Returns where a dropped database ended, if only its log is left. It must have no files, no
+    /// handles, no waiting commit, and nothing that is kept for an operator.
     #[must_use]
     pub fn remains(&self) -> Option<Ended> {
         if self.published().page_count > 0 || self.log.is_broken() {
@@ -120,11 +120,11 @@ impl Db {
         (!has_files && !is_kept && !is_used && !self.files.is_marked(Marker::Lent)).then_some(ended)
     }
 
-    /// Begins the log of a database that is about to be made where an earlier one of its name
-    /// ended; does nothing to a log that has begun.
+    /// Starts the log of a new database where an earlier one of that name ended. Leaves a log that
+    /// is not empty alone.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn begin_after(
         node: &NodeContext,
         name: &DbName,
@@ -141,7 +141,7 @@ impl Db {
             return Ok(());
         }
         let page_size = PageSize::DEFAULT;
-        // Without them a start would compare all pages with a log that has none.
+        // Without page checksums, a start would compare all pages with a log that has none.
         let extra = serde_json::json!({"name": name.as_str(), "page_count": 0, "page_size": 0});
         PageChecksums::new(page_size)
             .persist(
@@ -156,11 +156,11 @@ impl Db {
             .map_err(log_error)
     }
 
-    /// The same for a database that had no transaction yet, and of which programs may have the
+    /// Like [`Db::begin_after`], for an open database without transactions. Programs may have its
     /// empty file open.
     ///
     /// # Errors
-    /// Log.
+    /// The log fails.
     pub fn go_on_after(&self, ended: &Ended) -> Result<(), DbError> {
         let mut inner = self.lock();
         if inner.pos != Pos::ZERO || inner.page_count > 0 || self.log.end().is_some() {

@@ -48,7 +48,7 @@ pub enum DbError {
         /// What the range expects.
         want: Pos,
     },
-    /// Bytes of SQLite's that make no sense.
+    /// A file of SQLite has invalid contents.
     #[error("{what} in {}", path.display())]
     Corrupt {
         /// What is wrong.
@@ -90,7 +90,7 @@ pub enum DbError {
     /// A write of pages failed, for example on a full disk.
     #[error("{} lacks pages of its log: {why}", path.display())]
     BehindLog {
-        /// What kept them from the file.
+        /// Why the pages are not in the file.
         why: String,
         /// The database file.
         path: PathBuf,
@@ -199,8 +199,8 @@ impl DbError {
         move |source| DbError::Io { what, path, source }
     }
 
-    /// Returns whether the pages or the request are at fault, and not the disk or a lock. Trying the
-    /// same again is of no use then.
+    /// Returns whether the pages or the request are at fault, and not the disk or a lock. Trying
+    /// the same again is of no use then.
     #[must_use]
     pub fn is_invalid(&self) -> bool {
         use DbError::{CutOff, Io, Locked, Log, PosMismatch, SpecialFile, WritesRevoked};

@@ -14,19 +14,20 @@ use super::log::{Older, RecordMeta};
 use super::{Db, DbError, Inner};
 
 impl Db {
-    /// Begins the log anew if it has grown to a segment, by half of one since the last upkeep, and nobody wants what is
-    /// in it. Returns whether it did.
+    /// Resets the log in a burst, if no replica needs it. Returns whether it did. The log must be a
+    /// segment long, and have grown by half a segment since the last upkeep.
     ///
-    /// The files are not synced for that: after a power cut they are what SQLite promised, and captured as such.
+    /// This does not sync the files. After a power cut they have what SQLite promised, and recovery
+    /// captures that.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn forget_history(&self) -> Result<bool, DbError> {
         let full = self.node.log_options.segment_bytes;
         let before = self.captured_at_upkeep.load(Ordering::Relaxed);
         let is_burst = self.captured_bytes() - before > full / 2;
         let is_long = || self.log.len_bytes() >= full;
-        // The primary may not have it yet.
+        // The primary may still lack commits in a borrower's log.
         let is_pinned = || !self.pins.lock().is_empty() || self.is_borrowed();
         if !is_burst || self.node.history.is_wanted() || !is_long() || is_pinned() {
             return Ok(false);
@@ -35,7 +36,7 @@ impl Db {
         if inner.trouble.is_some() || self.log.end_pos() != inner.pos {
             return Ok(false);
         }
-        // First, so that a start after a crash finds checksums that the log leads on from.
+        // Save the checksums first, so that the log continues from them after a crash.
         self.persist_locked(&mut inner, false)?;
         self.log
             .restart(&self.meta_here(&inner), Older::Remove)

@@ -1,25 +1,41 @@
 //! One database of a node. A primary captures its commits, and a replica applies them.
 //!
 //! ```text
-//! primary:  app ─▶ WAL ─(hook or inotify)─▶ capture_wal ─┐
-//!           app ─▶ journal ─(commit point)─▶ capture_journal ─┼─▶ commit_range ─▶ log ─▶ pos published
-//!           anything else written ─▶ capture_scan ────────┘
-//! replica:  stream ─▶ apply ─▶ log ─▶ WAL frames and wal-index (if open), or the file itself
+//! primary:  WAL ─(hook or inotify)─▶ capture::wal ─────┐
+//!           journal ─(commit point)─▶ capture::journal ┼─▶ capture::commit ─▶ log ─▶ published
+//!           any other write ─▶ capture::full_scan ─────┘
+//! replica:  stream ─▶ replica::apply ─▶ log ─▶ a WAL for readers, or the file itself
 //! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `capture` | turns commits into ranges of the log; start here for what happens at COMMIT |
+//! | `quorum_commit` | commits that wait for a majority |
+//! | `log`, `page_checksums` | the history of ranges, and the checksum of each page |
+//! | `replica` | applies ranges, and serves readers |
+//! | `snapshot` | copies pages to a node that the log cannot bring up to date |
+//! | `state`, `write_access` | writable or read-only, the changes between them, and loans |
+//! | `recovery` | makes files and log agree at a start |
+//! | `diverged` | saves transactions that the new primary lacks |
+//! | `files` | paths, markers, and reads of the files |
+//! | `drop`, `history`, `upkeep` | dropping a database; resetting, syncing and compacting its log |
+//! | `context`, `activity` | the state that a node's databases share; counters and events |
+//! | `range`, `error`, `steps` | shared types, errors, and labels of disk writes |
 //!
 //! Invariants:
 //!
-//! | name | rule |
-//! |---|---|
-//! | INV-DB-1 | `pos`, page checksums and log end agree whenever the lock of `Inner` is free |
-//! | INV-DB-2 | a frame of the WAL is in the log before the WAL can be reset, truncated or removed |
-//! | INV-DB-3 | after a power cut, files that are newer than the log win over it, and files that are older are healed from it |
-//! | INV-DB-4 | on a replica only litefs writes the WAL and the wal-index: it holds WRITE, and keeps the index valid |
-//! | INV-DB-5 | on a replica a range is in the log before any page of it is in the database |
-//! | INV-DB-6 | an older state of the file is never captured as a newer one (`capture_round`) |
+//! - INV-DB-1: `pos`, page checksums and log end agree whenever the lock of `Inner` is free.
+//! - INV-DB-2: a frame of the WAL is in the log before the WAL can be reset, truncated or removed.
+//! - INV-DB-3: after a power cut, files that are newer than the log win over it, and files that are
+//!   older are healed from it.
+//! - INV-DB-4: on a replica only litefs writes the WAL and the wal-index: while it serves a WAL, it
+//!   holds WRITE and keeps the index valid.
+//! - INV-DB-5: on a replica a range is in the log before any page of it is in the database.
+//! - INV-DB-6: an older state of the file is never captured as a newer one (`capture::wal_round`).
 //!
-//! This code is synchronous. Each database has one lock (`Inner`). No thread holds it across a call
-//! into the mount, except where `replica_wal` says so.
+//! This code is synchronous. One lock, `Db::inner`, guards the state of a database. INV-ROLE-2
+//! (`write_access::revoke`) says when a thread may use the mount under it.
+//! docs/internals/concurrency.md lists all locks.
 
 mod activity;
 pub(crate) mod capture;
@@ -88,7 +104,7 @@ pub struct Db {
     // Copies for threads that must not wait for `inner`. They change under `inner`.
     /// The state is [`Access::Writable`].
     is_writable: AtomicBool,
-    /// The mount is about to go. This holds in either state, and for good.
+    /// The node is about to unmount. This applies to either state, and is never cleared.
     is_closed: AtomicBool,
     /// [`Marker::HidesLast`] exists.
     is_hiding_noted: AtomicBool,
@@ -137,21 +153,21 @@ impl std::fmt::Debug for Db {
     }
 }
 
-/// How far a start believes what the last session left behind.
+/// How far recovery trusts the files that the last run left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     /// Power may have been lost: files, WAL and log may each be older than the others.
     Nothing,
-    /// The daemon alone died: what was written last, by whomever, is in the files.
+    /// Only the daemon died. The files have every write.
     PageCache,
-    /// All was synced at the end, and nobody had a database open: files that changed since were changed by hand.
+    /// The last run synced everything, and no database was open. Any later change was made by hand.
     CleanEnd,
-    /// The node runs, and a program may be writing the database that was just found: who found it captures it, at a moment
-    /// when nobody writes.
+    /// The node is running, and a program may be writing the new database. The caller captures it
+    /// between two transactions.
     Running,
 }
 
-/// What others see of a database without its lock.
+/// The state that threads can read without the database's lock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Published {
     /// Newest position.
@@ -162,7 +178,7 @@ pub struct Published {
     pub page_count: u32,
     /// Bytes per page; 0 while there are none.
     pub page_size: u32,
-    /// Where the database is with a commit that readers do not see yet.
+    /// The position after the unconfirmed commit, if there is one.
     pub unconfirmed: Option<Pos>,
     /// The position whose pages a replica is writing. Readers may see them already.
     pub arriving: Option<Pos>,
@@ -230,7 +246,7 @@ impl Db {
         self.published.lock().pos
     }
 
-    /// Returns what others may see.
+    /// Returns the published state.
     #[must_use]
     pub fn published(&self) -> Published {
         *self.published.lock()
@@ -250,7 +266,7 @@ impl Db {
         (inner.pos, inner.checksums.clone())
     }
 
-    /// Returns whether something about the WAL was odd, so that all pages must be compared.
+    /// Returns whether a capture or a write did not finish, so that all pages must be compared.
     #[must_use]
     pub fn is_in_trouble(&self) -> bool {
         self.lock().trouble.is_some()
@@ -272,7 +288,7 @@ impl Db {
         self.captured_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether there is a WAL, which tells of all that is written.
+    /// Returns whether the database has a WAL. Every write then goes through it.
     #[must_use]
     pub fn has_wal(&self) -> bool {
         self.paths.wal.exists()
@@ -284,9 +300,10 @@ impl Db {
         self.is_writable.load(Ordering::Acquire)
     }
 
-    /// Returns whether there are pages; `None` if the first ones do not come to their end in time.
-    /// They have the name of the database before they are published: a reader let in as one of an
-    /// ordinary file would see a part of them, and never the next.
+    /// Returns whether the database has pages, or `None` if the wait for its first pages times out.
+    ///
+    /// A new file gets its name before its position is published. A reader that opened it as an
+    /// ordinary file would see some of its pages, and no later ones.
     #[must_use]
     pub fn has_pages(&self) -> Option<bool> {
         const BIRTH: std::time::Duration = std::time::Duration::from_secs(5);
@@ -296,8 +313,8 @@ impl Db {
         }
     }
 
-    /// Returns whether there are pages, without waiting; `None` while somebody is at work on the
-    /// database, who may bring the first ones.
+    /// Returns whether the database has pages, without waiting. `None` means that another thread
+    /// holds the lock, and may be writing the first pages.
     #[must_use]
     pub fn has_pages_now(&self) -> Option<bool> {
         match self.published().page_count {
@@ -306,7 +323,7 @@ impl Db {
         }
     }
 
-    /// Returns where the database is, unless its files are damaged: they are not what the log says of the same transaction.
+    /// Returns the position, unless the files differ from the log at the same transaction.
     #[must_use]
     pub fn sound_pos(&self) -> Option<Pos> {
         let inner = self.lock();
@@ -325,7 +342,7 @@ impl Db {
         self.inner.lock()
     }
 
-    /// Makes a new position known; the only place that does.
+    /// Publishes a new position. No other function does.
     fn publish(&self, inner: &Inner, timestamp_ms: i64) {
         let now = Published {
             pos: inner.pos,

@@ -6,7 +6,7 @@ use ltx::{Checksum, Pgno, Pos, Txid};
 /// What the log knows of one replicated range without reading its pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeMeta {
-    /// Tenure in which the range was committed.
+    /// Epoch in which the range was committed.
     pub epoch: u64,
     /// First transaction contained.
     pub min_txid: Txid,
@@ -44,39 +44,40 @@ impl RangeMeta {
     }
 }
 
-/// One replicated range as stored in the log: what it is, and the bytes of an LTX version 3 file.
+/// One replicated range as stored in the log: its metadata, and an LTX version 3 file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LtxRange {
-    /// What the range is.
+    /// The metadata.
     pub meta: RangeMeta,
     /// The LTX file, header to trailer.
     pub ltx: Bytes,
 }
 
-/// What a primary asks for with records.
+/// How a primary wants its records to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Wants {
-    /// It waits until they are on disk: sync before the ack.
+    /// The replica syncs the records before it acknowledges them.
     pub sync: bool,
-    /// No majority may have the last one yet: readers are not to see it before another follows, or the primary says so.
+    /// The last record is unconfirmed. Readers see it once the primary confirms it or sends
+    /// another.
     pub hides_last: bool,
 }
 
-/// Where a replica's copy is.
+/// The positions of a database on a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Applied {
     /// Visible to readers here.
     pub pos: Pos,
-    /// Survives power loss here. Ahead of `pos` by a commit that readers are not to see yet ([`Wants::hides_last`]).
+    /// Survives power loss here. Ahead of `pos` by an unconfirmed commit ([`Wants::hides_last`]).
     pub durable: Pos,
 }
 
 /// How a snapshot begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotStart {
-    /// Tenure of the primary that sends it.
+    /// Epoch of the primary that sends it.
     pub sender_epoch: u64,
-    /// Position the copy starts from.
+    /// Position at which the snapshot starts.
     pub start: Pos,
     /// Bytes per page.
     pub page_size: u32,
@@ -84,9 +85,9 @@ pub struct SnapshotStart {
     pub page_count: u32,
     /// First page that may follow.
     pub next: Pgno,
-    /// Pages equal to those offered by the replica are left out.
+    /// This is a delta snapshot: it leaves out the pages that the replica has.
     pub is_difference: bool,
 }
 
-/// Positions in one `History`: most.
+/// The most positions that one `History` holds.
 pub const MAX_MILESTONES: usize = 4096;

@@ -48,7 +48,7 @@ pub(super) struct Inner {
     /// The database file at the time when it alone, without a WAL, was at `pos`.
     pub(super) stamp: Option<Stamp>,
     pub(super) file: FileState,
-    /// What has the database's name instead of a whole database, and since when.
+    /// The file that has the database's name and is not a whole database, if there is one.
     pub(super) stand_in: Option<Since>,
     /// Why the files may differ from `checksums`: a capture or a write of pages did not finish.
     pub(super) trouble: Option<String>,
@@ -66,7 +66,7 @@ pub(super) enum Access {
     ReadOnly(Box<ReadOnly>),
 }
 
-/// What exists only while programs write.
+/// The state that exists only while programs write.
 #[derive(Debug, Default)]
 pub(super) struct Writable {
     pub(super) wal: WalCapture,
@@ -77,7 +77,7 @@ pub(super) struct Writable {
     pub(super) forwarded: Option<ForwardedCommit>,
 }
 
-/// What exists only while litefs writes.
+/// The state that exists only while litefs writes.
 #[derive(Debug, Default)]
 pub(super) struct ReadOnly {
     /// Change it with [`Db::set_readers`].
@@ -183,8 +183,8 @@ impl Db {
 
     /// Makes the programs the writers. The files have all of the log.
     ///
-    /// Returns what holds SQLite's locks. Drop it after the guard of `inner`: it closes files in the
-    /// mount.
+    /// Returns the old state, which holds SQLite's locks. Drop it after the guard of `inner`: it
+    /// closes files in the mount.
     #[must_use]
     pub(super) fn become_writable(&self, inner: &mut Inner) -> Access {
         debug_assert!(inner.unconfirmed_pos().is_none(), "INV-ROLE-6");

@@ -4,26 +4,27 @@ use std::sync::atomic::Ordering;
 
 use super::{Db, DbError, log};
 
-/// More bytes of LTX than these between two looks after the log are a burst.
+/// More bytes of LTX than this between two upkeeps are a burst.
 const BURST_BYTES: u64 = 8 << 20;
 /// Full segments that may wait for the end of a burst.
 const BURST_SEGMENTS: usize = 8;
 
 impl Db {
-    /// Makes the log durable, if it grew since it was.
+    /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors
-    /// Disk; the log then takes no more until [`repair_log`](Db::repair_log).
+    /// The disk fails. The log then refuses records until [`repair_log`](Db::repair_log).
     pub fn sync_log(&self) -> Result<(), DbError> {
         self.log.sync().map(drop).map_err(self.log_error())
     }
 
-    /// Makes a log usable again that could not be synced, once the disk allows. Returns whether it had to.
+    /// Reopens a log whose sync failed. Returns whether that was needed.
     ///
-    /// If records are lost, the log begins anew where the database is: what it then lacks is in the database itself.
+    /// If records are lost, the log is reset to the current position. The files still have their
+    /// pages.
     ///
     /// # Errors
-    /// Disk; try again later.
+    /// The disk fails. Try again later.
     pub fn repair_log(&self) -> Result<bool, DbError> {
         if !self.log.is_broken() {
             return Ok(false);
@@ -37,10 +38,10 @@ impl Db {
             inner.take_unconfirmed(); // the primary sends it again
             self.publish_unconfirmed(&inner);
         }
-        // A replica logs first; it comes again to what it has not applied.
+        // A replica logs first, and applies the missing records later.
         let is_ahead = !self.is_writable() && end.txid > inner.pos.txid;
         if end != inner.pos && !is_ahead {
-            // What the log gives up must be durable in the files.
+            // The files must be durable before the log drops its records.
             self.files.sync_contents()?;
             self.log
                 .restart(&self.meta_here(&inner), log::Older::Quarantine)
@@ -53,7 +54,7 @@ impl Db {
     /// Compacts the log, and with `retain` removes what its limits allow.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn maintain_log(&self, retain: bool) -> Result<(), DbError> {
         let pinned = if retain {
             self.pinned()
@@ -66,7 +67,7 @@ impl Db {
         let is_burst = captured - before > BURST_BYTES;
         self.log
             .leave_segments(if is_burst { BURST_SEGMENTS } else { 0 });
-        // What goes from the log is in them alone.
+        // Only the files have the pages of records that the log removes.
         let sync_files = || self.files.sync().map_err(std::io::Error::other);
         let done = self
             .log
@@ -77,7 +78,7 @@ impl Db {
         Ok(())
     }
 
-    /// Gives back the memory that captures use, of a database that was not written for a while.
+    /// Frees the capture buffers of an idle database.
     pub fn release_buffers(&self) {
         if let Some(mut inner) = self.inner.try_lock() {
             inner.frames = Vec::new();

@@ -1,4 +1,5 @@
-//! What is done to the files of databases on a primary: nothing of it may take a transaction that is not captured.
+//! Hooks around changes to the files of a writable database. No change may destroy an uncaptured
+//! transaction.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::mount::watcher::may_become_database;
 const FRESH_SHM_LEN: u64 = 3;
 
 impl LiteVolume {
-    /// Does what must be done before an operation on a primary.
+    /// Captures the commits that an operation could destroy or complete, before it runs.
     pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
         match op {
             Op::Create { path } => {
@@ -38,7 +39,7 @@ impl LiteVolume {
             Op::Unlink { path } => {
                 self.refuse_survivor(path, caller)?;
                 self.before_unlink(path, caller).inspect_err(|_| {
-                    // It stays, and removing it is tried again.
+                    // The journal stays, and the program will try to remove it again.
                     if matches!(Role::of(path), Role::Journal(_)) {
                         self.node.mount.survivors.journal_used(path, caller.pid);
                     }
@@ -191,13 +192,14 @@ impl LiteVolume {
         Ok(())
     }
 
-    /// Makes a database of an ordinary or empty file: SQLite has just made a companion beside it.
+    /// Registers an ordinary or empty file as a database, because SQLite is creating its journal or
+    /// WAL.
     pub(super) fn become_database(&self, main: &Path) -> Result<Option<Arc<Db>>, Errno> {
         let Some(name) = main.to_str().and_then(|s| s.parse().ok()) else {
             return Ok(None);
         };
         if self.store.at(main).is_none() && !may_become_database(&self.node.dirs.files.join(main)) {
-            // Named as SQLite would name it, by some other program.
+            // Another program happens to use SQLite's suffixes.
             return Ok(None);
         }
         self.store.get_or_create(&name).map(Some).map_err(|error| {
@@ -220,7 +222,8 @@ impl LiteVolume {
             }
             Op::Create { path } => match Role::of(path) {
                 Role::Wal(main) => {
-                    // Otherwise it is ours, and made with the lock of the database held.
+                    // litefs creates the WAL of a read-only database itself, under `inner`
+                    // (INV-ROLE-2).
                     if let Some(db) = self.owner(&main).filter(|db| db.is_writable()) {
                         db.wal_replaced();
                     }
@@ -230,7 +233,8 @@ impl LiteVolume {
                 _ => {}
             },
             Op::Fsync { path } => {
-                // SQLite publishes the commit once this returns, in memory, where no event tells of it.
+                // SQLite shows the commit in shared memory after this returns. That causes no
+                // inotify event.
                 if let Role::Wal(main) = Role::of(path) {
                     self.watcher.wal_grew(main);
                 }
@@ -274,7 +278,7 @@ impl LiteVolume {
                         self.watcher.look_at(&main);
                     }
                 }
-                // Also where what has come is no database.
+                // Check these even if the new file is not a database.
                 for db in self.store.below(to) {
                     self.watcher.look_at(&db.paths().relative);
                 }

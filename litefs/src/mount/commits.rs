@@ -1,4 +1,5 @@
-//! Commits in which other nodes have a say: held until they have them, or until the primary takes them (`db::quorum_commit::pending`, `db::write_access::loan`).
+//! Delays a commit until a quorum has it (`db::quorum_commit::pending`), or until the primary
+//! accepts it (`db::write_access::loan`).
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use crate::db::Db;
 use crate::db::capture::super_journal::is_super_journal;
 
 impl LiteVolume {
-    /// Returns whether a path is that of a WAL whose commits the primary may have to take first.
+    /// Returns whether a path names a WAL whose commits may have to be forwarded.
     pub(super) fn may_be_borrowed(&self, path: &Path) -> bool {
         let Role::Wal(main) = Role::of(path) else {
             return false;
@@ -22,18 +23,18 @@ impl LiteVolume {
             || self.store.at(&main).is_some_and(|db| db.is_borrowed())
     }
 
-    /// Returns whether other nodes have a say in the commits of a database.
+    /// Returns whether the commits of a database wait for other nodes.
     pub(super) fn commits_wait(&self, db: &Db) -> bool {
         db.is_borrowed() || self.node.gate_of(db.name()).is_some()
     }
 
-    /// Returns whether other nodes have a say in the commits of a database, or may have once this start has found out.
+    /// Returns whether commits wait for other nodes, or the starting node does not know that yet.
     pub(super) fn journal_waits(&self, main: &Path) -> bool {
         self.node.role.is_candidate && self.node.hooks.gate.get().is_none()
             || self.owner(main).is_some_and(|db| self.commits_wait(&db))
     }
 
-    /// Holds a write to a WAL that completes a commit until the commit may be acknowledged.
+    /// Delays a write to a WAL that completes a commit until the commit may be acknowledged.
     pub(super) fn before_wal_write(
         &self,
         main: &Path,
@@ -57,7 +58,8 @@ impl LiteVolume {
         }
     }
 
-    /// Holds the sync of a WAL whose writes the kernel serves: with `synchronous=FULL` a commit can still fail there.
+    /// Delays the sync of a WAL that is written by passthrough. With `synchronous=FULL`, a commit
+    /// can still fail there.
     pub(super) fn before_wal_sync(&self, db: &Arc<Db>) -> Result<(), Errno> {
         let held = db
             .hold_synced()
@@ -66,7 +68,7 @@ impl LiteVolume {
             return Ok(());
         };
         self.wait_for_others(db, before).inspect_err(|_| {
-            // Or it would be there again after a crash.
+            // Otherwise the commit would reappear after a crash.
             report(
                 db,
                 "cut a refused commit off the WAL",
@@ -75,7 +77,8 @@ impl LiteVolume {
         })
     }
 
-    /// Captures the transaction of a journal that is about to end, and waits until the commit may be acknowledged.
+    /// Captures the transaction of a journal that is about to end, and waits until the commit may
+    /// be acknowledged.
     pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {
         let (before, is_borrowed) = (db.pos(), db.is_borrowed());
         db.capture_journal()
@@ -88,7 +91,7 @@ impl LiteVolume {
         }
     }
 
-    /// Commits a transaction of several databases that SQLite is about to commit by removing the file that their journals name
+    /// Commits a transaction over several databases, before SQLite removes its super-journal
     /// (INV-SUPER-1).
     pub(super) fn commit_super_journal(&self, path: &Path) -> Result<(), Errno> {
         let all = self.databases_of(path);
@@ -105,12 +108,12 @@ impl LiteVolume {
             }
             captured.map_err(|e| refuse(db, "capture journal", &e))
         });
-        // Sent by now, so that they wait together.
+        // All are captured before the first wait, so that they replicate together.
         let mut waiting = begun.iter();
         let done = captured
             .and_then(|()| waiting.try_for_each(|(db, before)| self.wait_for_others(db, *before)));
         if done.is_err() {
-            // Whether it took place is said of all at once.
+            // The transaction has one outcome, so refuse it in all databases.
             for (db, before) in begun.iter().filter(|(db, _)| self.commits_wait(db)) {
                 db.refuse_forwarded(*before);
             }
@@ -131,7 +134,7 @@ impl LiteVolume {
         journals.iter().filter_map(of_journal).collect()
     }
 
-    /// Returns the database that an operation may have made a commit of.
+    /// Returns the database that an operation may have committed to.
     pub(super) fn committing_db(&self, op: &Op<'_>) -> Option<Arc<Db>> {
         let (Op::Write { path, .. } | Op::Truncate { path, .. } | Op::Unlink { path }) = op else {
             return None;
@@ -161,7 +164,7 @@ impl LiteVolume {
         };
         let pos = db.pos();
         if gate.wait(db, pos) {
-            // Until the files have it too (INV-HELD-2).
+            // The commit stays pending until the files have it too (INV-HELD-2).
             db.hold_until_written(before);
             return Ok(());
         }
@@ -174,7 +177,7 @@ impl LiteVolume {
         Err(Errno::EIO)
     }
 
-    /// A database that is on loan is written here by transactions, and in no other way.
+    /// Refuses to remove, empty or rename a borrowed database. Only transactions can be forwarded.
     pub(super) fn refuse_if_borrowed(&self, op: &Op<'_>) -> Result<(), Errno> {
         let is_borrowed = |path: &Path| self.store.at(path).is_some_and(|db| db.is_borrowed());
         let is_refused = match op {

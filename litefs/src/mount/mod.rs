@@ -1,9 +1,20 @@
-//! What the files in the mount mean: implements [`fuse::Volume`] for a store of databases.
+//! Implements [`fuse::Volume`] for a store of databases.
 //!
-//! On a primary nothing is in the way of a program but the moments at which a transaction could be lost: the checkpoint
-//! hook (SQLite truncates the database file before it marks a WAL as resettable), truncation and removal of a
-//! WAL, and the commit points of rollback journals. On a replica databases are opened for reading only; on one that may
-//! become the primary also for writing, which SQLite's own lock, held by us, forbids meanwhile.
+//! A primary delays a program only where a transaction could be lost. That is at a checkpoint, at
+//! the truncation or removal of a WAL, and at the commit point of a journal. litefs sees a
+//! checkpoint because SQLite truncates the database file before it lets the WAL be reset.
+//!
+//! On a replica, programs open databases for reading only. A candidate or a node that forwards
+//! writes also lets them open for writing. litefs then prevents writes by holding SQLite's locks.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | opens, closes, virtual files, and refusals on a replica |
+//! | `watcher` | notices a COMMIT in WAL mode, and calls `db::capture` |
+//! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
+//! | `changes` | the hooks before and after each change to a file |
+//! | `new_database` | the first open of an empty file or a wal-index |
+//! | `names` | tells databases, their companions and virtual files apart |
 
 mod changes;
 mod commits;
@@ -35,7 +46,7 @@ use names::{Role, VIRTUAL, is_real_file, strip_suffix};
 
 /// Handle of a program on a database that it may write.
 const MARK_PLAIN: u8 = 0;
-/// Handle of a thread of ours.
+/// Handle of one of litefs's own threads.
 const MARK_OWN: u8 = 1;
 /// Handle of a reader of a replica's database, which is counted.
 const MARK_READER: u8 = 2;
@@ -90,7 +101,8 @@ impl LiteVolume {
     }
 
     /// Returns the database whose pages are in a file, if programs may not write it. Only programs
-    /// without POSIX locks get as far as a write or a sync of such a file (`db::write_access::lockless`).
+    /// without POSIX locks get as far as a write or a sync of such a file
+    /// (`db::write_access::lockless`).
     fn replica_at(&self, path: &Path) -> Option<Arc<Db>> {
         let db = match Role::of(path) {
             Role::Main => self.store.at(path),
@@ -108,7 +120,7 @@ impl LiteVolume {
             || std::fs::symlink_metadata(self.node.dirs.files.join(main)).is_ok_and(|m| m.is_file())
     }
 
-    /// Returns whether programs may write what is at a path, which may be a companion.
+    /// Returns whether programs may write the file at a path, which may be a companion.
     fn is_primary_at(&self, path: &Path) -> bool {
         let main = match Role::of(path) {
             Role::Main => path.to_owned(),
@@ -116,7 +128,7 @@ impl LiteVolume {
         };
         match self.store.at(&main) {
             Some(db) if db.published().page_count > 0 => db.is_writable(),
-            // Somebody may be about to fill it.
+            // A program may be about to fill the empty file.
             Some(db) if db.is_writable() => self.node.is_primary(),
             _ => self.node.takes_writes(),
         }
@@ -169,12 +181,13 @@ impl LiteVolume {
                 Role::Shm(main) => match self.store.at(&main) {
                     Some(db) => {
                         if !db.is_index_open() {
-                            // From now on frames tell what is new, which begins with what is there.
+                            // From now on only frames are captured, so capture the state before
+                            // them first.
                             report(&db, "compare what took its place", db.capture_replaced());
                         }
                         db.index_opened();
                         if db.is_provisional() {
-                            // Whoever copied it here is done.
+                            // SQLite uses the file, so the copy is finished.
                             self.watcher.look_at(&main);
                         }
                         MARK_INDEX
@@ -211,7 +224,7 @@ impl LiteVolume {
             return changing;
         }
         if request.writable && matches!(Role::of(request.path), Role::Journal(_)) {
-            // Also one that was left behind: whoever writes it ends his transaction by removing it.
+            // This includes a leftover journal: its new writer removes it to end the transaction.
             let survivors = &self.node.mount.survivors;
             survivors.journal_used(request.path, request.caller.pid);
         }
@@ -229,15 +242,16 @@ impl LiteVolume {
                     && (!request.create && self.journal_is_kept(request.path)
                         || request.writable && self.journal_waits(&main)) =>
             {
-                // PERSIST, and `locking_mode=EXCLUSIVE`: the commit point is a write of the header, which must be seen.
+                // With PERSIST or `locking_mode=EXCLUSIVE`, a write of the header commits. litefs
+                // must see that write.
                 Serve::Cached
             }
             _ => changing,
         }
     }
 
-    /// How a file is opened stays for as long as it is open, whatever this node becomes meanwhile: what a replica would be
-    /// served has to be served from the beginning.
+    /// Chooses a way to serve a file that suits every role of this node. The choice cannot change
+    /// while the file is open.
     fn serve_in_any_role(&self, path: &Path) -> Serve {
         if self.may_be_borrowed(path) {
             return Serve::Direct;
@@ -252,7 +266,7 @@ impl LiteVolume {
                     || may_become_database(&self.node.dirs.files.join(path))
             }
         };
-        // What this start has not found out yet is unknown too (INV-QUORUM-3).
+        // Assume that commits wait until the starting node knows otherwise (INV-QUORUM-3).
         let is_held = || match Role::of(path) {
             Role::Wal(main) => {
                 let name = main.to_str().and_then(|name| name.parse().ok());
@@ -270,8 +284,8 @@ impl LiteVolume {
         }
     }
 
-    /// Returns the database whose position is shown at a path. On a primary it is that of its last commit: who asks after
-    /// a commit wants to know that one.
+    /// Returns the database whose `-pos` file is at a path. A primary captures first, so that a
+    /// program sees the position of its own commit.
     fn position_at(&self, path: &Path) -> Option<Arc<Db>> {
         let db = self.owner_of_virtual(path, "-pos")?;
         if db.is_writable()
@@ -289,9 +303,10 @@ impl LiteVolume {
         (db.published().page_count > 0).then_some(db)
     }
 
-    /// Returns the database whose virtual file a name with this suffix is. A file that a program
-    /// made before the database, or that came from the primary, keeps its name: `shop-pos` may be a
-    /// database beside `shop`, which then shows its position nowhere.
+    /// Returns the database that owns the virtual file with this suffix.
+    ///
+    /// A real file keeps its name, if it is older than the database or came from the primary. So
+    /// `shop-pos` may be a database beside `shop`, which then has no position file.
     fn owner_of_virtual(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
         let db = self.store.at(&strip_suffix(path, suffix)?)?;
         (!is_real_file(&self.node.dirs.files.join(path))).then_some(db)
@@ -305,8 +320,10 @@ impl LiteVolume {
             .is_ok_and(|()| journal::is_zeroed_header(&head))
     }
 
-    /// Where the kernel cannot serve a replica's database and WAL from their backing files, it is to keep nothing of
-    /// them: they change under it, and it may drop the length that it is told while a request of its own is under way.
+    /// Chooses how to serve a file on a replica.
+    ///
+    /// Without passthrough, the kernel must not cache the database or its WAL. litefs changes them
+    /// behind the kernel, which may ignore a new length while one of its own requests is under way.
     fn serve_on_replica(&self, path: &Path) -> Serve {
         if self.node.role.is_candidate || self.may_be_borrowed(path) {
             return self.serve_in_any_role(path);
@@ -327,14 +344,14 @@ impl LiteVolume {
     /// Returns whether a replica's database has pages.
     fn may_be_read(&self, db: &Db, request: &OpenRequest<'_>) -> Result<bool, Errno> {
         if request.create {
-            // While a name is made, the kernel holds its directory, and who applies may wait for
-            // that.
+            // Do not wait for `inner`. A create locks the directory, and the applying thread may
+            // need that lock (INV-ROLE-2).
             return Ok(db.published().page_count > 0);
         }
         if request.writable && !self.node.keeps_writers() {
             return Ok(db.has_pages_now() != Some(false)); // refused in any case, without a wait
         }
-        // The database is coming, and takes long: SQLite says that it cannot be opened.
+        // If the first pages take too long, SQLite reports that it cannot open the database.
         db.has_pages().ok_or(Errno::EAGAIN)
     }
 
@@ -358,7 +375,7 @@ impl LiteVolume {
             },
             Role::Wal(_) if self.node.keeps_writers() => answer(MARK_PLAIN),
             // With a read-only WAL, `PRAGMA wal_checkpoint` is an error (`sqlite3WalCheckpoint` in
-            // wal.c). SQLite opens with O_NOFOLLOW, and our lock keeps it from writing.
+            // wal.c). SQLite opens with O_NOFOLLOW, and litefs's lock keeps it from writing.
             Role::Wal(main)
                 if request.flags & libc::O_NOFOLLOW != 0
                     && request.flags & libc::O_ACCMODE == libc::O_RDWR
@@ -368,7 +385,8 @@ impl LiteVolume {
             }
             Role::Journal(main) if self.node.keeps_writers() && self.has_main(&main) => {
                 match request.writable {
-                    // To SQLite: the database cannot be written for now. EROFS would make it think so for good.
+                    // SQLite takes EACCES as temporary. After EROFS it would treat the database as
+                    // always read-only.
                     true => Err(Errno::EACCES),
                     false => answer(MARK_PLAIN),
                 }
@@ -387,7 +405,8 @@ impl LiteVolume {
         }
     }
 
-    /// What could not be opened at the start is not captured: a program that wrote it would lose what it wrote.
+    /// Refuses the files of a database that failed to open at the start. Writes to it would not be
+    /// captured, and would be lost.
     fn refuse_broken(&self, path: &Path) -> Result<(), Errno> {
         if !self.store.has_broken() {
             return Ok(());
@@ -408,7 +427,8 @@ impl LiteVolume {
         Err(Errno::EIO)
     }
 
-    /// A program that has files of a former mount open closes them as if they were the ones here.
+    /// Refuses a removal by a program that uses a former mount. When it closes its old files, it
+    /// would remove the current ones.
     fn refuse_survivor(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
         let (Role::Wal(main) | Role::Shm(main) | Role::Journal(main)) = Role::of(path) else {
             return Ok(());
@@ -491,8 +511,8 @@ impl fuse::Volume for LiteVolume {
             .any(|suffix| strip_suffix(path, suffix).is_some())
     }
 
-    /// SQLite opens a database for writing first, and does not follow links. No client of a halt
-    /// lock does the latter.
+    /// Keeps SQLite from opening a virtual file as a database. SQLite first opens for writing with
+    /// `O_NOFOLLOW`, and no client of a halt lock uses that flag.
     fn may_open_virtual(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
         let is_lock = self.halt_lock_at(request.path).is_some();
         let is_misled = request.writable && (!is_lock || request.flags & libc::O_NOFOLLOW != 0);
@@ -514,7 +534,7 @@ impl fuse::Volume for LiteVolume {
         if !request.writable || self.is_own(request.caller) {
             return Ok(0);
         }
-        // In the first moments of a node.
+        // The hook is missing while the node starts.
         let loans = self.node.hooks.loans.get().ok_or(Errno::EAGAIN)?;
         loans.lock_opened(&db);
         Ok(MARK_LOCK)
@@ -523,7 +543,7 @@ impl fuse::Volume for LiteVolume {
     fn virtual_names(&self, dir: &Path) -> Vec<OsString> {
         let mut names = Vec::new();
         if !self.list_virtual {
-            // Programs that copy, archive or remove what a directory lists could do nothing with them.
+            // Virtual files would disturb programs that copy, archive or remove a directory.
             return names;
         }
         if dir.as_os_str().is_empty() {
@@ -552,8 +572,9 @@ impl fuse::Volume for LiteVolume {
         if self.begins_database(request) {
             return true;
         }
-        // Even if readers are served now: until `open` looks, an idle database may be closed, and would be made ready
-        // again, through the mount, on a session thread, for which that thread and whoever it holds up wait for ever.
+        // An open may block even if readers are served now. litefs may release an idle database
+        // before `open` runs. Serving it again uses the mount, which could deadlock a session
+        // thread.
         if self.halt_lock_at(request.path).is_some() {
             return !self.is_own(request.caller);
         }
@@ -586,7 +607,8 @@ impl fuse::Volume for LiteVolume {
         {
             loans.wanted(&db);
         }
-        // Whether the program may write, the lock itself says, which is ours as long as it may not.
+        // The lock itself decides whether the program may write. litefs holds it while writes are
+        // revoked.
         Ok(())
     }
 
@@ -650,7 +672,7 @@ impl fuse::Volume for LiteVolume {
         } else if mark == MARK_PLAIN && writable && self.is_primary_at(path) {
             match Role::of(path) {
                 Role::Main => self.watcher.look_at(path),
-                // Copied there, by a call of which no event tells.
+                // The WAL may have been copied by a call that causes no inotify event.
                 Role::Wal(main)
                     if self
                         .store
@@ -749,7 +771,8 @@ impl fuse::Volume for LiteVolume {
             .passthrough
             .store(passthrough, Ordering::Release);
         *self.node.mount.invalidator.lock() = Some(invalidator);
-        // Before the first request: who is killed while one waits for another would leave all programs in the mount hanging.
+        // Start the guard before the first request. If the daemon is killed while one request waits
+        // for another, all programs in the mount would hang.
         let own = MountRecord::of(&self.node.dirs.mount, String::new(), 0);
         let connection = own.as_ref().and_then(MountRecord::connection);
         let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);

@@ -1,10 +1,10 @@
-//! What a name in the mount stands for.
+//! Classifies the names in the mount.
 
 use std::path::{Path, PathBuf};
 
 use ltx::Pos;
 
-/// What a path is to SQLite and to us.
+/// The meaning of a path to SQLite.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Role {
     /// A database, an ordinary file, or nothing yet.
@@ -18,7 +18,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// Reads a name. Whether the database exists is for the caller to see.
+    /// Classifies a name. The caller checks whether the database exists.
     pub(super) fn of(path: &Path) -> Role {
         let strip = |suffix| strip_suffix(path, suffix);
         if let Some(db) = strip("-wal") {
@@ -44,8 +44,7 @@ pub(super) const VIRTUAL: [&str; 2] = ["-pos", "-lock"];
 /// Length of a position with the end of its line, as `NAME-pos` shows it.
 const POSITION_LEN: u64 = 34;
 
-/// Returns whether a file that programs made has the name of a virtual one, of which it takes the
-/// place.
+/// Returns whether a real file has the name of a virtual file, and so takes its place.
 ///
 /// A copy of a position (`cp /litefs/* NEW/`) does not: it would hide the real one.
 pub(super) fn is_real_file(path: &Path) -> bool {

@@ -1,4 +1,5 @@
-//! The first moments of a database, as SQLite opens one: the empty file (`db::write_access::empty_file`), and its wal-index.
+//! Handles SQLite's first open of a database: the empty file (`db::write_access::empty_file`), and
+//! a new wal-index.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,8 +15,8 @@ use super::{LiteVolume, MARK_READER, refuse};
 use crate::base::chain;
 
 impl LiteVolume {
-    /// Returns whether SQLite opens a file that is not there or empty, and is to make a database of it: others that open files
-    /// in this way, and lock them as a whole, are rare.
+    /// Returns whether SQLite is opening a missing or empty file as a new database. Few other
+    /// programs use the same flags and also lock the whole file.
     pub(super) fn begins_database(&self, request: &OpenRequest<'_>) -> bool {
         let path = request.path;
         let is_sqlite = request.flags & libc::O_ACCMODE == libc::O_RDWR
@@ -31,8 +32,8 @@ impl LiteVolume {
             }
     }
 
-    /// Lets SQLite open a file that it is to make a database of. There is a record of it from now on, so that whatever changes
-    /// this node's role finds it.
+    /// Lets SQLite open an empty file. The store registers the database now, so that a change of
+    /// the role includes it.
     pub(super) fn open_empty(&self, path: &Path) -> Result<Option<OpenAnswer>, Errno> {
         let Some(name) = path.to_str().and_then(|name| name.parse().ok()) else {
             return Ok(None);
@@ -42,7 +43,7 @@ impl LiteVolume {
             Errno::from_i32(error.errno())
         })?;
         let opened = db.open_empty().and_then(|()| {
-            // A role that came meanwhile may have missed this one.
+            // A promotion in the meantime may have missed this database.
             match self.node.takes_writes() {
                 true => db.grant_writes(),
                 false => Ok(()),
@@ -58,9 +59,10 @@ impl LiteVolume {
 
     /// Answers the truncation of a fresh wal-index with a ready one, where the WAL is empty.
     ///
-    /// What SQLite would rebuild says "no pages in the WAL", which makes it ask for the file's size at every read
-    /// transaction; that is a request here. An index that states the size is as valid, and is what a TRUNCATE
-    /// checkpoint leaves. The caller holds the dead man's switch exclusively: nobody else looks at the file.
+    /// SQLite's own empty wal-index has no page count. Each read transaction would then ask the
+    /// daemon for the file's size. A wal-index with a page count is valid too: a TRUNCATE
+    /// checkpoint leaves one. The program holds DMS exclusively, so no other program reads the
+    /// file.
     pub(super) fn write_fresh_index(&self, path: &Path, main: &Path) -> std::io::Result<bool> {
         let files = &self.node.dirs.files;
         let wal = strip_suffix(path, "-shm")
@@ -94,12 +96,13 @@ impl LiteVolume {
             .write(true)
             .open(files.join(path))?;
         if !self.node.shm_is_shared() && shm.metadata()?.len() > 0 {
-            // Left by a program that died. The kernel keeps its pages, for the file is as long afterwards as before.
+            // A dead program left this file. Its length would not change, so the kernel would keep
+            // the cached pages.
             return Ok(false);
         }
         shm.set_len(0)?;
         let index = WalIndexHeader {
-            // As SQLite has it: by this `sqlite3_snapshot_get` knows that there is no WAL yet.
+            // SQLite uses zeros too. They tell `sqlite3_snapshot_get` that there is no WAL yet.
             frame_checksum: WalChecksum(0, 0),
             ..WalIndexHeader::of_empty(&wal, n_page)
         };

@@ -1,4 +1,4 @@
-//! Wakes the capture on a primary: inotify marks on the files tell of writes that the kernel serves.
+//! Schedules captures on a primary. inotify marks report the writes that the kernel serves.
 //!
 //! ```text
 //! armed ──(first write; the mark is gone with it)──▶ looking ──(nothing new at two looks)──▶ armed
@@ -6,8 +6,9 @@
 //!                                                   └─(more)─┘ every WAL_POLL
 //! ```
 //!
-//! A mark is good for one event, so a program that writes without a pause pays for none; meanwhile the database is
-//! looked at from time to time. An event is a hint: it makes a database due, and capturing decides what there is.
+//! A mark reports one event, so a program that keeps writing pays for no more. The watcher polls
+//! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
+//! changed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::OpenOptions;
@@ -27,20 +28,20 @@ use crate::base::files::{is_database, with_suffix};
 use crate::db::{Db, DbError, NodeContext, Scanned};
 use crate::store::Store;
 
-/// How long a first commit is let finish, from the first write of its frames.
+/// The time from the first write of a commit to the first check.
 const WAL_GATHER: Duration = Duration::from_micros(100);
-/// How often a database is looked at while it is written.
+/// How often a database is checked while it is written.
 const WAL_POLL: Duration = Duration::from_millis(1);
-/// A look that finds more than this many bytes per [`WAL_POLL`] to write waits longer, for the longer a range, the fewer
-/// versions of a page there are to write; but not longer than [`WAL_POLL_MAX`].
+/// Each multiple of this many captured bytes delays the next check by one [`WAL_POLL`], up to
+/// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
 const BYTES_PER_POLL: u64 = 32 << 10;
 const WAL_POLL_MAX: Duration = Duration::from_millis(10);
-/// How long writes to a database file are let settle before it is looked at.
+/// The time from a write to a database file to its check.
 const FILE_SETTLE: Duration = Duration::from_millis(5);
-/// How often a database is looked at whose commits come through its journal, where they are captured at once.
+/// How often a database is checked while the journal hooks capture its commits.
 const HOOKED_POLL: Duration = Duration::from_millis(50);
-/// How long a database in `journal_mode` MEMORY or OFF may be written without a pause long enough to read it, before its
-/// programs are held off by a SHARED lock; one without a busy timeout then gets SQLITE_BUSY.
+/// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
+/// takes SHARED, and a writer without a busy timeout gets SQLITE_BUSY.
 const HOLD_AFTER: Duration = Duration::from_secs(10);
 /// How long to wait for a transaction that is under way, at first and at most.
 const BUSY_WAIT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
@@ -48,27 +49,29 @@ const BUSY_WAIT: (Duration, Duration) = (Duration::from_millis(5), Duration::fro
 const UNPUBLISHED_WAIT: Duration = Duration::from_micros(200);
 const WORKERS: usize = 2;
 
-/// What is to be looked at.
+/// A check that the watcher can schedule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Look {
     /// The WAL of a database grew.
     Wal(PathBuf),
     /// A file was written that is a database in a rollback mode, or may have become one.
     File(PathBuf),
-    /// A directory has come by renaming.
+    /// A directory was renamed to this path.
     Tree(PathBuf),
 }
 
 /// Watches files and runs the captures that their events ask for.
 pub struct Watcher {
     node: Arc<NodeContext>,
+    /// A leaf lock.
     marks: Mutex<Marks>,
+    /// Before the store's map of databases. Never held during a capture.
     queue: Mutex<Queue>,
     due: Condvar,
     stop: AtomicBool,
 }
 
-/// What the kernel was asked to tell of, once each.
+/// The one-shot inotify marks that are armed.
 #[derive(Default)]
 struct Marks {
     watches: Option<Watches>,
@@ -80,11 +83,11 @@ struct Marks {
 struct Queue {
     by_time: BTreeSet<(Instant, Look)>,
     times: HashMap<Look, Instant>,
-    /// Those that could not be captured: how long the last wait was, and since when.
+    /// For each check that found its database busy: the last delay, and when it first did.
     busy: HashMap<Look, (Duration, Instant)>,
-    /// What had been captured of databases at the end of the last look, in bytes.
+    /// The captured bytes of each database at the end of its last check.
     seen: HashMap<Look, u64>,
-    /// The WALs that are looked at now, and whether they grew meanwhile.
+    /// The WALs that are being checked now, and whether they grew meanwhile.
     looked_at: HashMap<Look, bool>,
 }
 
@@ -117,7 +120,7 @@ impl Watcher {
     /// Starts watching and capturing.
     ///
     /// # Errors
-    /// When inotify is not to be had.
+    /// inotify is unavailable, or a thread cannot start.
     pub fn start(self: &Arc<Self>, store: Arc<Store>) -> std::io::Result<Running> {
         let inotify = Inotify::init()?;
         self.marks.lock().watches = Some(inotify.watches());
@@ -152,18 +155,18 @@ impl Watcher {
         self.arm(&Look::File(main.to_owned()), false);
     }
 
-    /// Makes sure that the next write to a file is noticed, which may be a database or become one. `is_new` says that
-    /// it is another file now.
+    /// Watches for the next write to a file that is or may become a database. `is_new` means that
+    /// the path names a new file.
     pub fn file_opened(&self, path: &Path, is_new: bool) {
         self.arm(&Look::File(path.to_owned()), is_new);
     }
 
-    /// Makes sure that the next write to the WAL of a database is noticed; `is_new` says that it is another file now.
+    /// Watches for the next write to a database's WAL. `is_new` means that the WAL is a new file.
     pub fn wal_opened(&self, main: &Path, is_new: bool) {
         self.arm(&Look::Wal(main.to_owned()), is_new);
     }
 
-    /// Asks the kernel to tell of the next write, unless it was asked already. Returns whether it is asked only now.
+    /// Arms a mark for the next write, unless one is armed. Returns whether this call armed it.
     fn arm(&self, look: &Look, is_new_file: bool) -> bool {
         let path = match look {
             Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
@@ -201,12 +204,13 @@ impl Watcher {
         }
     }
 
-    /// Asks for a look at a file that was written or has changed its name.
+    /// Schedules a check of a file that was written or renamed.
     pub fn look_at(&self, relative: &Path) {
         self.ask(Look::File(relative.to_owned()), FILE_SETTLE);
     }
 
-    /// Takes files for databases that were copied here a moment ago, and those that only this node has: it is the primary.
+    /// Registers databases that were just copied here, or that only this node has. The node must be
+    /// the primary.
     pub fn take_in(&self, store: &Store) {
         let mut found = store.local();
         let queue = self.queue.lock();
@@ -222,12 +226,12 @@ impl Watcher {
         }
     }
 
-    /// Asks for a look at whatever is at or below a path.
+    /// Schedules a check of all files at or below a path.
     pub fn look_below(&self, relative: &Path) {
         self.ask(Look::Tree(relative.to_owned()), Duration::ZERO);
     }
 
-    /// Asks for a look; one asked for earlier stands if it is due sooner.
+    /// Schedules a check, unless it is already due sooner.
     fn ask(&self, look: Look, after: Duration) {
         let at = Instant::now() + after;
         let mut queue = self.queue.lock();
@@ -242,8 +246,10 @@ impl Watcher {
         self.due.notify_one();
     }
 
-    /// Asks for a look at a WAL that grew; none is due sooner than one asked for while it grows on. A look under way
-    /// decides at its end when the next is due, or a program that syncs each commit would have each captured singly.
+    /// Schedules a check of a WAL that grew, unless it is being polled already.
+    ///
+    /// A running check schedules the next one itself. Otherwise a program that syncs each commit
+    /// would cause one capture per commit.
     pub fn wal_grew(&self, main: PathBuf) {
         let look = Look::Wal(main);
         let is_seen_to = {
@@ -298,7 +304,7 @@ impl Watcher {
             self.look_below(Path::new(""));
             return;
         }
-        // Whatever it is, the mark is gone with it.
+        // Every event ends its mark.
         let look = {
             let mut marks = self.marks.lock();
             let Some(look) = marks.by_watch.remove(watch) else {
@@ -317,7 +323,7 @@ impl Watcher {
     }
 
     fn work(&self, store: &Store) {
-        // Sleeps of a fraction of a millisecond are to be what they say.
+        // Make sleeps of less than a millisecond precise.
         // SAFETY: sets an attribute of this thread, by value.
         unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1000, 0, 0, 0) };
         while let Some(look) = self.next() {
@@ -382,7 +388,7 @@ impl Watcher {
         }
     }
 
-    /// Captures; returns how many bytes the log has grown by since the last look, by us or by a hook.
+    /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
     fn capture_new(&self, db: &Db, look: &Look) -> Result<u64, DbError> {
         db.capture_wal()?;
         Ok(self.grown(db, look))
@@ -395,11 +401,13 @@ impl Watcher {
         bytes - seen.unwrap_or_default().min(bytes)
     }
 
-    /// Nothing is new: leaves it to the next write to wake us. A commit whose frames are written but not yet
-    /// published makes no event when it is; while there may be one, we look again, ever less often.
+    /// Stops polling an idle WAL, and waits for the next write.
+    ///
+    /// A commit causes no event when it appears in the wal-index. So checks continue, at growing
+    /// intervals, while the WAL has uncaptured frames.
     fn rest_at_wal(&self, db: &Db, look: Look) {
         let is_armed_now = self.arm(&look, false);
-        // Written between the look and the mark.
+        // A write may have come between the check and the new mark.
         if is_armed_now && self.capture_new(db, &look).unwrap_or(1) > 0 {
             self.ask(look, WAL_POLL);
             return;
@@ -424,14 +432,15 @@ impl Watcher {
         wait
     }
 
-    /// Begins to count anew for how long a database has been busy.
+    /// Restarts the time for which a database counts as busy.
     fn forget_busy(&self, look: &Look) {
         if let Some((_, since)) = self.queue.lock().busy.get_mut(look) {
             *since = Instant::now();
         }
     }
 
-    /// Tells whether a database has been written, without a trace, for so long without a pause that it has to be held.
+    /// Returns whether untraced writes have left no pause for so long that litefs must lock the
+    /// database.
     fn is_never_idle(&self, look: &Look) -> bool {
         let queue = self.queue.lock();
         let busy = queue.busy.get(look);
@@ -444,7 +453,7 @@ impl Watcher {
             return;
         }
         if !self.node.takes_writes() && store.at(path).is_none_or(|db| !db.is_writable()) {
-            // A handoff that is under way takes it in, or the next tenure here.
+            // A running handoff registers the file, or else this node's next promotion does.
             store.note_local(path);
             return;
         }
@@ -456,7 +465,7 @@ impl Watcher {
         };
         let is_hooked = self.grown(&db, look) > 0;
         let scanned = self.capture_file(&db, look);
-        // What this look captured is not what a hook did.
+        // The next check must not mistake this capture for a hook's.
         self.grown(&db, look);
         match scanned {
             Ok(Scanned::Clean) if is_hooked && !db.has_wal() => {
@@ -465,14 +474,14 @@ impl Watcher {
             }
             Ok(Scanned::Clean) => {
                 self.queue.lock().busy.remove(look);
-                // A WAL tells of all that is written; its removal brings us back here.
+                // A WAL shows every write. Its removal arms the mark on the file again.
                 if !db.has_wal() && self.arm(look, false) && !db.is_captured() {
                     self.ask(look.clone(), FILE_SETTLE);
                 }
             }
             Ok(scanned @ (Scanned::Traced | Scanned::Busy | Scanned::StandIn)) => {
                 if is_hooked || scanned != Scanned::Busy {
-                    // All before that was captured, or will be at its end.
+                    // Earlier writes are captured, or will be when the transaction ends.
                     self.forget_busy(look);
                 }
                 let wait = self.next_wait(look, BUSY_WAIT.0);
@@ -489,7 +498,8 @@ impl Watcher {
         if db.is_captured() {
             return Ok(Scanned::Clean);
         }
-        // Taking SQLite's lock could keep a program from its own; so not while a journal tells all.
+        // Try without SQLite's lock first, because it could block a program. A journal makes it
+        // unnecessary.
         let seen = db.capture_untraced(None)?;
         if seen != Scanned::Busy {
             return Ok(seen);
@@ -510,13 +520,14 @@ impl Watcher {
         if seen != Scanned::Busy || !self.is_never_idle(look) {
             return Ok(seen);
         }
-        // As SQLite takes it: PENDING first, so that a writer who waits for readers is not passed by.
+        // Take PENDING first, as SQLite does, so as not to overtake a writer that waits for
+        // readers.
         let taken = locks.try_read(db_lock::PENDING).unwrap_or(false) && {
             let shared = locks.try_read(db_lock::SHARED).unwrap_or(false);
             let _ = locks.unlock(db_lock::PENDING);
             shared
         };
-        // The locks go with the descriptor.
+        // Closing the descriptor releases the locks.
         if taken {
             db.capture_untraced(Some(&|| true))
         } else {
@@ -545,7 +556,7 @@ impl Watcher {
 }
 
 impl Running {
-    /// Ends the threads, after the captures that they are in.
+    /// Ends the threads, after their current captures.
     pub fn stop(self) {
         self.watcher.stop.store(true, Ordering::Release);
         {
@@ -560,7 +571,7 @@ impl Running {
     }
 }
 
-/// Returns whether a file that is not a database is empty, or begins as one does: it may be about to become one.
+/// Returns whether a file is empty or begins like a database, so that it may become one.
 pub(crate) fn may_become_database(path: &Path) -> bool {
     use std::io::Read;
     let mut head = Vec::new();

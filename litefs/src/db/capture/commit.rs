@@ -10,19 +10,20 @@ use crate::db::log::{RecordMeta, WalCursor};
 use crate::db::write_access::loan::ForwardedCommit;
 use crate::db::{Db, DbError, Inner, steps};
 
-/// Pages that some transactions left behind.
+/// The pages that one or more transactions changed.
 pub(in crate::db) struct Range<'a> {
     /// Bytes per page.
     pub(in crate::db) page_size: PageSize,
     /// Pages the database has afterwards; 0 means dropped.
     pub(in crate::db) page_count: u32,
-    /// How many transactions they are, 1 or more.
+    /// The number of transactions, 1 or more.
     pub(in crate::db) tx_count: u64,
-    /// Last version of each page, ascending; the lock page is never among them, nor any past `page_count`.
+    /// The last version of each page, ascending. Excludes the lock page and pages past
+    /// `page_count`.
     pub(in crate::db) pages: Vec<(Pgno, &'a [u8])>,
     /// Where the WAL stands after them.
     pub(in crate::db) cursor: Option<WalCursor>,
-    /// Whether the primary has to take them first, which is another node (`loan`).
+    /// The database is borrowed, so the primary must accept the range first (`write_access::loan`).
     pub(in crate::db) is_forwarded: bool,
 }
 
@@ -30,7 +31,7 @@ impl Db {
     /// Adds a range to the log and moves the position past it.
     ///
     /// # Errors
-    /// Log or encoder; then nothing has changed and the range can be captured again.
+    /// The log or the encoder fails. Nothing has changed, and the range can be captured again.
     pub(in crate::db) fn commit_range(
         &self,
         inner: &mut Inner,
@@ -42,7 +43,7 @@ impl Db {
             .iter()
             .map(|(pgno, data)| (*pgno, page_checksum(*pgno, data)))
             .collect();
-        // Also where it was dropped: a log has one page size.
+        // A log has one page size, even after its database was dropped.
         let logged = inner.page_size.or(self.log.end().map(|end| end.page_size));
         if logged.is_some_and(|size| size != range.page_size) && range.page_count > 0 {
             if range.is_forwarded {
@@ -82,7 +83,7 @@ impl Db {
         Ok(())
     }
 
-    /// Moves the position, checksums, page count and cursor to what a range that is logged left behind.
+    /// Moves the position, checksums, page count and cursor past a logged range.
     pub(in crate::db) fn advance_to_logged(
         &self,
         inner: &mut Inner,
@@ -99,7 +100,7 @@ impl Db {
         self.publish(inner, meta.timestamp_ms);
     }
 
-    /// Starts the log anew: LTX has one page size per history, so replicas get a snapshot.
+    /// Resets the log, because LTX allows one page size per history. Replicas get a snapshot.
     fn restart_with_page_size(
         &self,
         inner: &mut Inner,
@@ -154,15 +155,15 @@ impl Db {
             pre_apply_checksum: (meta.min_txid.0 > 1).then_some(meta.pre_apply_checksum),
             wal_offset: 0,
             wal_size: 0,
-            // Where the WAL stands is in the log's own record.
+            // The log's own record holds the WAL cursor.
             wal_salt1: 0,
             wal_salt2: 0,
             node_id: self.node.node_id,
         };
         let mut encoder = Encoder::new(header, buf).map_err(self.ltx_error())?;
         if meta.wal.is_none() || pages.len() > COMPRESS_PAGES {
-            // A program waits for this: at every commit of a rollback mode, at every checkpoint when it writes as fast
-            // as it can.
+            // Skip compression, because a program is waiting. It waits at each commit in a rollback
+            // mode, and at each checkpoint when it writes at full speed.
             encoder = encoder.stored();
         }
         for (pgno, data) in pages {
@@ -174,8 +175,8 @@ impl Db {
     }
 }
 
-/// Ranges of more pages are stored as they are; compaction is free to compress them.
+/// Ranges of more pages are stored uncompressed. Compaction may compress them.
 const COMPRESS_PAGES: usize = 16;
 
-/// Buffers larger than this are given back after use, in bytes.
+/// Buffers larger than this are freed after use, in bytes.
 pub(in crate::db) const KEEP_BUFFER: usize = 16 << 20;

@@ -19,15 +19,15 @@ use crate::db::files::view::View;
 use crate::db::log::WalCursor;
 use crate::db::{Busy, Db, DbError, Inner, Stamp, steps};
 
-/// Above this many bytes of changed pages the log starts anew at the state found, instead of carrying them.
+/// The most bytes of changed pages in one range. A larger change resets the log.
 pub(crate) const MAX_RANGE_LEN: usize = 64 << 20;
 
-/// What a look at a database that leaves no trace found.
+/// The result of a scan for writes that left no trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scanned {
-    /// All is captured.
+    /// Everything is captured.
     Clean,
-    /// A journal protects a transaction that is under way; its end is seen by itself.
+    /// A transaction with a journal is under way. Its commit point captures it.
     Traced,
     /// A transaction is under way, or its traces are not gone: look again later.
     Busy,
@@ -38,12 +38,13 @@ pub enum Scanned {
 impl Db {
     /// Captures what was written without a trace, if the database is at a transaction boundary.
     ///
-    /// `nobody_writes` says whether any connection holds a lock that a writer needs. It is asked before and after all is
-    /// read: if the file is the same then, what was read is what it is between two transactions. Without it, a journal
-    /// whose header is zero before and after tells the same: SQLite writes that header before it writes to the database.
+    /// `nobody_writes` returns whether SQLite's write locks are free. It is called before and after
+    /// the scan. If the file did not change either, the scan saw a state between two transactions.
+    /// A journal header that stays zeroed proves the same, because SQLite writes it before the
+    /// database.
     ///
     /// # Errors
-    /// Disk or log.
+    /// The disk or the log fails.
     pub fn capture_untraced(
         &self,
         nobody_writes: Option<&dyn Fn() -> bool>,
@@ -72,7 +73,7 @@ impl Db {
             return Ok(Scanned::Clean);
         }
         if self.files.is_read_through_wal(&main) {
-            // Pages reach the file by checkpoints, of frames that are captured.
+            // Only checkpoints write the file, and they copy frames that are captured.
             self.capture_wal_locked(&mut inner)?;
             let is_unknown = inner.file.is_replaced() || inner.page_count == 0;
             return match is_unknown || inner.file.is_provisional() {
@@ -112,7 +113,7 @@ impl Db {
             };
         };
         let seen = match seen {
-            // Cut meanwhile, or not all written yet.
+            // The file was truncated meanwhile, or is not complete yet.
             Err(DbError::Io { source, .. })
                 if source.kind() == std::io::ErrorKind::UnexpectedEof =>
             {
@@ -126,10 +127,11 @@ impl Db {
         Ok(Scanned::Clean)
     }
 
-    /// Compares all pages if other files took the place of the database or of its WAL; nobody writes through the WAL yet.
+    /// Compares all pages if the database file or its WAL was replaced. No program writes through
+    /// the WAL yet.
     ///
     /// # Errors
-    /// Disk or log; the WAL must then not be used.
+    /// The disk or the log fails. The WAL must then not be used.
     pub fn capture_replaced(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if self.is_writable() && inner.file.is_replaced() && inner.in_doubt().is_none() {
@@ -138,8 +140,8 @@ impl Db {
         Ok(())
     }
 
-    /// Compares a database with a WAL, if nothing is written to either meanwhile. Where no SQLite uses the WAL, that may
-    /// have to be done again: other programs write files in their own time.
+    /// Compares a database that has a WAL, if neither file changes meanwhile. The result is
+    /// provisional until SQLite uses the WAL, because a program may still be copying the files.
     fn capture_still_view(&self, inner: &mut Inner, stamp: Stamp) -> Result<Scanned, DbError> {
         let wal_stamp = || {
             std::fs::metadata(&self.paths.wal)
@@ -171,10 +173,10 @@ impl Db {
         Ok(Scanned::Clean)
     }
 
-    /// Captures what has been committed so far, as far as that can be told without one of SQLite's locks.
+    /// Captures the commits that can be found without SQLite's locks.
     ///
     /// # Errors
-    /// Disk or log.
+    /// The disk or the log fails.
     pub fn capture_now(&self) -> Result<(), DbError> {
         if !self.is_writable() {
             return Ok(());
@@ -186,11 +188,11 @@ impl Db {
         Ok(())
     }
 
-    /// Captures what was written without a trace before a journal or a WAL that is about to be made, which tells only of
-    /// what comes after it. Who makes it holds SQLite's lock: no transaction is under way.
+    /// Captures untraced writes before a program creates a journal or a WAL, which shows only later
+    /// changes. That program holds SQLite's lock, so no other transaction is under way.
     ///
     /// # Errors
-    /// Disk or log; the file must then not be made.
+    /// The disk or the log fails. The file must then not be made.
     pub fn capture_before_journal(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() {
@@ -199,7 +201,7 @@ impl Db {
         self.check_not_in_doubt(&inner)?;
         if inner.cursor.is_some_and(|c| c.frame_no > 0) && self.files.is_behind_wal()? {
             let wal = crate::base::files::with_suffix(&self.paths.relative, "-wal");
-            // Away from here: the kernel holds the directory while a file is made in it.
+            // Use another thread: the kernel locks the directory while a file is created in it.
             let node = self.node.clone();
             std::thread::spawn(move || {
                 node.invalidate(|inv| {
@@ -211,15 +213,15 @@ impl Db {
         }
         match std::fs::metadata(&self.paths.main) {
             Ok(m) if inner.stamp == Some(Stamp::from(&m)) && !inner.file.is_replaced() => Ok(()),
-            // Whoever can read a file that is no database to us may go on with it.
+            // A program may go on using a file that litefs cannot read as a database.
             Ok(_) => self.capture_view(&mut inner, false).map(drop),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
             Err(e) => Err(DbError::io("stat", &self.paths.main)(e)),
         }
     }
 
-    /// Captures the difference between all pages as readers see them and what was captured. Returns
-    /// whether that could be done: not if something else than a whole database has the name.
+    /// Compares all pages as readers see them, and captures those that changed. Returns `false` if
+    /// a stand-in has replaced the database.
     pub(in crate::db) fn capture_view(
         &self,
         inner: &mut Inner,
@@ -233,7 +235,7 @@ impl Db {
             }
             Found::Nothing | Found::AsCaptured => return Ok(true),
         };
-        // Of before: what is written meanwhile is not in it.
+        // Take the stamp first, so that it does not cover writes during the scan.
         let stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
         let seen = self.prepare_view(inner, &view)?;
         self.commit_seen(inner, &view, seen, cursor_of(&view))?;
@@ -348,7 +350,7 @@ pub(in crate::db) struct Seen {
 }
 
 impl Db {
-    /// Starts the log anew at a state that is too far from the last one to be carried by a record.
+    /// Resets the log at a state whose changes are too large for a record.
     pub(in crate::db) fn restart_at(
         &self,
         inner: &mut Inner,

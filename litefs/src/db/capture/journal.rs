@@ -29,14 +29,15 @@ impl Db {
     /// Captures the transaction whose journal is about to be removed, truncated or zeroed.
     ///
     /// # Errors
-    /// Disk or log; the commit must then be refused.
+    /// The disk or the log fails. The commit must then be refused.
     pub fn capture_journal(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() {
             return Ok(());
         }
         if inner.in_doubt().is_some() {
-            // The end of what is in doubt itself, or of another transaction: a journal that is kept is opened without us.
+            // This ends the rollback of the commit in doubt, or another transaction. A program can
+            // reuse an existing journal without a request to litefs.
             return match self.files.is_rolled_back()? {
                 true => Ok(()),
                 false => self.check_not_in_doubt(&inner),
@@ -45,7 +46,7 @@ impl Db {
         self.capture_journal_locked(&mut inner)
     }
 
-    /// Returns the transaction with which the log begins, and how many bytes have to be copied at most by who does not have it.
+    /// Returns the TXID at which the log begins, and the most bytes that a snapshot needs.
     #[must_use]
     pub fn base_and_len(&self) -> (Txid, u64) {
         let published = self.published();
@@ -53,11 +54,13 @@ impl Db {
         (self.log.base(), len)
     }
 
-    /// Learns that a journal is gone. Of a commit that is larger than what the log holds, a power cut must not bring it back:
-    /// SQLite syncs the directory with `synchronous=EXTRA` alone, and nothing else here could tell that it took place.
+    /// Makes the removal of a journal durable, if its commit was too large for the log.
+    ///
+    /// Nothing else shows that the commit took place, so a power cut must not restore the journal.
+    /// SQLite syncs the directory only with `synchronous=EXTRA`.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn journal_removed(&self) -> Result<(), DbError> {
         let end = self.log.end_pos();
         if end.txid.0 == 0 || self.log.base() != end.txid {
@@ -81,7 +84,7 @@ impl Db {
         let n = read_full(&journal, &mut journal_head, 0)
             .map_err(DbError::io("read", &self.paths.journal))?;
         let Ok(journal_header) = journal::JournalHeader::parse(&journal_head[..n]) else {
-            // No transaction in it: nothing was written to the database under its protection.
+            // The journal has no transaction, so it covers no write to the database.
             return Ok(());
         };
         let io = || DbError::io("read", &self.paths.main);
@@ -113,7 +116,8 @@ impl Db {
             return self.capture_view(inner, false).map(drop);
         }
         if before == now {
-            // Every commit counts up in page 1, so this was rolled back; then leaves of the free list may keep new bytes.
+            // Every commit changes page 1, so this is a rollback. Free-list leaves may keep their
+            // new bytes.
             candidates.extend(journal::freelist_leaves(&main).map_err(io())?);
         }
 
@@ -150,7 +154,7 @@ impl Db {
             changed.push(pgno);
             bytes.extend_from_slice(&page);
             if bytes.len() > MAX_RANGE_LEN {
-                // More than a range carries: the log begins anew at the state after it.
+                // The change is too large for a range, so the log is reset after it.
                 let mut sums = inner.checksums.clone();
                 sums.truncate(page_count);
                 for (pgno, page) in changed.iter().zip(bytes.chunks_exact(page_size.len())) {
@@ -182,7 +186,8 @@ impl Db {
             crash_point(steps::CAPTURE_JOURNAL);
             self.commit_range(inner, &range)?;
             if !counts_up {
-                // `locking_mode=EXCLUSIVE` counts up only once, so the counter would not tell that the file is newer.
+                // `locking_mode=EXCLUSIVE` increments the counter only once. Recovery could not
+                // tell from it that the file is newer.
                 self.log.sync().map_err(self.log_error())?;
             }
             crash_point(steps::CAPTURE_JOURNAL_DONE);

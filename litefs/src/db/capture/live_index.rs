@@ -1,12 +1,13 @@
 //! Reads the wal-index that programs on the primary use. It decides which frames are committed.
 //!
 //! A commit frame alone does not decide. A program can be killed after it wrote the frame and
-//! before it updated the wal-index. The next writer then overwrites the frame (`walFrames` in wal.c).
+//! before it updated the wal-index. The next writer then overwrites the frame (`walFrames` in
+//! wal.c).
 //!
 //! | how the kernel serves `-shm` | where its bytes are | how litefs reads them |
 //! |---|---|---|
 //! | by passthrough | in the backing file | from that file |
-//! | from user space | in the mount's page cache, until a writeback | by a descriptor in the mount |
+//! | from user space | in the mount's page cache, until writeback | by a descriptor in the mount |
 //!
 //! litefs opens that descriptor before the first write to the WAL, and closes it with the last
 //! program. The kernel answers a read of a cached page without a request to the daemon

@@ -5,11 +5,11 @@ use crate::db::state::FileState;
 use crate::db::{Db, DbError, Inner};
 
 impl Db {
-    /// Notes, durably, that another file takes the place of the database, or that it is emptied: until all its pages
-    /// were compared, the log tells nothing about it.
+    /// Notes durably that the database file is being replaced or emptied. The log does not describe
+    /// the file until all pages are compared.
     ///
     /// # Errors
-    /// Disk; it must then not be done.
+    /// The disk fails. The program's request must then be refused.
     pub fn mark_replaced(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() || inner.page_count == 0 || inner.file.is_replaced() {
@@ -40,7 +40,7 @@ impl Db {
         Ok(())
     }
 
-    /// Learns that a program uses the database, and that all its pages were compared since.
+    /// Trusts a provisional file. A program uses it, and all its pages have been compared since.
     pub(super) fn forget_provisional(&self, inner: &mut Inner) -> Result<(), DbError> {
         if inner.file.is_provisional() {
             inner.file = FileState::Replaced;
@@ -50,7 +50,7 @@ impl Db {
 
     pub(in crate::db) fn forget_replaced(&self, inner: &mut Inner) -> Result<(), DbError> {
         if inner.file.is_replaced() {
-            // Without the record of it, a start after a power cut would take the file for one that the log knows better.
+            // If a power cut lost this record, recovery would prefer the log to the new file.
             self.log.sync().map_err(self.log_error())?;
             self.set_file_state(inner, inner.file.compared())?;
         }
@@ -63,7 +63,7 @@ impl Db {
         self.lock().file.is_provisional()
     }
 
-    /// Returns whether the file has to be compared, for another took its place.
+    /// Returns whether the file was replaced and has not been compared yet.
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         self.lock().file.is_replaced()

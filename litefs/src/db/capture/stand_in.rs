@@ -7,7 +7,7 @@
 //! | is still being copied | none, until the copy ends |
 //! | is empty | dropped, unless the file is written within [`REPLACED_AFTER`] |
 //! | has fewer pages than its header says | other nodes keep their state; the log names the file |
-//! | is unreadable to SQLite: encrypted, compressed, a placeholder | dropped on other nodes after [`REPLACED_AFTER`]; the file stays |
+//! | is unreadable to SQLite | dropped on other nodes after [`REPLACED_AFTER`]; the file stays |
 //!
 //! A copying program opens the file with `O_WRONLY`. SQLite never does, because it also reads
 //! pages.
@@ -20,24 +20,24 @@ use crate::db::files::view::View;
 use crate::db::write_access::revoke::Try;
 use crate::db::{Db, DbError, Inner, Scanned, Stamp};
 
-/// How long a file may be empty, or none to SQLite, until the database counts as replaced.
+/// How long a file may be empty, or unreadable to SQLite, until the database counts as replaced.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
-/// How long a program may have an empty file open to write it before it writes.
+/// How long a file may stay empty while a copying program has it open.
 const EMPTY_FOR_A_WRITER: Duration = Duration::from_secs(60);
 
-/// What has the name of a database instead of a whole one.
+/// A file that has the name of a database and is not a whole database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::db) enum StandIn {
-    /// A program has it open to write it alone.
+    /// A program has it open with `O_WRONLY`.
     Copying,
     Empty,
     /// Fewer pages than its header says.
     Part,
-    /// No database to SQLite.
+    /// SQLite cannot read it: it is encrypted, compressed, or a placeholder.
     Foreign,
 }
 
-/// What has the name of a database.
+/// The file at the name of a database.
 pub(in crate::db) enum Found {
     /// No file.
     Nothing,
@@ -47,7 +47,7 @@ pub(in crate::db) enum Found {
     StandIn(StandIn),
 }
 
-/// Since when something stands in for a database.
+/// A stand-in, and the time when it was first seen.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::db) struct Since {
     what: StandIn,
@@ -55,11 +55,11 @@ pub(in crate::db) struct Since {
     is_told: bool,
 }
 
-/// What is done about it.
+/// The next action for a stand-in.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Wait,
-    /// Says that the file is not replicated.
+    /// Logs that the file is not replicated.
     Tell,
     /// The database is dropped.
     Drop,
@@ -79,7 +79,7 @@ fn next(what: StandIn, age: Duration, is_copying: bool) -> Next {
 }
 
 impl Inner {
-    /// Notes since when something stands in for the database.
+    /// Notes when a stand-in was first seen.
     pub(in crate::db) fn note_stand_in(&mut self, what: StandIn) -> Since {
         let since = match self.stand_in {
             Some(since) if since.what == what => since,
@@ -94,7 +94,7 @@ impl Inner {
 }
 
 impl Db {
-    /// Looks at what has the database's name, as SQLite reads it, with the WAL or without.
+    /// Inspects the file at the database's name as SQLite reads it, with or without the WAL.
     pub(in crate::db) fn find(&self, inner: &Inner, with_wal: bool) -> Result<Found, DbError> {
         let len = match std::fs::metadata(&self.paths.main) {
             Ok(m) => m.len(),
@@ -108,8 +108,7 @@ impl Db {
             return Ok(Found::StandIn(StandIn::Copying));
         }
         let view = View::open(&self.paths, with_wal)?;
-        // The WAL may be that of the database which the file replaced, and would make one of the
-        // two.
+        // The WAL may belong to the replaced database. Reading through it would mix the two.
         let is_readable = |view: &View| !inner.file.is_replaced() || view.has_header_in_file;
         match view.filter(is_readable) {
             Some(view) if view.is_whole() => Ok(Found::Whole(view)),
@@ -119,8 +118,7 @@ impl Db {
         }
     }
 
-    /// Learns what stands in for the database, whose file is `stamp`, and drops the database once
-    /// it counts as replaced.
+    /// Notes a stand-in, and drops the database once it counts as replaced.
     pub(in crate::db) fn handle_stand_in(
         &self,
         inner: &mut Inner,
@@ -131,7 +129,7 @@ impl Db {
             if matches!(what, StandIn::Copying | StandIn::Part) {
                 return Ok(Scanned::StandIn);
             }
-            // An ordinary file: the next write to it is told of.
+            // This is an ordinary file. The watcher reports the next write to it.
             inner.stamp = Some(stamp);
             self.forget_replaced(inner)?;
             return Ok(Scanned::Clean);
@@ -165,12 +163,12 @@ impl Db {
         Ok(Scanned::Clean)
     }
 
-    /// Returns whether a file has the name that is not replicated, and will not be by itself: none
-    /// to SQLite, or a part of a database.
+    /// Returns whether an unreadable or incomplete file has replaced the database. Such a file is
+    /// not replicated until a program changes it.
     #[must_use]
     pub fn is_replaced_by_other(&self) -> bool {
         let Some(inner) = self.inner.try_lock() else {
-            return false; // it is written just now
+            return false; // another thread is writing it
         };
         if inner.page_count > 0 {
             let stand_in = inner.stand_in;
@@ -181,8 +179,7 @@ impl Db {
         was_replicated && len > 0 && !crate::base::files::is_database(&self.paths.main)
     }
 
-    /// Returns whether another file than a whole database has the name. No program is in a
-    /// transaction.
+    /// Returns whether a stand-in has the database's name. No program may be in a transaction.
     pub(in crate::db) fn is_to_be_replaced(&self) -> Result<bool, DbError> {
         let mut inner = self.lock();
         if inner.page_count == 0 || self.files.has_hot_journal()? {
@@ -201,12 +198,12 @@ impl Db {
         Ok(true)
     }
 
-    /// Moves what stands in for the database out of the way of the new primary's, which this node
-    /// has to follow now: the cluster goes on with what was captured last. Returns whether the
-    /// database was kept from its fence by such a file.
+    /// Moves a stand-in aside, so that this node can follow the new primary. The cluster continues
+    /// from the last captured state. Returns whether there was a stand-in and writes are revoked
+    /// now.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn set_stand_in_aside(&self) -> Result<bool, DbError> {
         let mut inner = self.lock();
         if !self.is_writable() || inner.page_count == 0 || inner.stand_in.is_none() {
@@ -223,7 +220,7 @@ impl Db {
         Ok(matches!(revoked, Some(Try::Revoked)))
     }
 
-    /// Learns that nothing is here of the database that the log is about: the primary sends it.
+    /// Notes that this node has no pages of the database. The primary will send them.
     pub(in crate::db) fn forget_pages(&self, inner: &mut Inner) {
         inner.take_unconfirmed();
         inner.stand_in = None;

@@ -19,14 +19,14 @@ use sqlite_format::journal;
 
 use crate::db::{NodeContext, steps};
 
-/// What became of a super-journal that a journal names.
+/// The state of a super-journal that a journal names.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum SuperJournal {
-    /// It is there; where in the mount, if it is in it.
+    /// It exists. Holds its path if it is in the mount.
     There(Option<PathBuf>),
     /// It is gone from the mount.
     Gone,
-    /// Its directory, which is not in the mount, is without it.
+    /// It is missing from a directory outside the mount.
     NotSeen,
     /// Its directory is not known here.
     Unknown,
@@ -69,7 +69,8 @@ impl NodeContext {
         }
     }
 
-    /// Removes a super-journal that no journal names any more, as SQLite does after it rolled the last one back.
+    /// Removes a super-journal that no journal names any more, as SQLite does after it rolled the
+    /// last one back.
     pub(in crate::db) fn end_super_journal(&self, path: &Path) {
         if is_super_journal(path)
             && self.journals_of(path).is_empty()
@@ -82,7 +83,8 @@ impl NodeContext {
         }
     }
 
-    /// Returns where in the mount a file may be that a program names, one whose other files are at `beside`; likely places first.
+    /// Returns the paths in the mount that a program's `name` may mean, the likeliest first.
+    /// `beside` is another file of that program.
     fn places_of(&self, name: &Path, beside: &Path) -> Vec<PathBuf> {
         if let Some(relative) = self.below_mount(name) {
             return vec![relative];
@@ -102,8 +104,10 @@ impl NodeContext {
     }
 }
 
-/// Returns whether a name is that of a super-journal: SQLite adds `-mj`, six hexadecimal digits, a 9 and two more to the name of
-/// the main database. Only such a file, and only below the mount, is ever removed: anybody who writes a journal can name any.
+/// Returns whether a path names a super-journal in the mount.
+///
+/// SQLite appends `-mj`, six hexadecimal digits, a 9 and two more digits to the main database's
+/// name. litefs removes only such files, because a program can write any path into a journal.
 pub(crate) fn is_super_journal(path: &Path) -> bool {
     let is_below = path
         .components()

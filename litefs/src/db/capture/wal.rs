@@ -30,10 +30,10 @@ pub(in crate::db) const READ_LEN: usize = 4 << 20;
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.
 const RANGE_LEN: usize = 8 << 20;
 
-/// Fewer frames are read as they come.
+/// With fewer frames than this, all are read in order.
 const FEW_FRAMES: u32 = 16;
 
-/// What ends a look at the WAL.
+/// The result of one pass over the WAL.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Step {
     /// Something was captured, and there may be more.
@@ -43,35 +43,35 @@ pub(in crate::db) enum Step {
 }
 
 impl Db {
-    /// Captures everything committed in the WAL, as must be before it may be reset.
+    /// Captures all commits in the WAL. This must happen before the WAL is reset.
     ///
     /// # Errors
-    /// Disk or log; the reset must then be refused (INV-DB-2).
+    /// The disk or the log fails. The reset must then be refused (INV-DB-2).
     pub fn capture_wal(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() || inner.in_doubt().is_some() {
-            return Ok(()); // the frames are ours, or not what is logged
+            return Ok(()); // litefs wrote the frames, or they differ from the log
         }
         self.capture_wal_locked(&mut inner)
     }
 
-    /// Captures everything committed in the WAL and syncs the log, as must be before the WAL may be removed or
-    /// truncated: without it, nothing would tell after a power cut whether the file or the log is newer.
+    /// Captures all commits in the WAL and syncs the log, before the WAL is removed or truncated.
+    /// Without the WAL, recovery could not tell whether the file or the log is newer.
     ///
     /// # Errors
-    /// Disk or log; the WAL must then stay (INV-DB-2).
+    /// The disk or the log fails. The WAL must then stay (INV-DB-2).
     pub fn capture_for_good(&self) -> Result<(), DbError> {
         self.capture_wal()?;
         self.sync_log()
     }
 
-    /// Learns that the WAL file is gone or another one.
+    /// Notes that the WAL was removed or replaced.
     pub fn wal_replaced(&self) {
         self.lock().forget_wal();
     }
 
-    /// Returns whether the WAL holds frames of its generation past what is captured: a commit under way, or the
-    /// remains of one that was rolled back.
+    /// Returns whether the current round of the WAL has frames after the cursor. They belong to a
+    /// commit under way, or to a rolled-back transaction.
     #[must_use]
     pub fn has_unpublished_frames(&self) -> bool {
         let inner = self.lock();
@@ -94,8 +94,8 @@ impl Db {
             }
     }
 
-    /// Returns whether it is plain at a glance that everything committed so far is captured. Does not wait: while something is
-    /// captured, it is not plain.
+    /// Returns whether a quick check shows that all commits are captured. Does not wait: during a
+    /// capture it returns `false`.
     #[must_use]
     pub fn has_no_news(&self) -> bool {
         let Some(inner) = self.inner.try_lock() else {
@@ -132,13 +132,13 @@ impl Db {
         Ok(())
     }
 
-    /// Captures what the frames themselves say is committed: a wal-index that a power cut left is of another time.
+    /// Captures the commits that the frames alone show. A wal-index may be stale after a power cut.
     pub(in crate::db) fn capture_wal_by_frames(&self, inner: &mut Inner) -> Result<(), DbError> {
         while self.capture_wal_with(inner, |_| Ok(Some(Extent::Frames)))? == Step::More {}
         Ok(())
     }
 
-    /// Captures what a wal-index says is committed, which was read while its locks are ours.
+    /// Captures the commits in a wal-index header that litefs read under SQLite's write lock.
     pub(in crate::db) fn capture_wal_to(
         &self,
         inner: &mut Inner,
@@ -160,8 +160,8 @@ impl Db {
     ) -> Result<Step, DbError> {
         if inner.writable()?.wal.file.is_none() {
             if std::fs::metadata(&self.paths.main).map_or(0, |m| m.len()) == 0 {
-                // Left over from a database that was removed: SQLite reads no WAL without a database, and deletes one
-                // beside an empty file.
+                // The WAL is left over from a removed database. SQLite reads no WAL without a
+                // database, and deletes one beside an empty file.
                 return Ok(Step::Done);
             }
             match File::open(&self.paths.wal) {
@@ -205,7 +205,8 @@ impl Db {
                 return Ok(Step::Done); // its program is about to publish it
             }
             Extent::Index(index) if index.mx_frame < start.frame_no => {
-                // Frames that we published are gone from the index: nobody ever saw them here. Say what is so.
+                // The wal-index lacks frames that were captured, so no reader here saw them. A full
+                // scan captures the real state.
                 let mx_frame = index.mx_frame;
                 tracing::warn!(db = %self.name, captured = start.frame_no, mx_frame, "wal went back, comparing all pages");
                 inner.cursor = None;
@@ -217,7 +218,7 @@ impl Db {
         };
         let Some(index) = last else {
             if (start.checksum1, start.checksum2) == UNSIGNED {
-                // It was captured before its program gave it one.
+                // The frame was captured before its program wrote its checksum.
                 let coming = (0, &[][..]);
                 let frames = Frames { wal, coming };
                 if let Some(sum) = self.checksum_before(&frames, &header, start.frame_no + 1)? {
@@ -245,7 +246,7 @@ impl Db {
         Ok(step)
     }
 
-    /// Says how far the WAL is committed, if anything is.
+    /// Returns how far the WAL is committed, if it has a commit.
     fn committed_extent(&self, header: &WalHeader) -> Result<Option<Extent>, DbError> {
         Ok(match self.live_header()? {
             LiveHeader::Absent => Some(Extent::Frames),
@@ -255,8 +256,9 @@ impl Db {
         })
     }
 
-    /// Commits what a burst of transactions left behind, reading of each page the last version only: the wal-index
-    /// says which page a frame is of. `None`: that would not pay, or the index is not what it should be.
+    /// Captures a burst of transactions, and reads only the last version of each page. The
+    /// wal-index maps frames to pages. Returns `None` if this saves little, or if the wal-index
+    /// does not match.
     fn read_latest(
         &self,
         inner: &mut Inner,
@@ -362,7 +364,7 @@ impl Db {
             let offset = frame_offset(page_size, start.frame_no + 1) + old as u64;
             let left = match last {
                 Some(last) => (last - start.frame_no) as usize * frame_len - old,
-                // No more than there is, or a small WAL would take a large buffer.
+                // Limit the read to the file's length, so that a small WAL needs a small buffer.
                 None => {
                     let len = wal
                         .metadata()
@@ -439,7 +441,8 @@ impl Db {
         let mut pages: Vec<(Pgno, &[u8])> = pages;
         let mut summed = Vec::new();
         if self.has_page_sums(inner)? {
-            // As a checkpoint writes them into the file: replicas write these pages into theirs.
+            // Add the checksums as a checkpoint does, because replicas write these pages into their
+            // files.
             summed.extend(pages.iter().flat_map(|(_, page)| page.iter().copied()));
             summed
                 .chunks_exact_mut(page_size.len())
@@ -483,7 +486,8 @@ impl Db {
         }))
     }
 
-    /// Finds pages of a grown database that no frame carries: SQLite reads them from the file, or as zeros.
+    /// Finds pages of a grown database that no frame carries: SQLite reads them from the file, or
+    /// as zeros.
     fn missing_pages(
         &self,
         known: u32,
@@ -519,7 +523,7 @@ impl Db {
     }
 }
 
-/// Returns where what is not captured begins in a WAL, by where the last capture ended.
+/// Returns where the uncaptured frames of a WAL begin, given the cursor of the last capture.
 pub(in crate::db) fn start_in(header: &WalHeader, cursor: Option<WalCursor>) -> WalCursor {
     let (salt1, salt2) = (header.salts.0, header.salts.1);
     match cursor {
@@ -545,13 +549,13 @@ enum Extent {
 /// A commit found among frames.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::db) struct Commit {
-    /// Frames up to and with it, from the start of the range.
+    /// Frames from the start of the range, including the commit frame.
     pub(in crate::db) frame_count: usize,
-    /// Commits up to and with it.
+    /// Commits from the start of the range, including this one.
     pub(in crate::db) tx_count: u64,
     pub(in crate::db) page_count: u32,
     pub(in crate::db) cursor: WalCursor,
-    /// Whether the primary has to take it first, which is another node (`loan`).
+    /// The database is borrowed, so the primary must accept it first (`write_access::loan`).
     pub(in crate::db) is_forwarded: bool,
 }
 
@@ -588,13 +592,13 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Takes the frames that follow those seen; false at the first that does not count.
+    /// Scans the next frames. Returns `false` at the first invalid one.
     pub(in crate::db) fn take(&mut self, frames: &[u8], frame_len: usize) -> bool {
         for frame in frames.chunks_exact(frame_len) {
             let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
                 return false;
             };
-            // By the wal-index; or what a program is about to show by it.
+            // The wal-index covers the frame, or its program is about to add it there.
             let is_covered = self.last.is_some() || self.ends_unsigned && is_unsigned(&head);
             if head.salts != self.header.salts && !(is_covered && is_unsigned(&head)) {
                 return false;
@@ -632,9 +636,11 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Says whether a frame has neither salts nor checksum. So SQLite writes what follows a frame that it has overwritten, until
-/// the commit; and 3.40, for one, leaves it so where a savepoint was rolled back in between. Readers see such a commit by the
-/// wal-index, and lose it with that.
+/// Returns whether a frame has neither salts nor a checksum.
+///
+/// After SQLite has overwritten a frame, it writes the following ones like this until the commit.
+/// Some versions, such as 3.40, leave them so if a savepoint was rolled back in between. Only the
+/// wal-index shows such a commit, and it is lost with the wal-index.
 pub(in crate::db) fn is_unsigned(head: &WalFrameHeader) -> bool {
     (head.salts.0, head.salts.1) == (0, 0) && (head.checksum.0, head.checksum.1) == (0, 0)
 }

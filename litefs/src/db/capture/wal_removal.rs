@@ -6,11 +6,13 @@ use crate::db::{Db, DbError, Inner, Stamp};
 use ltx::{Checksum, page_checksum};
 
 impl Db {
-    /// Captures the WAL for good, before it is removed or emptied; if all of it is in the database file, which SQLite sees
-    /// to, that is known to be captured. If not, the database becomes what the file is, which is compared then.
+    /// Captures the WAL durably, before it is removed or emptied.
+    ///
+    /// SQLite checkpoints first, so the database file normally has the captured state. Otherwise
+    /// the file alone becomes the database, and all its pages are compared.
     ///
     /// # Errors
-    /// Disk or log; the removal must then be refused (INV-DB-2).
+    /// The disk or the log fails. The removal must then be refused (INV-DB-2).
     pub fn capture_last_of_wal(&self) -> Result<(), DbError> {
         let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
         self.mark_if_in_doubt()?;
@@ -58,12 +60,12 @@ impl Db {
         Ok(of_file.total())
     }
 
-    /// Keeps the database as it is with its WAL, if that has transactions which the file has not:
-    /// who removes it undoes them on all nodes.
+    /// Saves the transactions that only the WAL has as diverged. Removing the WAL undoes them on
+    /// all nodes.
     fn keep_what_wal_has(&self) -> Result<(), DbError> {
         let inner = self.lock();
         if inner.page_count == 0 || inner.file.is_replaced() || inner.file.is_provisional() {
-            return Ok(()); // the WAL is of a database that is gone, or in the making
+            return Ok(()); // the WAL's database is gone, or still being copied
         }
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(());
@@ -127,7 +129,8 @@ impl Db {
         Ok(true)
     }
 
-    /// Says whether frames were captured that do not count any more: the WAL was written by something other than SQLite.
+    /// Returns whether captured frames are no longer valid. A program other than SQLite wrote the
+    /// WAL then.
     fn wal_went_back(&self, inner: &Inner, view: &View) -> Result<bool, DbError> {
         let Some(captured) = inner.cursor else {
             return Ok(false);

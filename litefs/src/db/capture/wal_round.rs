@@ -1,19 +1,20 @@
-//! The end of a round of the WAL: before a program begins the WAL anew, all of it must be captured
-//! (INV-DB-2).
+//! Finds the end of a round of the WAL. A round lasts from one reset to the next, and must be
+//! captured before that reset (INV-DB-2).
 //!
-//! | sign | which programs give it |
-//! |---|---|
-//! | the database file's length is set | SQLite's C code, when a checkpoint has copied everything, before the WAL may be reset |
-//! | the same | the same, with `PRAGMA mmap_size` also **before** it copies, if the file has to grow (`walCheckpoint`, `fcntlSizeHint`) |
-//! | the WAL's header has new salts | engines that give no other sign (Turso) |
+//! There are two signs:
 //!
-//! The wal-index tells how far the WAL is committed. Where it cannot be believed, the frames'
+//! - A program sets the length of the database file. SQLite does so after a complete checkpoint,
+//!   before the WAL may be reset. With `PRAGMA mmap_size` it also does so **before** it copies, if
+//!   the file has to grow (`walCheckpoint`, `fcntlSizeHint`).
+//! - The WAL's header has new salts. Some engines give no other sign (Turso).
+//!
+//! The wal-index tells how far the WAL is committed. Where it cannot be trusted, the frames'
 //! checksums do. Frames without checksums tell nothing, and the file decides: a checkpoint copies
 //! only what is committed.
 //!
-//! INV-DB-6: the file decides only if all pages that the WAL has are in it, in one state that the
-//! WAL led to after what is captured. So an older state is never captured as a newer one, whether
-//! or not the checkpoint has copied yet.
+//! INV-DB-6: the file decides only if it has all pages of the WAL, as of one commit at or after the
+//! cursor. So an older state is never captured as a newer one, whether or not the checkpoint has
+//! copied yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -39,7 +40,7 @@ impl Db {
     /// file, before the WAL may be reset.
     ///
     /// # Errors
-    /// Disk or log; the checkpoint must then fail (INV-DB-2).
+    /// The disk or the log fails. The checkpoint must then fail (INV-DB-2).
     pub fn capture_at_checkpoint(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if !self.is_writable() || inner.in_doubt().is_some() {
@@ -56,9 +57,8 @@ impl Db {
         }
     }
 
-    /// Compares all pages of a database that may have been captured before it was whole. File and
-    /// WAL together are right at each moment, if the WAL's checksums reach as far as what is
-    /// captured.
+    /// Compares all pages of a provisional file. File and WAL together are always consistent, if
+    /// the WAL's checksums are valid up to the cursor.
     fn compare_with_wal(&self, inner: &mut Inner) -> Result<(), DbError> {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(());
@@ -72,8 +72,8 @@ impl Db {
         self.commit_seen(inner, &view, seen, cursor)
     }
 
-    /// Captures what follows in the WAL as far as the file has it. Returns whether nothing is left
-    /// to be captured.
+    /// Captures the commits that a checkpoint has copied into the file. Returns whether everything
+    /// is captured.
     fn capture_copied(&self, inner: &mut Inner) -> Result<bool, DbError> {
         let Some(wal) = inner.writable()?.wal.file.take() else {
             return Ok(true);
@@ -111,7 +111,7 @@ impl Db {
         Ok(true)
     }
 
-    /// Learns that a WAL is removed or emptied, all of it captured.
+    /// Notes that a fully captured WAL is being removed or emptied.
     pub(in crate::db) fn end_round(&self) {
         let mut inner = self.lock();
         let end = last_round(&inner);
@@ -121,12 +121,13 @@ impl Db {
         inner.set_last_commit(LastCommit::Visible); // the next WAL tells nothing about it
     }
 
-    /// Learns which round the WAL is in. If a program began it before the old one was known to be
-    /// captured, captures what is left of that, or the difference between all pages: the file has
-    /// all of the old round.
+    /// Notes the current round of the WAL.
+    ///
+    /// If the old round may have uncaptured commits, this captures its remaining frames. If those
+    /// are gone it compares all pages, because the file has the whole old round.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub(in crate::db) fn begin_round(
         &self,
         inner: &mut Inner,
@@ -166,8 +167,8 @@ impl Db {
         Ok(())
     }
 
-    /// Captures the rest of a round whose frames are still there, behind a header that is of the
-    /// next. Returns whether that was all.
+    /// Captures the old round's frames that still exist behind the new header. Returns whether that
+    /// completed the round.
     fn finish_round(
         &self,
         inner: &mut Inner,
@@ -222,7 +223,7 @@ fn last_round(inner: &Inner) -> Option<WalCursor> {
     begun.or(captured)
 }
 
-/// Returns where the round begins that a WAL is in now.
+/// Returns the start of a WAL's current round.
 pub(in crate::db) fn round_in(wal: &Path) -> Option<WalCursor> {
     let mut head = [0; WAL_HEADER_LEN];
     read_full(&File::open(wal).ok()?, &mut head, 0).ok()?;
@@ -237,8 +238,8 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Reads the header of a frame, if it is of this round. One without checksum has no salts
-    /// either, and may be.
+    /// Reads the header of a frame that may belong to this round. A frame without a checksum has no
+    /// salts, and is accepted.
     fn head(&self, frame_no: u32) -> io::Result<Option<WalFrameHeader>> {
         let mut head = [0; FRAME_HEADER_LEN];
         let at = frame_offset(self.header.page_size, frame_no);
@@ -253,7 +254,7 @@ impl Round<'_> {
         let page_size = self.header.page_size;
         let mut page = vec![0; page_size.len()];
         let mut in_file: BTreeMap<Pgno, Checksum> = BTreeMap::new();
-        // Pages that the file has in another version than the commit that is looked at.
+        // Pages in which the file differs from the current commit.
         let mut others = BTreeSet::new();
         let is_known = inner.page_size == Some(page_size);
         let mut frame_count = 0;

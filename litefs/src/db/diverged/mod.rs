@@ -22,6 +22,12 @@
 //! The newest one that the local log has too, with the same checksum, is common to both histories.
 //!
 //! Format: docs/formats/lost.md.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | compares histories, and writes entries |
+//! | `copy` | the copy of the database in an entry |
+//! | `lineage` | decides whether to save a history when the comparison cannot |
 
 pub(crate) mod copy;
 pub(crate) mod lineage;
@@ -39,7 +45,7 @@ use super::{Db, DbError, Inner};
 use crate::base::disk::{OpenMode, crash_point};
 use crate::db::files::markers::Marker;
 
-/// Names of what is done to keep a branch, and to remove one.
+/// The disk steps that save diverged transactions and clean up.
 pub mod steps {
     crate::base::disk::steps! {
         CLEAN = "lost.clean:remove",
@@ -56,7 +62,7 @@ pub mod steps {
     }
 }
 
-/// Names of what is done to remove one, when an operator says so.
+/// The disk steps that remove an entry at an operator's request.
 pub mod discard_steps {
     crate::base::disk::steps! {
         RENAME = "lost.discard:rename",
@@ -72,30 +78,30 @@ pub const METADATA: &str = "lost.json";
 pub const DATABASE: &str = "database.db";
 /// Records of the log.
 pub const TRANSACTIONS: &str = "transactions.seg";
-/// Ends the name of a directory that is no entry, or none any more.
+/// The extension of a directory that is being created or deleted.
 pub const UNFINISHED: &str = "tmp";
 
 const CRC_LINE: &str = "crc32 ";
 
-/// So many whole copies are kept of each database, and more as long as they are small together.
+/// Each database keeps this many whole copies, and more while they fit into `KEPT_BYTES`.
 const KEPT_COPIES: usize = 3;
 const KEPT_BYTES: u64 = 256 << 20;
-/// Most bytes of the log that an entry takes over; more stays in `quarantine`.
+/// The most bytes of the log that an entry holds. The rest stays in `quarantine`.
 const MAX_LOG_LEN: u64 = 256 << 20;
-/// Positions of our own history that are compared with the primary's.
+/// The most local positions that are compared with the primary's.
 const MAX_OWN_MILESTONES: usize = 1 << 17;
 
-/// Why a history gave way to another.
+/// Why another history replaced the local one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
     /// Another node was elected, and does not have it.
     LostElection,
-    /// The node follows another, of the same tenure, which has another history.
+    /// The primary of the same epoch has another history.
     Replaced,
     /// The primary dropped the database.
     Dropped,
-    /// A tenure ended with pages that its log does not have.
+    /// A former primary has pages that its log lacks.
     NotInLog,
     /// There are only files.
     Unknown,
@@ -113,21 +119,21 @@ impl std::fmt::Display for Reason {
     }
 }
 
-/// Whose history took the place.
+/// The primary whose history replaced the local one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Winner {
-    /// Its tenure.
+    /// Its epoch.
     pub epoch: u64,
-    /// Where it was then.
+    /// Its position at that time.
     pub pos: String,
 }
 
-/// What an entry has of the log.
+/// The part of the log that an entry holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Logged {
-    /// Records; a record may be of several transactions.
+    /// The number of records. One record may hold several transactions.
     pub record_count: u64,
     /// Transactions in them.
     pub tx_count: u64,
@@ -137,8 +143,8 @@ pub struct Logged {
     pub last: String,
     /// Length of the file without encryption.
     pub bytes: u64,
-    /// All transactions since the histories part, or all that the log had if that is not known. If not, the rest is in
-    /// `quarantine`, as far as it could be read at all.
+    /// The entry has all transactions since the divergence, or the whole log if that point is
+    /// unknown. Otherwise the readable rest is in `quarantine`.
     pub is_whole: bool,
 }
 
@@ -173,44 +179,45 @@ pub struct Copied {
     pub checksum: String,
 }
 
-/// One lost branch: what `lost.json` says.
+/// One entry of diverged transactions: the contents of `lost.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Entry {
     /// Version of the format, 1.
     pub version: u32,
-    /// 16 hex digits, made of the database's name and the last position: the same branch has the same.
+    /// 16 hex digits, derived from the database's name and the last position. The same history
+    /// always gets the same id.
     pub id: String,
     /// Name of the database.
     pub database: String,
     /// Wall clock, milliseconds since 1970.
     pub when_ms: i64,
-    /// Why.
+    /// Why the history was replaced.
     pub reason: Reason,
     /// The node, 16 hex digits.
     pub node_id: String,
     /// Its host name.
     pub hostname: String,
-    /// Where the branch ended.
+    /// The last position of the diverged history.
     pub last: String,
-    /// Tenure of its last transaction.
+    /// Epoch of its last transaction.
     pub epoch: u64,
     /// Newest position that is known to be common to both histories.
     pub fork: Option<String>,
-    /// What took its place, if that is known.
+    /// The history that replaced it, if known.
     pub winner: Option<Winner>,
-    /// How many transactions were lost, at most; none if nothing tells where the histories part.
+    /// The most transactions that were lost. `None` if the point of divergence is unknown.
     pub lost_count: Option<u64>,
-    /// Those that the log had.
+    /// The transactions that the log had.
     pub transactions: Logged,
     /// The database; none if there were too many copies already, or no pages.
     pub copy: Option<Copied>,
-    /// What is odd about it, in words.
+    /// A remark for the operator.
     pub note: Option<String>,
 }
 
 impl Entry {
-    /// Writes it as it is on disk.
+    /// Encodes the entry for its file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut text = serde_json::to_string_pretty(self).unwrap_or_default();
@@ -220,10 +227,10 @@ impl Entry {
         text.into_bytes()
     }
 
-    /// Reads it back.
+    /// Decodes an entry.
     ///
     /// # Errors
-    /// In words, what is wrong with the bytes.
+    /// The bytes are invalid. The text says why.
     pub fn from_bytes(bytes: &[u8]) -> Result<Entry, String> {
         let text = std::str::from_utf8(bytes).map_err(|_| "not text")?;
         let at = text.rfind(CRC_LINE).ok_or("cut short")?;
@@ -242,14 +249,14 @@ impl Entry {
     /// Reads the entry in a directory.
     ///
     /// # Errors
-    /// In words, what is wrong with it.
+    /// The file is unreadable or invalid. The text says why.
     pub fn read(dir: &Path) -> Result<Entry, String> {
         let bytes = fs::read(dir.join(METADATA)).map_err(|e| e.to_string())?;
         Entry::from_bytes(&bytes)
     }
 }
 
-/// Names an entry by what it is about.
+/// Derives the id of an entry from its database and its subject.
 #[must_use]
 pub fn entry_id(database: &str, what: &str) -> String {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64GoIso);
@@ -259,14 +266,14 @@ pub fn entry_id(database: &str, what: &str) -> String {
     format!("{:016x}", digest.finalize())
 }
 
-/// How our history and the primary's go together.
+/// How the local history relates to the primary's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// The primary's has been where ours ends.
+    /// The primary's history contains the last local position.
     Within,
-    /// It has not: they part after this position, if one is known.
+    /// The histories diverge, after this position if it is known.
     Parted(Option<Pos>),
-    /// That cannot be told; a position that is common to both, if one is known.
+    /// The positions do not decide. Holds a common position, if one is known.
     Unknown(Option<Pos>),
 }
 
@@ -279,7 +286,7 @@ impl Relation {
     }
 }
 
-/// Compares two histories, both newest first; ours ends at `end`.
+/// Compares two histories, both newest first. The local one ends at `end`.
 pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Relation {
     if theirs.iter().any(|m| m.pos == end) {
         return Relation::Within;
@@ -291,7 +298,7 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
     let is_ours =
         |pos: Pos| pos.txid <= end.txid && of_ours.get(&pos.txid) == Some(&pos.post_apply_checksum);
     let common = theirs.iter().position(|m| is_ours(m.pos));
-    // Newer than the newest that is common: any TXID that both have, they have otherwise.
+    // After the newest common position, a TXID that both have must differ in its checksum.
     let differs = theirs[..common.unwrap_or(theirs.len())]
         .iter()
         .any(|m| m.pos.txid <= end.txid && of_ours.contains_key(&m.pos.txid));
@@ -305,7 +312,7 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
         let after = list.iter().rev().find(|m| m.pos.txid > fork.txid);
         after.map(|m| m.epoch).filter(|epoch| *epoch > 0)
     };
-    // One tenure has one history.
+    // One epoch has one history.
     let is_other_epoch = match (next_of(ours), next_of(theirs)) {
         (Some(ours), Some(theirs)) => ours != theirs,
         _ => false,
@@ -317,25 +324,26 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
     }
 }
 
-/// What is to be kept, and why.
+/// The history to save, and the reason.
 pub(super) struct Divergence {
     pub(super) reason: Reason,
-    /// Where the branch ends.
+    /// The last position of the diverged history.
     pub(super) last: Pos,
     pub(super) fork: Option<Pos>,
     pub(super) winner: Option<(u64, Pos)>,
-    /// What else an operator should know.
+    /// A remark for the operator.
     pub(super) note: Option<&'static str>,
 }
 
 impl Db {
-    /// Compares this history with where the primary's has been.
+    /// Compares the local history with positions of the primary's.
     pub(super) fn relation(&self, inner: &Inner, theirs: &[Milestone]) -> Relation {
         let ours = self.log.milestones(inner.pos.txid, MAX_OWN_MILESTONES);
         relate(inner.pos, &ours, theirs)
     }
 
-    /// Says that what is here is kept, and that the files become what the log is going to say; until then they are nothing.
+    /// Notes durably that the local history is saved. The files are meaningless until they reach
+    /// `target`.
     pub(super) fn mark_diverged_saved(&self, target: Pos) -> Result<(), DbError> {
         let (mark, tmp) = (
             self.files.marker_path(Marker::DivergedSaved),
@@ -348,13 +356,13 @@ impl Db {
             .map_err(DbError::io("write", &mark))
     }
 
-    /// Returns whether the files may be the remains of a branch that is kept, and of what takes its place.
+    /// Returns whether the files may be a mix of a saved history and its replacement.
     pub(super) fn is_diverged_saved(&self) -> bool {
         fs::read_to_string(self.files.marker_path(Marker::DivergedSaved))
             .is_ok_and(|target| target == self.log.end_pos().to_string())
     }
 
-    /// From now on what the files have is their own.
+    /// Removes the marker: from now on the files may have changes that are not saved.
     pub(super) fn unmark_diverged_saved(&self) -> Result<(), DbError> {
         if !self.files.is_marked(Marker::DivergedSaved) {
             return Ok(());
@@ -367,7 +375,7 @@ impl Db {
         self.paths.meta.join(DIR)
     }
 
-    /// Removes what an interrupted start or a full disk left of an entry in the making.
+    /// Removes the unfinished entries that a crash or a full disk left.
     pub(super) fn clean_diverged(&self) -> Result<(), DbError> {
         let Ok(dirs) = fs::read_dir(self.diverged_dir()) else {
             return Ok(());
@@ -383,7 +391,8 @@ impl Db {
         Ok(())
     }
 
-    /// Keeps the database and what the log has since the fork, durably (INV-LOST-1). Returns what may become of the log.
+    /// Saves the database and its log since the divergence, durably (INV-LOST-1). Returns whether
+    /// the old log may be removed.
     pub(super) fn save_diverged(&self, divergence: &Divergence) -> Result<Older, DbError> {
         let dir = self.diverged_dir();
         let id = entry_id(self.name.as_str(), &divergence.last.to_string());
@@ -391,16 +400,16 @@ impl Db {
         if let Ok(kept) = Entry::read(&path)
             && is_as_whole(&kept, divergence.fork)
         {
-            // A start that died before the branch was let go, most likely; it is the same one.
+            // The entry exists. Most likely the node died before it replaced this history.
             self.say_kept(&kept, &path);
-            // What the entry has of the log may go.
+            // The log may be removed if the entry has all of it.
             return Ok(older(kept.transactions.is_whole));
         }
         let made = self.make_entry(divergence, &id, &tmp);
         let (entry, older) = match made {
             Ok(made) => made,
             Err(error) => {
-                // The room is needed; what it is about is where it was.
+                // Free the space. The database and its log are unchanged.
                 let _ = self.node.disk.remove_tree(steps::CLEAN, &tmp);
                 return Err(error);
             }
@@ -454,7 +463,7 @@ impl Db {
             .map_err(DbError::io("remove", tmp))?;
         disk.create_dir_all(steps::DIR, tmp)
             .map_err(DbError::io("create directory", tmp))?;
-        // The rename makes the entry durable; this, the directory that has it.
+        // The rename makes the entry durable. This sync does the same for its parent.
         disk.sync_dir(steps::DIR, &self.paths.meta)
             .map_err(DbError::io("sync", &self.paths.meta))?;
         // Pages that no log has are copied however many copies there are (INV-FILE-1).
@@ -483,7 +492,7 @@ impl Db {
             database: self.name.to_string(),
             when_ms: crate::base::clock::wall_ms(),
             reason: match divergence.reason {
-                // What was lost to a later tenure was lost to an election.
+                // A winner of a later epoch means that this node lost an election.
                 Reason::Replaced if divergence.winner.is_some_and(|(of, _)| of > epoch) => {
                     Reason::LostElection
                 }
@@ -517,7 +526,8 @@ impl Db {
         Ok((entry, older(apart.is_all_there_is)))
     }
 
-    /// Copies the database as its readers see it, unless there are many such copies; says why not then.
+    /// Copies the database as its readers see it. Returns a note instead if there are too many
+    /// copies.
     fn copy_database(
         &self,
         path: &Path,
@@ -565,7 +575,7 @@ fn older(has_all: bool) -> Older {
     }
 }
 
-/// Returns whether an entry has all that one would have that is made now.
+/// Returns whether an existing entry has everything that a new one would have.
 fn is_as_whole(kept: &Entry, fork: Option<Pos>) -> bool {
     let txid = |text: &String| text.parse::<Pos>().map(|pos| pos.txid).ok();
     match (&kept.fork, fork) {
@@ -608,13 +618,13 @@ mod tests {
         let theirs = [at(9, 29, 2), at(6, 26, 2), at(5, 5, 1), at(4, 4, 1)];
         let fork = at(5, 5, 1).pos;
         assert_eq!(relate(end, &ours, &theirs), Relation::Parted(Some(fork)));
-        // Nothing of what they have in common is left.
+        // Neither log has a common position any more.
         let (newer, recent) = (&ours[..2], &theirs[..2]);
         assert_eq!(relate(end, newer, recent), Relation::Parted(None));
-        // No TXID in common after it, but another tenure.
+        // They have no TXID in common after it, but the epochs differ.
         let theirs = [at(9, 29, 2), at(5, 5, 1)];
         assert_eq!(relate(end, &ours, &theirs), Relation::Parted(Some(fork)));
-        // Sealed: it may have been where ours ends.
+        // A compacted record has no epoch, and may contain the last local position.
         let theirs = [at(9, 29, 0), at(5, 5, 1)];
         assert_eq!(relate(end, &ours, &theirs), Relation::Unknown(Some(fork)));
         let theirs = [at(9, 29, 1), at(7, 17, 1)];

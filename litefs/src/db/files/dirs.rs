@@ -28,7 +28,7 @@ pub(in crate::db) fn refuse_special_files(files: &Path, relative: &Path) -> Resu
 }
 
 impl DbFiles {
-    /// The same for this database. Programs can take its names while it is removed.
+    /// Checks this database for special files. Programs can take its names while it is dropped.
     pub(in crate::db) fn refuse_special_files(&self) -> Result<(), DbError> {
         refuse_special_files(&self.node.dirs.files, &self.paths.relative)
     }
@@ -61,8 +61,7 @@ impl DbFiles {
         Ok(())
     }
 
-    /// Removes the directories above a database that is gone, as far as litefs made them and
-    /// nothing is left in them.
+    /// Removes the empty directories that litefs created above a dropped database.
     pub(in crate::db) fn remove_made_dirs(&self) {
         let above = self.paths.main.ancestors().skip(1);
         for dir in above.take_while(|dir| *dir != self.node.dirs.files && is_made(dir)) {

@@ -4,13 +4,14 @@ use crate::db::files::view::View;
 use crate::db::{Db, DbError, Inner, steps};
 
 impl Db {
-    /// Copies what the WAL has into the file and removes WAL and wal-index; nobody has the database open.
+    /// Copies the WAL into the file, and removes the WAL and the wal-index. No program may have the
+    /// database open.
     pub(in crate::db) fn fold_wal_into_file(&self, inner: &Inner) -> Result<(), DbError> {
         self.fold_into_file(inner)?;
         self.files.remove_wal(steps::FOLD_REMOVE)
     }
 
-    /// Copies what the WAL has into the file; nobody is in a transaction.
+    /// Copies the WAL into the file. No program may be in a transaction.
     pub(in crate::db) fn fold_into_file(&self, inner: &Inner) -> Result<(), DbError> {
         if let Some(view) = View::open(&self.paths, true)? {
             let io = || DbError::io("write", &self.paths.main);

@@ -30,7 +30,7 @@ impl DbFiles {
         self.paths.wal.metadata().is_ok_and(|m| m.len() > 0)
     }
 
-    /// Returns how many handles the mount has on the file with this suffix, including ours.
+    /// Returns how many handles the mount has on the file with this suffix, including litefs's own.
     pub(in crate::db) fn handle_count(&self, suffix: &str) -> u32 {
         let invalidator = self.node.mount.invalidator.lock().clone();
         invalidator.map_or(0, |inv| {
@@ -38,16 +38,21 @@ impl DbFiles {
         })
     }
 
-    /// Returns whether a database in a rollback mode has a WAL, which only we make, when it was a replica's. No SQLite that sees it makes
-    /// a journal: what it is about to write follows from the file alone, and would undo what the WAL has.
+    /// Returns whether a database in a rollback mode has a WAL. Only litefs creates one, on a
+    /// replica (`replica::rollback_mode`).
+    ///
+    /// A connection that sees the WAL creates no journal. So a transaction with a journal has read
+    /// the file alone, and would undo the commits in the WAL.
     pub(in crate::db) fn is_behind_wal(&self) -> Result<bool, DbError> {
         let has_wal = self.has_wal_bytes();
         let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
         Ok(has_wal && !is_wal_mode(&main))
     }
 
-    /// Returns whether programs read and write through a WAL. The header does not tell alone: of a database in a rollback
-    /// mode that was a replica's, they go on with the WAL that we made, until the last of them closes it.
+    /// Returns whether programs read and write through a WAL.
+    ///
+    /// The header alone does not decide. A replica may have given a WAL to a database in a rollback
+    /// mode. Programs use that WAL until the last one closes the database.
     pub(in crate::db) fn is_read_through_wal(&self, main: &File) -> bool {
         std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0 || is_wal_mode(main))
     }
@@ -91,12 +96,12 @@ impl DbFiles {
         std::fs::metadata(&self.paths.main).ok().map(|m| m.ino())
     }
 
-    /// Returns whether a program has the file open that has the journal's name.
+    /// Returns whether a program has the current journal open.
     pub(in crate::db) fn is_journal_open(&self) -> bool {
         self.handle_count("-journal") > 0
     }
 
-    /// Returns whether a program has the database file open to write it and not to read it.
+    /// Returns whether a program has the database file open with `O_WRONLY`.
     pub(in crate::db) fn is_being_copied(&self) -> bool {
         let invalidator = self.node.mount.invalidator.lock().clone();
         invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
@@ -107,7 +112,7 @@ impl DbFiles {
         std::fs::symlink_metadata(&self.paths.main).is_ok_and(|m| m.is_file() && m.len() == 0)
     }
 
-    /// Returns whether the database is as its journal has it.
+    /// Returns whether the database file is in the state that its journal saved.
     pub(in crate::db) fn is_rolled_back(&self) -> Result<bool, DbError> {
         let (Ok(journal), Ok(main)) = (
             File::open(&self.paths.journal),

@@ -1,4 +1,13 @@
 //! The files of a database: their paths, owners and contents.
+//!
+//! | module | job |
+//! |---|---|
+//! | `paths`, `dirs`, `owner` | where the files are, and which user owns them |
+//! | `inspect`, `stamp` | the state of the files, and whether they changed |
+//! | `view` | reads pages as SQLite's readers see them |
+//! | `overwrite` | keeps uncaptured bytes before litefs overwrites them |
+//! | `fold` | copies a WAL into the database file |
+//! | `markers` | tell the next start what was under way |
 
 pub(super) mod dirs;
 mod fold;

@@ -18,8 +18,8 @@ use crate::db::files::DbFiles;
 use crate::db::{Db, DbError, Inner, steps};
 
 impl Db {
-    /// Opens the database file, which may be missing, to write over it; what is there and was not
-    /// captured is kept.
+    /// Opens or creates the database file in order to overwrite it. Copies an uncaptured file
+    /// first.
     pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<File, DbError> {
         let file = self.files.open_main()?;
         if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
@@ -28,7 +28,8 @@ impl Db {
         Ok(file)
     }
 
-    /// The same, to write back what a journal saved, as SQLite does whatever the file is.
+    /// Opens the database file for a rollback, which SQLite does whatever the file holds. Copies a
+    /// file that replaced a replicated database first.
     pub(in crate::db) fn open_to_roll_back(&self) -> Result<File, DbError> {
         let file = self.files.open_main()?;
         let is_replicated = self.log.end().is_some_and(|end| end.commit > 0);
@@ -68,8 +69,8 @@ impl DbFiles {
         Ok(())
     }
 
-    /// Moves the database file and its companions to `quarantine`. A program that has one open goes
-    /// on with it there.
+    /// Moves the database file and its companions to `quarantine`. A program that has one open
+    /// keeps using it there.
     pub(in crate::db) fn move_files_aside(&self) -> Result<(), DbError> {
         let p = &self.paths;
         let names = [
@@ -78,7 +79,7 @@ impl DbFiles {
             (&p.wal, "-wal"),
             (&p.shm, "-shm"),
         ];
-        // One for all: a WAL is found by its database's name.
+        // All files get the same stamp, because SQLite finds a WAL by its database's name.
         let stamp = crate::base::clock::wall_ms();
         for (path, suffix) in names {
             let Ok(m) = fs::symlink_metadata(path) else {
@@ -125,20 +126,20 @@ impl DbFiles {
     }
 }
 
-/// Returns whether a file begins with zeros, as we leave one whose contents are being replaced.
+/// Returns whether a file begins with zeros, as it does while litefs replaces its contents.
 pub(in crate::db) fn is_blank(path: &Path) -> bool {
     let mut head = [0; DB_HEADER_LEN];
     let read = File::open(path).and_then(|file| read_full(&file, &mut head, 0));
     read.is_ok() && head == [0; DB_HEADER_LEN]
 }
 
-/// The same as [`may_be_database`], also if there is no file.
+/// Like [`may_be_database`]. A missing file counts too.
 pub(in crate::db) fn may_be_database_at(path: &Path) -> bool {
     File::open(path).map_or(true, |file| may_be_database(&file))
 }
 
-/// Returns whether a file is empty, a database, or one whose first page a power cut took: it has
-/// its length then, and zeros in place of the page.
+/// Returns whether a file is empty, is a database, or begins with zeros. A power cut can leave
+/// zeros in place of the first page.
 fn may_be_database(file: &File) -> bool {
     let mut block = [0; 4096];
     match read_full(file, &mut block, 0) {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::files::with_suffix;
 
-/// Backing files of a database, and the directory of what we keep about it.
+/// The backing files of a database, and the directory of its metadata.
 #[derive(Debug, Clone)]
 pub struct DbPaths {
     /// Path within the mount.

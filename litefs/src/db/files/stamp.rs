@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-/// Tells whether a file was written since.
+/// The metadata that changes when a file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::db) struct Stamp {
     pub(in crate::db) size: u64,
@@ -15,7 +15,8 @@ impl Stamp {
         Ok(Stamp::from(&file.metadata()?))
     }
 
-    /// Tells whether a write from now on gives another stamp. Before Linux 6.13 times were as coarse as the kernel's tick.
+    /// Returns whether any later write changes the stamp. Before Linux 6.13, file times are as
+    /// coarse as the kernel's tick.
     pub(in crate::db) fn is_settled(&self) -> bool {
         if has_fine_times() {
             return true;

@@ -11,7 +11,7 @@ use sqlite_format::wal::{WAL_HEADER_LEN, WalCursor, WalEnd, WalHeader, WalReader
 use crate::base::files::read_full;
 use crate::db::{DbError, DbPaths};
 
-/// A way to read pages. The files may change meanwhile: who reads compares checksums, or holds locks.
+/// Reads pages. The files may change meanwhile, so the caller compares checksums or holds locks.
 #[derive(Debug)]
 pub(in crate::db) struct View {
     pub(in crate::db) page_size: PageSize,
@@ -25,19 +25,19 @@ pub(in crate::db) struct View {
     pub(in crate::db) wal_end: Option<(WalHeader, WalCursor)>,
     /// Whether pages of the file have checksums, which those of the WAL lack.
     has_page_sums: bool,
-    /// Whether the file itself begins as a database, and not its WAL alone.
+    /// The database file has a header. Otherwise only the WAL may have one.
     pub(in crate::db) has_header_in_file: bool,
 }
 
 impl View {
-    /// Opens a database; nothing if it has no pages, or is none.
+    /// Opens a database. Returns `None` if the file has no pages or is not a database.
     ///
     /// With `with_wal` the frames' own checksums say what is committed.
     pub(in crate::db) fn open(paths: &DbPaths, with_wal: bool) -> Result<Option<View>, DbError> {
         View::open_as(paths, with_wal, None)
     }
 
-    /// The same, of pages of a size that is known should the header say nothing: it may be encrypted.
+    /// Like [`View::open`], but uses `page_size` if the header is unreadable. It may be encrypted.
     pub(in crate::db) fn open_as(
         paths: &DbPaths,
         with_wal: bool,
@@ -81,7 +81,8 @@ impl View {
         let page_size = wal_end
             .as_ref()
             .map_or(header.page_size, |(h, _)| h.page_size);
-        // A header that promises more than the file has is damaged; the WAL's word can be true of pages that it has.
+        // A header that counts more pages than the file has is damaged. The WAL's count may be
+        // larger, because the WAL has pages too.
         let in_file = u32::try_from(len.div_ceil(u64::from(page_size.get()))).unwrap_or(u32::MAX);
         let page_count =
             page_count_in_wal.unwrap_or_else(|| header::page_count(&header, len).min(in_file));
@@ -99,8 +100,8 @@ impl View {
         }))
     }
 
-    /// Returns whether the file has all pages that its header says, in full. Of a database with a
-    /// WAL that says more: the pages that the file lacks are in that.
+    /// Returns whether the file has all pages that its header counts. A WAL with commits is taken
+    /// to have any missing pages.
     pub(in crate::db) fn is_whole(&self) -> bool {
         if self.wal_end.is_some_and(|(_, end)| end.frame_no > 0) {
             return true;
@@ -110,8 +111,8 @@ impl View {
         u64::from(said) * u64::from(self.page_size.get()) <= len
     }
 
-    /// Reads a page into `buf`, as a checkpoint writes it into the file; what is past the end of
-    /// the file is zeros.
+    /// Reads a page into `buf`, as a checkpoint would write it. Bytes past the end of the file are
+    /// zeros.
     pub(in crate::db) fn page(&self, pgno: Pgno, buf: &mut [u8]) -> std::io::Result<()> {
         if let (Some(wal), Some(frame)) = (&self.wal, self.frames.get(&pgno)) {
             let at = frame_offset(self.page_size, *frame)
@@ -137,8 +138,8 @@ impl View {
         &self.main
     }
 
-    /// Computes the checksum of every page. They are fewer than `page_count` where the file is cut off and no WAL
-    /// makes up for it.
+    /// Computes the checksum of every page. A truncated file without a WAL gives fewer than
+    /// `page_count`.
     pub(in crate::db) fn checksums(
         &self,
     ) -> std::io::Result<crate::db::page_checksums::PageChecksums> {
@@ -157,7 +158,8 @@ impl View {
         )?;
         let mut buf = vec![0; self.page_size.len()];
         if self.wal_end.is_some_and(|(_, end)| end.frame_no > 0) {
-            // A database that grew since its last checkpoint; what no frame carries is zeros.
+            // The database may have grown since its last checkpoint. New pages without a frame are
+            // zeros.
             for pgno in (in_file + 1..=self.page_count).filter_map(Pgno::new) {
                 self.page_in_file(pgno, &mut buf)?;
                 sums.set(pgno, page_checksum(pgno, &buf));
@@ -170,7 +172,7 @@ impl View {
         Ok(sums)
     }
 
-    /// Returns the pages that the WAL has newer than the file.
+    /// Returns the pages that have a committed frame in the WAL.
     pub(in crate::db) fn wal_pages(&self) -> impl Iterator<Item = Pgno> + '_ {
         self.frames.keys().copied()
     }
@@ -180,7 +182,7 @@ impl crate::db::Db {
     /// Reads the database header as of the last commit in the files. It takes no lock.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub(crate) fn header_bytes(&self) -> Result<Option<Vec<u8>>, DbError> {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(None);
@@ -256,7 +258,7 @@ fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
             Some(WalEnd::Bytes | WalEnd::PartialFrame { .. })
         );
         if n < bytes.len() || !goes_on {
-            break; // what follows is of before the last reset
+            break; // the rest is from before the last reset
         }
     }
     Ok((Some(wal), frames, Some((header, end)), page_count))

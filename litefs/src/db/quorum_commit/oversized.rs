@@ -30,12 +30,12 @@ use crate::db::{Db, DbError, Inner, steps};
 /// Where a frame's header has its salts.
 const SALTS_OFFSET: u64 = 8;
 
-/// A commit that is in the WAL before others have it, and what was before it.
+/// The state needed to undo a commit that is in the WAL before other nodes have it.
 #[derive(Debug)]
 pub(in crate::db) struct OversizedUndo {
-    /// Where the database is with it.
+    /// The position after the commit.
     pub(in crate::db) end: Pos,
-    /// At which byte of the WAL its commit frame is, and which salts that has.
+    /// The offset of the commit frame in the WAL, and its salts.
     commit_frame: u64,
     salts: [u32; 2],
     before: Pos,
@@ -45,15 +45,15 @@ pub(in crate::db) struct OversizedUndo {
     cursor: Option<WalCursor>,
 }
 
-/// The frames of a WAL, with what a program is about to write there.
+/// The frames of a WAL, overlaid by a write that a program is about to make.
 pub(in crate::db) struct Frames<'a> {
     pub(in crate::db) wal: &'a File,
-    /// From which byte on, and what.
+    /// The offset and the bytes of that write.
     pub(in crate::db) coming: (u64, &'a [u8]),
 }
 
 impl Frames<'_> {
-    /// Reads as much as there is, or will be.
+    /// Reads the WAL as it will be after the write.
     pub(in crate::db) fn read(&self, buf: &mut [u8], at: u64) -> std::io::Result<usize> {
         let there = read_full(self.wal, buf, at)?;
         buf[there..].fill(0);
@@ -86,7 +86,7 @@ impl Db {
         }
     }
 
-    /// Walks on piece by piece, up to the first commit or to a certain frame.
+    /// Continues a scan in pieces, up to the first commit or to the frame `until`.
     fn scan_oversized(
         &self,
         frames: &Frames<'_>,
@@ -114,7 +114,8 @@ impl Db {
         Ok(())
     }
 
-    /// Of each page the last frame is looked up; if the pages are too many for a range as well, the log begins anew at the state after them.
+    /// Logs the last version of each page. If those are still too large for a range, resets the log
+    /// after them.
     fn commit_oversized(
         &self,
         inner: &mut Inner,
@@ -172,7 +173,8 @@ impl Db {
         Ok(Step::More)
     }
 
-    /// As [`hold_commit`](Db::hold_commit), of one that ends with frame `last`, which is completed by `data` at a byte of the WAL.
+    /// Like [`hold_commit`](Db::hold_commit), for an oversized commit. The write of `data` at
+    /// `offset` completes its frame `last`.
     pub(in crate::db) fn hold_oversized(
         &self,
         inner: &mut Inner,
@@ -191,7 +193,7 @@ impl Db {
         let frames = Frames { wal, coming };
         self.scan_oversized(&frames, &mut scan, Some(last))?;
         let Some(commit) = scan.commit.filter(|c| c.cursor.frame_no == last) else {
-            return Ok(None); // the checksums are written anew after this
+            return Ok(None); // SQLite rewrites the checksums after this
         };
         if scan.ends_unsigned {
             return Err(DbError::TooLarge {
@@ -211,14 +213,14 @@ impl Db {
             cursor: inner.cursor,
         };
         let before = inner.pos;
-        // The log is about to let go of what was acknowledged before, which the files may have without a sync.
+        // The log is about to drop acknowledged commits, so the files must have them durably.
         self.files.sync()?;
         self.commit_oversized(inner, &frames, &scan, &commit)?;
         crash_point(steps::role::LARGE_LOGGED);
         self.expect_to_be_shown(inner, commit.cursor, before);
         let end = inner.pos;
         inner.writable()?.oversized = Some(OversizedUndo { end, ..undo });
-        // No log has it, by which it would be there after a power cut.
+        // Write and sync the frame now. The log could not restore this commit after a power cut.
         let written = (OpenOptions::new().write(true).open(&self.paths.wal))
             .and_then(|wal| {
                 self.node
@@ -235,8 +237,8 @@ impl Db {
         Ok(Some(before))
     }
 
-    /// Takes the last commit, which is in doubt, out of the WAL if it was there before others had it: its program rolls it back, or is gone.
-    /// If the log does not have it either, the database is what it was, which is a transaction of its own.
+    /// Removes an oversized commit in doubt from the WAL. Its program is rolling back or has ended.
+    /// If the log lacks the commit too, a new transaction restores the state before it.
     pub(in crate::db) fn take_back(&self, inner: &mut Inner) {
         let undo = inner.writable().ok().and_then(|w| w.oversized.take());
         let Some(undo) = undo.filter(|undo| undo.end == inner.pos) else {
@@ -245,7 +247,7 @@ impl Db {
         match self.invalidate_frame(&undo) {
             Ok(true) => {}
             Ok(false) => {
-                // Another program has found it, and put it into the file.
+                // Another program found the commit and checkpointed it.
                 inner.trouble = Some("the WAL of a commit in doubt was replaced".into());
                 return;
             }
@@ -271,7 +273,8 @@ impl Db {
         }
     }
 
-    /// Makes a commit frame one of another WAL, if it is there. The file keeps its length, which programs may have asked for.
+    /// Invalidates the salts of a commit frame. Returns whether the frame was there. The file keeps
+    /// its length, which programs may have read.
     fn invalidate_frame(&self, undo: &OversizedUndo) -> std::io::Result<bool> {
         let at = undo.commit_frame + SALTS_OFFSET;
         let mut how = OpenOptions::new();

@@ -1,4 +1,4 @@
-//! Pending commits: litefs holds the write that makes a commit valid until other nodes have it.
+//! Pending commits: litefs delays the write that makes a commit valid until other nodes have it.
 //!
 //! ```text
 //! the write that completes a commit frame ─▶ logged, sent ─┬─▶ quorum: written to the WAL, reply
@@ -11,17 +11,17 @@
 //! has to be rewritten.
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
-//! [`Db::revoke_writes`] makes it an unconfirmed commit (`unconfirmed`), and the cluster decides about it.
-//! A node that ends before that keeps the commit at its next start.
+//! [`Db::revoke_writes`] makes it an unconfirmed commit (`unconfirmed`), and the cluster decides
+//! about it. A node that ends before that keeps the commit at its next start.
 //!
 //! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
 //! can fail on a full disk. Its program can also end before the wal-index shows the commit. The
 //! next program would then overwrite it, or remove the WAL.
 //!
-//! INV-HELD-3: a commit is held once, at the write that completes it, whatever the file had there
-//! before. An earlier round of the WAL may have left the same page at the same place. So a header
-//! completes a frame only where SQLite rewrites headers. Otherwise litefs spoils the old page, and
-//! the write of the new page completes the frame.
+//! INV-HELD-3: a commit becomes pending once, at the write that completes it, whatever the file had
+//! there before. An earlier round of the WAL may have left the same page at the same place. So a
+//! header completes a frame only where SQLite rewrites headers. Otherwise litefs spoils the old
+//! page, and the write of the new page completes the frame.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -48,7 +48,7 @@ use crate::db::replica::apply::Merged;
 use crate::db::state::LastCommit;
 use crate::db::{Busy, Db, DbError, Inner, steps};
 
-/// Returns whether an open file is the one that has a name now.
+/// Returns whether `path` still names an open file.
 pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
     let id = |m: Metadata| (m.dev(), m.ino());
     file.metadata().map(id).ok() == path.metadata().map(id).ok()
@@ -57,7 +57,7 @@ pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
 impl PendingCommit {
     /// Returns whether a wal-index shows this commit.
     pub(in crate::db) fn is_shown_by(&self, index: &WalIndexHeader) -> bool {
-        // SQLite resets a WAL once all of it was shown, and then counts up in the first salt.
+        // SQLite resets a WAL only after it showed all commits, and then increments the first salt.
         let resets = index.salts.0.wrapping_sub(self.salts.0);
         (1..=MAX_RESETS).contains(&resets)
             || index.mx_frame >= self.frame_no && (index.salts.0, index.salts.1) == self.salts
@@ -65,18 +65,23 @@ impl PendingCommit {
 }
 
 impl Db {
-    /// Looks at what a program is about to write to the WAL. If that completes a commit, logs the transaction and returns
-    /// where the database was before it: the bytes may be written once a quorum has what follows.
+    /// Inspects a write to the WAL before it happens.
+    ///
+    /// If the write completes a commit, this logs the transaction and returns the position before
+    /// it. The write may proceed once a quorum has the transaction. A borrower encodes it for the
+    /// primary instead of logging it.
     ///
     /// # Errors
-    /// Disk, log; or one commit is in doubt. The write must then fail.
+    /// The disk or the log fails, writes are revoked, or a commit is in doubt. The write must then
+    /// fail.
     pub fn hold_commit(
         &self,
         wal: &File,
         offset: u64,
         data: &[u8],
     ) -> Result<Option<Pos>, DbError> {
-        // Of a database that was removed while its program had it open: nobody else reads what it writes.
+        // The database may have been removed while it was open. No other program reads this WAL
+        // then.
         let is_gone = || !is_same_file(wal, &self.paths.wal);
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
@@ -98,7 +103,7 @@ impl Db {
             return Ok(None);
         }
         if self.paths.main.metadata().map_or(0, |m| m.len()) == 0 {
-            // No SQLite writes a WAL before its database: files are copied in, one after the other.
+            // SQLite never writes a WAL before its database, so a program is copying the files in.
             return Ok(None);
         }
         self.begin_round(&mut inner, wal, &frame.header)?;
@@ -130,10 +135,10 @@ impl Db {
         (frames_there.read(&mut frames, at)).map_err(DbError::io("read", &self.paths.wal))?;
         scan.take(&frames, frame_len);
         let Some(mut commit) = scan.commit.filter(|c| c.cursor.frame_no == frame.no) else {
-            return Ok(None); // the checksums are written anew after this
+            return Ok(None); // SQLite rewrites the checksums after this
         };
         if self.is_borrowed() && commit.tx_count > 1 {
-            // Of programs whose writes the kernel serves: theirs are committed already.
+            // The earlier commits were written by passthrough, and have taken place already.
             let captured = inner.cursor;
             self.capture_wal_locked(&mut inner)?;
             if inner.cursor == captured {
@@ -157,7 +162,7 @@ impl Db {
         Ok(Some(before))
     }
 
-    /// Notes that a program is about to show a commit to others.
+    /// Notes a pending commit, which its program is about to show in the wal-index.
     pub(in crate::db) fn expect_to_be_shown(
         &self,
         inner: &mut Inner,
@@ -165,7 +170,7 @@ impl Db {
         before: Pos,
     ) {
         let salts = (commit.salt1, commit.salt2);
-        // One in several steps begins where the first did.
+        // A commit that is logged in several steps begins at its first step.
         let earlier = inner
             .pending()
             .filter(|earlier| earlier.salts == salts && !self.is_shown(*earlier));
@@ -193,7 +198,8 @@ impl Db {
         }
     }
 
-    /// Returns whether a write, whose program has SQLite's lock for it, takes the place of a commit that was never shown.
+    /// Returns whether a write overwrites a pending commit that was never shown. The writer holds
+    /// SQLite's write lock.
     fn overwrites_pending(
         &self,
         inner: &Inner,
@@ -205,7 +211,8 @@ impl Db {
             return Ok(false);
         };
         if offset < WAL_HEADER_LEN as u64 {
-            // The WAL begins anew. Had the commit been shown, a checkpoint would have found that.
+            // The WAL is being reset. If the commit had been shown, the checkpoint would have
+            // settled it.
             return Ok(self.trusts_index());
         }
         if offset >= frame_offset(page_size, pending.frame_no + 1) {
@@ -221,11 +228,11 @@ impl Db {
         }
         let mut there = vec![0; data.len()];
         read_full(wal, &mut there, offset).map_err(io())?;
-        // Its own program may yet write the headers anew. Another one writes its pages, too.
+        // The commit's own program may still rewrite the headers. Another program writes pages too.
         Ok(data != there && !is_same_but_for_checksum(&there, data))
     }
 
-    /// Leaves in doubt what was never shown, if there is something: nobody is about to show it.
+    /// Leaves the pending commit in doubt, if there is one. No program will show it any more.
     pub(in crate::db) fn doubt_pending(&self, inner: &mut Inner) {
         if let Some(pending) = inner.pending() {
             inner.set_last_commit(LastCommit::InDoubt {
@@ -236,7 +243,7 @@ impl Db {
         }
     }
 
-    /// Returns the commit frame that a write makes whole, as far as that frame alone can tell.
+    /// Returns the commit frame that a write completes, judged by that frame alone.
     fn completed_by(
         &self,
         wal: &File,
@@ -296,14 +303,14 @@ impl Db {
         if offset == at && data.len() == FRAME_HEADER_LEN {
             let mut there = [0; FRAME_HEADER_LEN];
             read_full(wal, &mut there, at).map_err(io())?;
-            // Its page comes next, but where headers are written anew.
+            // The page is written next, unless SQLite is rewriting headers.
             completed.comes_next = (!is_signed_by(&there, data)).then_some(end);
         }
         Ok(Some(completed))
     }
 
-    /// Returns with what the checksum of a frame begins. Nothing if the frame before has none: only
-    /// its programs know then.
+    /// Returns the running checksum before a frame. Returns `None` if the previous frame has none:
+    /// only programs know it then.
     pub(in crate::db) fn checksum_before(
         &self,
         frames: &Frames<'_>,
@@ -320,7 +327,7 @@ impl Db {
         Ok(head.map(|head| head.checksum))
     }
 
-    /// Returns with what the checksum begins after a commit that had none when it was captured.
+    /// Returns the running checksum after a commit that had none when it was captured.
     fn checksum_of_start(
         &self,
         frames: &Frames<'_>,
@@ -330,7 +337,7 @@ impl Db {
         if let Some(sum) = self.checksum_before(frames, wal, frame_no + 1)? {
             return Ok(sum);
         }
-        // The next frame has been made from it.
+        // The next frame's checksum was computed from it, so compute backwards.
         let mut frame = vec![0; FRAME_HEADER_LEN + wal.page_size.len()];
         let at = frame_offset(wal.page_size, frame_no + 1);
         (frames.read(&mut frame, at)).map_err(DbError::io("read", &self.paths.wal))?;
@@ -342,7 +349,8 @@ impl Db {
         }))
     }
 
-    /// Learns that a transaction that is logged did not get its quorum in time. `before` is where the database was.
+    /// Leaves a logged commit in doubt, because its quorum was late or its write failed. `before`
+    /// is the position before it.
     pub fn leave_in_doubt(&self, before: Pos) {
         let mut inner = self.lock();
         if !self.is_writable() {
@@ -354,7 +362,7 @@ impl Db {
                 (c.frame_no, (c.salt1, c.salt2)) == (pending.frame_no, pending.salts)
             })
         };
-        // One in several steps began before the last of them.
+        // A commit that was logged in several steps begins at its first step.
         let before = (inner.pending().filter(is_last)).map_or(before, |pending| pending.before);
         inner.set_last_commit(LastCommit::InDoubt { before });
         self.take_back(&mut inner);
@@ -364,30 +372,31 @@ impl Db {
         self.node.role.has_doubts.store(true, Ordering::Release);
     }
 
-    /// Notes that a commit is logged, and about to be written by its program. `before` is where the database was before it.
+    /// Notes that a program is about to write a logged commit. `before` is the position before it.
     pub fn hold_until_written(&self, before: Pos) {
         *self.unwritten.lock() = Some(before);
     }
 
-    /// Learns that what was about to be written is.
+    /// Notes that the write of a pending commit succeeded.
     pub fn was_written(&self) {
         if self.written().is_some() && !self.is_index_open() {
-            // No wal-index has to show it: who opens the database next finds it by its frames.
+            // There is no wal-index to wait for. The next program finds the commit by its frames.
             let mut inner = self.lock();
             inner.settle_pending();
         }
     }
 
-    /// Learns that what was about to be written is, or will not be. Returns where the database was before it, if that was a
-    /// commit.
+    /// Notes that a write has ended, with or without success. If it was a pending commit, returns
+    /// the position before it.
     pub fn written(&self) -> Option<Pos> {
         self.unwritten.lock().take()
     }
 
-    /// Returns whether programs here see the last transaction that is logged. Other nodes may show
-    /// one already that this node, its primary, holds until a quorum has it, or held when its
-    /// tenure ended. Does not wait for a capture: while there is one, it is not plain, and the
-    /// answer is no. Without passthrough it may use the mount.
+    /// Returns whether programs here see the last logged transaction.
+    ///
+    /// Other nodes may already show a commit that is pending here, or was pending when the epoch
+    /// ended. This does not wait for a capture, and returns `false` during one. Without passthrough
+    /// it may use the mount.
     #[must_use]
     pub fn is_last_seen(&self) -> bool {
         let pending = {
@@ -401,11 +410,11 @@ impl Db {
             }
             inner.pending()
         };
-        // Its program shows it once the write has returned, and a sync where it asks for one.
+        // The program shows the commit after its write, and after its sync if it makes one.
         pending.is_none_or(|pending| self.is_shown(pending))
     }
 
-    /// Returns whether a logged transaction waits for the cluster's word.
+    /// Returns whether a commit is in doubt.
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
         self.lock().in_doubt().is_some()
@@ -427,7 +436,7 @@ impl Db {
         }
     }
 
-    /// Reads back what is in doubt, for the files.
+    /// Reads the pages of the commit in doubt from the log.
     pub(in crate::db) fn doubtful(&self, inner: &Inner) -> Result<Option<Merged>, DbError> {
         let Some(before) = inner.in_doubt() else {
             return Ok(None);
@@ -457,7 +466,7 @@ pub(in crate::db) fn within(distance: u64) -> usize {
     usize::try_from(distance).unwrap_or(usize::MAX)
 }
 
-/// Returns whether a write is the header of the same page as before, with a checksum of its own.
+/// Returns whether a write repeats a frame header, apart from its salts and checksum.
 fn is_same_but_for_checksum(there: &[u8], data: &[u8]) -> bool {
     let head = |bytes: &[u8]| bytes.first_chunk().and_then(WalFrameHeader::decode);
     data.len() == FRAME_HEADER_LEN
@@ -465,7 +474,7 @@ fn is_same_but_for_checksum(there: &[u8], data: &[u8]) -> bool {
             .is_some_and(|(old, new)| (old.pgno, old.commit) == (new.pgno, new.commit))
 }
 
-/// Returns whether a write gives a frame its checksum that was written without one.
+/// Returns whether a write adds the checksum to a frame that had none.
 fn is_signed_by(there: &[u8], data: &[u8]) -> bool {
     let old = there.first_chunk().and_then(WalFrameHeader::decode);
     old.is_some_and(|old| is_unsigned(&old)) && is_same_but_for_checksum(there, data)
@@ -485,12 +494,12 @@ struct Completed {
     header: WalHeader,
     /// It has no checksum, and may get one yet.
     is_unsigned: bool,
-    /// It is whole by the page that an earlier round of the WAL left there. Its program writes the
-    /// page next, from this byte on.
+    /// The frame is valid only because an earlier round left the same page there. The program
+    /// writes the page next, at this offset.
     comes_next: Option<u64>,
 }
 
-/// A WAL that was removed begins with random salts, and so does the first one of a database.
+/// A salt that is further ahead than this belongs to a new WAL, which has random salts.
 const MAX_RESETS: u32 = 1 << 12;
 
 /// The checksum of a frame that has none.
@@ -499,9 +508,9 @@ pub(in crate::db) const UNSIGNED: (u32, u32) = (0, 0);
 /// A commit that is captured, and that its program may not have shown by the wal-index yet.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::db) struct PendingCommit {
-    /// Its last frame, in the WAL whose salts these are.
+    /// The commit frame, and the salts of its WAL.
     pub(in crate::db) frame_no: u32,
     salts: (u32, u32),
-    /// Where the database was before it.
+    /// The position before the commit.
     pub(in crate::db) before: Pos,
 }

@@ -1,8 +1,8 @@
-//! What SQLite writes to a WAL database, for tests: each write of `wal.c` (3.54.1), in its order,
-//! with the hooks of the mount.
+//! A model of SQLite for tests. It makes the writes of `wal.c` (3.54.1) in order, and calls the
+//! hooks of the mount.
 //!
 //! The model decides nothing about litefs. It knows which pages the database has, and counts how
-//! often a commit was held.
+//! often a commit became pending.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -22,7 +22,7 @@ use crate::db::page_checksums::PageChecksums;
 use crate::db::{Db, DbError, NodeContext, Trust};
 
 pub(in crate::db) const PAGE_LEN: usize = 512;
-/// The database has as many pages all the time.
+/// The constant size of the database.
 pub(in crate::db) const PAGE_COUNT: u32 = 6;
 
 /// How a writer and its surroundings differ.
@@ -55,7 +55,7 @@ pub(in crate::db) struct Writer {
     random: u32,
     /// What readers see.
     pub(in crate::db) pages: BTreeMap<u32, Vec<u8>>,
-    /// How often a write was held.
+    /// How often a write became a pending commit.
     pub(in crate::db) held_count: usize,
     /// The checksum of each state that readers saw, and which of them is captured.
     states: Vec<Checksum>,
@@ -67,7 +67,7 @@ pub(in crate::db) struct Transaction {
     header: WalIndexHeader,
     /// The page of each frame since the transaction began.
     frames: Vec<u32>,
-    /// From which frame on the checksums have to be written anew; 0 if none.
+    /// The first frame whose checksum must be rewritten, or 0.
     resum_from: u32,
     pages: BTreeMap<u32, Vec<u8>>,
     savepoint: Option<(WalIndexHeader, usize, BTreeMap<u32, Vec<u8>>)>,
@@ -200,7 +200,7 @@ impl Writer {
         }
     }
 
-    /// `walFrames`: writes pages, the last of them with the mark of a commit if it is one.
+    /// `walFrames`: writes pages. In a commit, the last one is the commit frame.
     pub(in crate::db) fn frames(
         &mut self,
         txn: &mut Transaction,
@@ -354,7 +354,7 @@ impl Writer {
         again
     }
 
-    /// `walCheckpoint`, of all there is. With `PRAGMA mmap_size` it sets the length of the file
+    /// `walCheckpoint`, for the whole WAL. With `PRAGMA mmap_size` it sets the length of the file
     /// before it copies pages, too.
     pub(in crate::db) fn checkpoint(&mut self, is_mapped: bool) -> Result<(), DbError> {
         if self.is_backfilled || self.shown.mx_frame == 0 {
@@ -380,8 +380,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Copies everything into the file and begins the WAL anew as Turso's engine does: it sets no
-    /// length but that of the WAL, once its header is that of the next round.
+    /// Checkpoints and resets the WAL as Turso's engine does. It truncates only the WAL, after it
+    /// has written the next round's header.
     pub(in crate::db) fn reset_without_a_sign(&mut self) -> Result<(), DbError> {
         let Some(old) = self.wal_header else {
             return Ok(());

@@ -1,5 +1,5 @@
-//! A commit is held once, and refused only if it does not take place, whatever the WAL had before.
-//! What is captured never goes back.
+//! A commit becomes pending once, whatever the WAL had before. It is refused only if it does not
+//! take place. The captured state never goes back.
 
 use std::fs;
 
@@ -167,7 +167,7 @@ fn a_page_that_an_earlier_round_of_the_wal_had_at_the_same_place_is_committed() 
     run(PLAIN, &toggles.collect::<Vec<_>>());
 }
 
-/// The header of such a page is right for what the file has already.
+/// The frame header of such a page also matches the old page in the WAL.
 #[test]
 fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is() {
     let sum = |value| WalChecksum::default().update(ByteOrder::NATIVE, &page(2, value));

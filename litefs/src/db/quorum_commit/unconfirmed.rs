@@ -30,14 +30,15 @@ use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Db, DbError, Inner};
 
-/// How long after a start programs wait for a database whose last commit is hidden, before they see it without that.
+/// How long after a start programs wait for an unconfirmed commit. Then they read the state before
+/// it.
 const PATIENCE_AT_START: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(2);
 
 /// A commit that is logged and that readers do not see.
 #[derive(Debug)]
 pub(in crate::db) struct Unconfirmed {
-    /// Where the database is with it.
+    /// The position after the commit.
     pub(in crate::db) end: Pos,
     timestamp_ms: i64,
     merged: Merged,
@@ -56,20 +57,20 @@ impl Unconfirmed {
 }
 
 impl Db {
-    /// Returns where the database is with a commit that readers do not see yet, if there is one.
+    /// Returns the position after the unconfirmed commit, if there is one.
     #[must_use]
     pub fn unconfirmed_pos(&self) -> Option<Pos> {
         self.published().unconfirmed
     }
 
-    /// Returns where the database is with all that it has, also what readers do not see yet.
+    /// Returns the newest position, including an unconfirmed commit.
     #[must_use]
     pub fn logged_pos(&self) -> Pos {
         let published = self.published();
         published.unconfirmed.unwrap_or(published.pos)
     }
 
-    /// Makes room for records: shows what is hidden if they follow it, and lets go of it if they take its place.
+    /// Shows the unconfirmed commit if the records follow it, and discards it if they replace it.
     pub(in crate::db) fn decide_by_next_ranges(
         &self,
         inner: &mut Inner,
@@ -96,7 +97,7 @@ impl Db {
                 && r.meta.max_txid > r.meta.min_txid
         };
         if records.iter().any(is_spanned) {
-            // Whether it is in there only a page copy can tell.
+            // Only a snapshot can tell whether the range contains the commit.
             return Err(DbError::PosMismatch {
                 have: inner.pos,
                 want: first.pre_pos(),
@@ -104,12 +105,12 @@ impl Db {
         }
         match first.pre_pos() == inner.pos {
             true => self.discard_unconfirmed(inner, Some((sender_epoch, last))),
-            false => Ok(()), // they do not fit, which is found next
+            false => Ok(()), // the caller finds that they do not fit
         }
     }
 
-    /// Logs a record that follows the position, and leaves readers where they are. What cannot be hidden is applied: another page
-    /// size, for one, or a database that is removed.
+    /// Logs the next record as the unconfirmed commit. Some records cannot wait and are applied at
+    /// once, such as a drop or a new page size.
     pub(in crate::db) fn hide(
         &self,
         inner: &mut Inner,
@@ -156,10 +157,10 @@ impl Db {
         Ok(inner.pos)
     }
 
-    /// Lets readers see what is hidden: a majority has it.
+    /// Shows the unconfirmed commit to readers, because a majority has it.
     ///
     /// # Errors
-    /// Disk; it is hidden still, and the same can be tried again.
+    /// The disk fails. The commit stays unconfirmed, and the call can be repeated.
     pub(in crate::db) fn show_unconfirmed(&self, inner: &mut Inner) -> Result<(), DbError> {
         let Some(unconfirmed) = inner.take_unconfirmed() else {
             return Ok(());
@@ -177,17 +178,17 @@ impl Db {
             unconfirmed.timestamp_ms,
         );
         if shown.is_err() {
-            // On a full disk: it stays as it was, and is tried again.
+            // The disk may be full. Keep the commit for the next try.
             inner.read_only().unconfirmed = Some(unconfirmed);
         }
         shown
     }
 
-    /// Hears whether a commit took place, from the primary of a tenure if this node is not that: if it is hidden here, it is shown, or
-    /// let go of.
+    /// Shows or discards the unconfirmed commit, once its outcome is known. `winner` is the epoch
+    /// of the primary that decided, if that is another node.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn decided(
         &self,
         unconfirmed: Pos,
@@ -207,8 +208,8 @@ impl Db {
         }
     }
 
-    /// The primary's history goes on without it: the log begins anew where readers are. What this node may have committed itself is
-    /// kept.
+    /// Discards an unconfirmed commit that the primary lacks, and resets the log to the readers'
+    /// position. A commit that this node may have made itself is saved as diverged.
     fn discard_unconfirmed(
         &self,
         inner: &mut Inner,
@@ -227,10 +228,11 @@ impl Db {
             })?,
             false => Older::Remove,
         };
-        // What the log gives up is in them alone.
+        // After the reset, only the files have the older pages.
         self.files.sync()?;
         let meta = RecordMeta {
-            // That tenure had what readers see: the commit followed it there.
+            // The commit followed the readers' position in that epoch, so the epoch had that
+            // position.
             epoch: self.log.end().map_or(0, |end| end.epoch),
             ..self.meta_here(inner)
         };
@@ -242,7 +244,8 @@ impl Db {
         Ok(())
     }
 
-    /// Hides what is in doubt from the readers of `wal`, or of the file.
+    /// Turns the commit in doubt into an unconfirmed commit, for the readers of `wal` or of the
+    /// file.
     pub(in crate::db) fn hide_in_doubt(
         &self,
         inner: &mut Inner,
@@ -280,26 +283,30 @@ impl Db {
         }
         let end = inner.pos;
         if sums.total() == end.post_apply_checksum {
-            return Ok(None); // its program wrote it after all, which was let do so by a majority
+            return Ok(None); // a majority had the commit, and its program wrote it after all
         }
-        // Should this node start as a primary: not the files are right.
+        // The log must win over the files, even if this node restarts as the primary.
         self.files.mark(Marker::Healing)?;
         let timestamp_ms = self.published().timestamp_ms;
         inner.checksums = sums;
         inner.page_count = page_count;
         inner.pos = Pos {
-            // SQLite saves no page that was free, so one may be as the commit left it. It is right again with the commit, or by the
-            // difference that a primary without it sends.
+            // SQLite does not journal free pages, so one may keep the commit's bytes. The commit
+            // repairs that, or else the primary's delta snapshot does.
             post_apply_checksum: inner.checksums.total(),
             ..before
         };
         Ok(Some(Unconfirmed::new(end, timestamp_ms, merged)))
     }
 
-    /// Hides the first transaction of a database. Of the file, which is empty, the locks are held by which nobody fills it (INV-ROLE-4).
-    /// One that is larger than what the log holds is in the files alone, which its program has rolled back. A primary records it as dropped,
-    /// unless a majority has it; who is none any more forgets it, and leaves it to the others. Returns whether the database is fenced: if
-    /// not, it is as it was.
+    /// Revokes writes while the first transaction of a database is in doubt, and makes it
+    /// unconfirmed. `reserved` holds the locks on the empty file (INV-ROLE-4).
+    ///
+    /// An oversized transaction was only in the files, and its program has rolled it back. A
+    /// primary then records a drop, unless a majority has the transaction. A former primary forgets
+    /// it, and leaves the decision to the other nodes.
+    ///
+    /// Returns whether writes are revoked. Otherwise nothing has changed.
     pub(in crate::db) fn hide_first(&self, reserved: File) -> Result<bool, DbError> {
         let mut inner = self.lock();
         let Some(before) = inner.in_doubt() else {
@@ -336,7 +343,7 @@ impl Db {
         Ok(true)
     }
 
-    /// Notes on disk whether this database hides its last commit: a start must not show it.
+    /// Notes on disk whether the last commit may be unconfirmed, so that recovery does not show it.
     pub(in crate::db) fn note_hiding(&self, is_on: bool) -> Result<(), DbError> {
         if self.is_hiding_noted.load(Ordering::Acquire) == is_on {
             return Ok(());
@@ -349,8 +356,9 @@ impl Db {
         Ok(())
     }
 
-    /// Hides the last record of the log at a start, if it was hidden, or may have been: a power cut leaves no trace of that. `inner` is
-    /// as of before it. Returns whether it does.
+    /// Makes the last record of the log unconfirmed at a start, if it may have been so before. A
+    /// power cut leaves no trace of a confirmation. `inner` is the state before the record. Returns
+    /// whether the record is unconfirmed now.
     pub(in crate::db) fn hide_again(
         &self,
         inner: &mut Inner,
@@ -376,7 +384,8 @@ impl Db {
         Ok(true)
     }
 
-    /// Returns whether the files have what a start took for hidden: readers saw it, so it stays.
+    /// Returns whether the files have the commit that recovery took for unconfirmed. Readers saw it
+    /// then, so the position moves past it.
     pub(in crate::db) fn was_shown(&self, inner: &mut Inner, actual: &PageChecksums) -> bool {
         let Some(unconfirmed) = &inner.read_only().unconfirmed else {
             return false;
@@ -386,7 +395,8 @@ impl Db {
         was_shown && self.give_up_hiding(inner)
     }
 
-    /// Takes what is hidden for what the files have, or will have once they are healed. Returns whether there was something.
+    /// Moves the position past the unconfirmed commit, which the files have or will get by healing.
+    /// Returns whether there was one.
     pub(in crate::db) fn give_up_hiding(&self, inner: &mut Inner) -> bool {
         let Some(unconfirmed) = inner.take_unconfirmed() else {
             return false;
@@ -401,8 +411,8 @@ impl Db {
         true
     }
 
-    /// Waits, in the first seconds of a node, for the primary to say whether what is hidden took place: programs may have seen it before
-    /// the node lost its power.
+    /// Waits, shortly after a start, for the primary to decide about the unconfirmed commit.
+    /// Programs may have seen that commit before a power cut.
     pub(in crate::db) fn wait_for_confirmation(&self) {
         let Some((since, unconfirmed)) = self.unconfirmed_at_start.get() else {
             return;
@@ -412,11 +422,11 @@ impl Db {
         }
     }
 
-    /// Makes known whether something is hidden.
+    /// Publishes whether there is an unconfirmed commit.
     pub(in crate::db) fn publish_unconfirmed(&self, inner: &Inner) {
         self.published.lock().unconfirmed = inner.unconfirmed_pos();
         if self.node.is_primary() {
-            // Its replicas take it from the log.
+            // Replicas get the commit from the log.
             self.node.hub.publish(&self.name);
         }
     }

@@ -15,7 +15,7 @@ impl Db {
     /// Fills the new directory `meta` durably, so that the database opens at `pos`.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub(crate) fn begin_at(
         name: &DbName,
         meta: &Path,

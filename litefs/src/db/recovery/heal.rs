@@ -10,8 +10,8 @@ use crate::db::page_checksums::PageChecksums;
 use crate::db::{Db, DbError, Inner, Stamp, steps};
 
 impl Db {
-    /// Returns the checksums of a file whose header cannot be read, and where its WAL ends, if it
-    /// has the pages that the log says: it is encrypted.
+    /// Returns the checksums and the WAL cursor of a file with an unreadable header, if its pages
+    /// match the log. Such a file is encrypted.
     pub(in crate::db) fn is_as_logged(
         &self,
         inner: &Inner,
@@ -27,7 +27,8 @@ impl Db {
         Ok(is_same.then(|| (sums, cursor_of(&view))))
     }
 
-    /// The file is gone, or no database any more: makes it again if the log has all pages. Else what is gone is dropped.
+    /// Rebuilds a missing or unreadable file, if the log has all pages. Otherwise a missing file is
+    /// recorded as dropped.
     pub(in crate::db) fn rebuild_from_log(&self, inner: &mut Inner) -> Result<(), DbError> {
         let is_there = std::fs::metadata(&self.paths.main).is_ok_and(|m| m.len() > 0);
         if is_there && let Some((sums, cursor)) = self.is_as_logged(inner)? {
@@ -35,7 +36,7 @@ impl Db {
             return self.forget_replaced(inner);
         }
         if is_there && inner.file.is_replaced() {
-            // By a program, as the mark says: nothing of the database was lost by accident.
+            // The marker shows that a program replaced the file, so nothing was lost by accident.
             let pos = inner.pos;
             self.commit_drop(inner)?;
             tracing::warn!(
@@ -59,9 +60,9 @@ impl Db {
         self.commit_drop(inner)
     }
 
-    /// The file has fewer pages than its header says: brings back what was captured last, if the
-    /// log has all of that. Else the file stays as it is, and is not replicated until it is whole;
-    /// other nodes keep what they have.
+    /// Restores a file with fewer pages than its header says, if the log has the missing ones.
+    /// Otherwise the file stays, and is not replicated until it is whole. Other nodes keep their
+    /// state.
     pub(in crate::db) fn recover_part(
         &self,
         inner: &mut Inner,
@@ -103,7 +104,8 @@ impl Db {
         Ok(None)
     }
 
-    /// Writes back pages that the log has and the files lost. Returns whether that explains every difference.
+    /// Restores the pages that the files lost from the log. Returns whether the files match the log
+    /// now.
     pub(in crate::db) fn heal_from_log(
         &self,
         inner: &mut Inner,
@@ -149,7 +151,7 @@ impl Db {
         if inner.file.is_replaced() {
             self.files.keep_copy_of_files()?;
         }
-        // Before the WAL is folded into it.
+        // Check the file before the WAL is copied into it.
         let main = self.open_to_overwrite(inner)?;
         self.files.mark(Marker::Healing)?;
         self.fold_wal_into_file(inner)?;
@@ -180,8 +182,10 @@ impl Db {
         Ok(true)
     }
 
-    /// Returns the checksums of all pages at the log's end, if they are known or can be told: what changed since the log began is in
-    /// it, and the files have the rest. Those of a page copy are synced before anything that follows it is acknowledged.
+    /// Returns the page checksums at the end of the log, if they are known or can be derived.
+    ///
+    /// The log has the pages that changed since it began, and the files have the rest. A snapshot's
+    /// pages are synced before any later record is acknowledged.
     pub(in crate::db) fn expected_pages(
         &self,
         inner: &Inner,

@@ -4,21 +4,31 @@
 //! open the log, restore the saved state ─▶ inspect ─▶ plan (pure) ─▶ run each step
 //! ```
 //!
-//! | state | action |
-//! |---|---|
-//! | the page cache survived (a clean stop, or only the daemon died) | trust log and checksums; capture the WAL's tail |
-//! | power was lost: pages, WAL and log may each be older or newer | read and compare every page |
-//! | the files are older than the log, or have damaged pages | restore those pages from the log |
-//! | on the primary, the files are newer, or the log lacks the pages that differ | capture the state that SQLite shows as one transaction |
-//! | the same on a replica | report the state; the primary sends a delta snapshot |
-//! | a marker shows that restoring was interrupted | restore again |
-//! | a hot journal | roll it back, as SQLite would at its next open |
-//! | a hot journal whose super-journal is gone | only remove it: the transaction has committed |
-//! | the node died as a replica and is now the primary | restore from the log, which a replica writes first |
-//! | the file was changed after a clean stop | capture it as one transaction |
-//! | the end of the log is damaged | continue from the page checksums, or skip TXIDs; then as above |
+//! - The page cache survived (a clean stop, or only the daemon died): trust log and checksums;
+//!   capture the WAL's tail.
+//! - Power was lost, so pages, WAL and log may each be older or newer: read and compare every page.
+//! - The files are older than the log, or have damaged pages: restore those pages from the log.
+//! - On the primary, the files are newer, or the log lacks the pages that differ: capture the state
+//!   that SQLite shows as one transaction.
+//! - The same on a replica: report the state; the primary sends a delta snapshot.
+//! - A marker shows that restoring was interrupted: restore again.
+//! - A hot journal: roll it back, as SQLite would at its next open.
+//! - A hot journal whose super-journal is gone: only remove it: the transaction has committed.
+//! - The node died as a replica and is now the primary: restore from the log, which a replica
+//!   writes first.
+//! - The file was changed after a clean stop: capture it as one transaction.
+//! - The end of the log is damaged: continue from the page checksums, or skip TXIDs; then as above.
 //!
 //! Recovery never stops the node from starting. A database that cannot be opened fails alone.
+//!
+//! | module | job |
+//! |---|---|
+//! | `saved_state` | saves and restores the position and the page checksums |
+//! | `plan` | chooses the steps |
+//! | `rollback` | rolls a hot journal back |
+//! | `primary`, `replica` | compare the files with the log |
+//! | `heal` | restores pages from the log |
+//! | `adopted` | starts the log of a history that began in another program |
 
 pub(super) mod adopted;
 mod heal;
@@ -46,7 +56,7 @@ impl Db {
     /// Opens a database, and recovers it.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn open(
         node: Arc<NodeContext>,
         name: DbName,
@@ -191,7 +201,7 @@ fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth), DbError> 
     Ok((log, health))
 }
 
-/// Tells whether a damaged file of the log had transactions after those it ends with now.
+/// Returns whether a damaged log file had transactions after the log's current end.
 fn was_at_the_end(path: &std::path::Path, kept: &std::path::Path, end: Option<ltx::Txid>) -> bool {
     let name = |path: &std::path::Path| path.file_name()?.to_str().map(str::to_owned);
     let is_tail = name(kept).is_some_and(|name| name.contains(".tail-"));

@@ -69,7 +69,7 @@ pub(super) enum Step {
     EndLoan,
     /// Makes the position known.
     Publish,
-    /// Hides files whose log is gone. Only the log could tell which pages they lack.
+    /// Moves aside files whose log is gone. Only the log could tell which pages they lack.
     MoveFilesAside,
 }
 

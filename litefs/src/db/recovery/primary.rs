@@ -23,13 +23,16 @@ enum Age {
     Older,
     Same,
     Newer,
-    /// Only one of WAL and log's end says which WAL it is about: the WAL never reached the disk, or it was removed when
-    /// all of it was in the file, or damage left the log without its segments (an LTX file does not tell). The log is
-    /// synced before a removal, so a file that is a state of the log's past is older, and any other is not.
+    /// The files are older only if the log contains their state. This holds because the log is
+    /// synced before a WAL is removed.
+    ///
+    /// It applies when the salts cannot be compared. The WAL may never have reached the disk, or
+    /// was removed after a checkpoint. Or damage left only LTX files in the log, which have no
+    /// salts.
     OlderIfInLog,
 }
 
-/// A WAL that was removed begins anew with random salts; one that was reset so often since is taken for such.
+/// A salt that is further away than this belongs to a new WAL, which has random salts.
 const MAX_RESETS: i32 = 1 << 12;
 /// More transactions than a log ever lost by damage to its end.
 const SKIPPED_TXID_COUNT: u64 = 1 << 20;
@@ -59,15 +62,16 @@ impl Db {
             inner.trouble = Some("a transaction of several databases was under way".into());
             return Ok(());
         }
-        // A primary's files cannot be older than its log unless power was lost, or what the log has was rolled back.
-        // Of several databases the log may have the transaction of one alone: nobody was told that it took place.
+        // A primary's files are older than its log only after a power cut or a rollback. The
+        // rollback of a transaction over several databases stands. Perhaps only one log has it, and
+        // it was never acknowledged.
         let cannot_be_older = trust != Trust::Nothing && journal != Rollback::Done;
         let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
             true => Age::Newer,
             false => self.age_of_files(inner)?,
         };
         if is_log_right || has_unwritten_commit {
-            // Neither the old state nor the new one: only the log knows.
+            // The files may be between the old and the new state. Only the log is reliable.
             age = Age::Older;
         }
         let view = match self.find(inner, true)? {
@@ -85,7 +89,8 @@ impl Db {
         let actual = view
             .checksums()
             .map_err(DbError::io("read", &self.paths.main))?;
-        // What the WAL has is put on top of the checksums; without them its range would end in a wrong one.
+        // The WAL's frames go on top of the page checksums. Without those, the range would get a
+        // wrong checksum.
         if age == Age::Same
             && let Some(expected) = self.expected_pages(inner, view.page_size, &actual)?
         {
@@ -124,14 +129,16 @@ impl Db {
             "{why}, it is captured as one transaction"
         );
         self.capture_view(inner, true)?;
-        // Or the next start may find the log's old end, and frames of this branch where those of the other were.
+        // Otherwise the next start could find the log's old end, whose cursor points into frames of
+        // another history.
         self.log.sync().map(drop).map_err(self.log_error())
     }
 
     /// Captures the rest of the WAL. Returns whether the files agree with the log after that.
     fn capture_tail(&self, inner: &mut Inner) -> Result<bool, DbError> {
         if inner.cursor.is_none() && self.has_wal_frames()? {
-            // This node wrote them as a replica, and its programs maybe others: the log does not say where those begin.
+            // litefs wrote frames as a replica, and programs may have added more. The log does not
+            // say where those begin.
             self.capture_view(inner, true)?;
         } else {
             self.capture_wal_locked(inner)?;
@@ -149,7 +156,7 @@ impl Db {
         Ok(inner.trouble.is_none() && (is_wal || (stamp.is_some() && stamp == inner.stamp)))
     }
 
-    /// Leaves out TXIDs that transactions lost by the log may have had: a number never means two of them.
+    /// Skips the TXIDs that lost records may have had, so that no TXID names two transactions.
     pub(super) fn skip_txids(&self, inner: &mut Inner) -> Result<(), DbError> {
         let Some(end) = self.log.end().filter(|end| end.pos() == inner.pos) else {
             return Ok(());
@@ -171,8 +178,8 @@ impl Db {
         Ok(())
     }
 
-    /// Returns whether the log has a commit that was held until a quorum had it, and that never reached the WAL: the log
-    /// is right then (adr/0010). Frames that were captured from the WAL are in it as long as it is the same one.
+    /// Returns whether the log has a pending commit that never reached the WAL. The log is right
+    /// then (adr/0010). Frames that were captured from a WAL stay in it until it is reset.
     fn wal_ends_before_log(&self, inner: &Inner) -> Result<bool, DbError> {
         let Some(cursor) = inner.cursor.filter(|c| c.frame_no > 0) else {
             return Ok(false);
@@ -189,7 +196,7 @@ impl Db {
         Ok(end.is_some_and(|(_, end)| end.frame_no > 0))
     }
 
-    /// Tells whether the files are older or newer than the log's end; `Same` also where the WAL goes on from there.
+    /// Compares the age of the files with the log's end. A WAL that continues from there is `Same`.
     fn age_of_files(&self, inner: &Inner) -> Result<Age, DbError> {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(Age::Same);
@@ -203,7 +210,7 @@ impl Db {
                     0 if end.frame_no < cursor.frame_no => Age::Older,
                     0 => Age::Same,
                     _ if (-MAX_RESETS..0).contains(&resets) => Age::Older,
-                    // Far away: the WAL was removed, all of it in the file, and another one made.
+                    // The salts are far apart: the WAL was checkpointed, removed and created again.
                     _ => Age::Newer,
                 }
             }
@@ -215,7 +222,7 @@ impl Db {
         Ok(age)
     }
 
-    /// Returns whether the database had this checksum at a position that the log leads on from.
+    /// Returns whether a record of the log starts at this checksum.
     fn is_in_log(&self, checksum: ltx::Checksum) -> bool {
         self.log
             .newest_first()

@@ -12,8 +12,7 @@ use crate::db::page_checksums::PageChecksums;
 use crate::db::{Db, DbError, Inner, Stamp};
 
 impl Db {
-    /// Keeps a copy of another database that took the place of a replica's while litefs was
-    /// stopped.
+    /// Keeps a copy of a file that replaced a replica's database while litefs was stopped.
     pub(super) fn keep_changed_by_hand(
         &self,
         inner: &Inner,
@@ -38,7 +37,7 @@ impl Db {
         is_trusted: bool,
     ) -> Result<(), DbError> {
         if self.log.end().is_none() && inner.pos == Pos::ZERO {
-            return Ok(()); // what has its names here is not its own, and is moved away when it comes
+            return Ok(()); // local files with its names are moved aside when the database arrives
         }
         if inner.page_count > 0 || self.paths.wal.exists() {
             self.fold_wal_into_file(inner)?;
@@ -83,7 +82,7 @@ impl Db {
         let page_size = view.page_size;
         drop(view);
         if self.node.role.was_primary.load(Ordering::Acquire) && !self.is_diverged_saved() {
-            // What a tenure ended with, and the log does not have.
+            // This former primary has pages that its log lacks.
             let last = Pos {
                 post_apply_checksum: actual.total(),
                 ..inner.pos

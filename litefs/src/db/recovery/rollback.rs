@@ -8,16 +8,16 @@ use sqlite_format::journal;
 use crate::db::capture::super_journal::SuperJournal;
 use crate::db::{Db, DbError, steps};
 
-/// What became of a journal found at the start.
+/// The result of recovering a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::db) enum Rollback {
-    /// There was none, or it meant nothing.
+    /// There was no hot journal.
     None,
     /// It was played back.
     Done,
     /// It was played back, and so are those of other databases that the same transaction wrote.
     OfSeveral,
-    /// Whether it means something is SQLite's to say.
+    /// It is left for SQLite to decide.
     Left,
 }
 
@@ -28,7 +28,7 @@ impl Db {
             return Ok(Rollback::None);
         };
         if !self.paths.main.exists() {
-            return Ok(Rollback::None); // to SQLite it means nothing then
+            return Ok(Rollback::None); // SQLite ignores a journal without a database
         }
         let mut head = [0; 1];
         if file.read_at(&mut head, 0).unwrap_or(0) == 0 || !journal::is_hot_header(&head) {
@@ -36,11 +36,13 @@ impl Db {
         }
         let mut super_journal = None;
         if let Ok(Some(name)) = journal::super_journal(&file) {
-            // A transaction of several databases is committed when the file that they share is gone.
+            // A transaction of several databases is committed when the file that they share is
+            // gone.
             match self.node.find_super_journal(&name, &self.paths.relative) {
                 SuperJournal::There(path) => super_journal = Some(path),
                 SuperJournal::Gone => {
-                    // SQLite would remove it, if this node did not keep it from writing: every reader would wait.
+                    // SQLite cannot remove the journal while writes are revoked, so every reader
+                    // would wait.
                     self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
                     return Ok(Rollback::None);
                 }
@@ -70,11 +72,11 @@ impl Db {
         Ok(Rollback::OfSeveral)
     }
 
-    /// Brings the file to where it was before a transaction, whose program is in the middle of it and will do the same: until then a
-    /// reader could see it, to whom a journal is not hot as long as somebody holds RESERVED.
+    /// Rolls the file back ahead of the program, which is about to do the same. A reader could
+    /// otherwise see the transaction, because a journal is not hot while RESERVED is held.
     pub(in crate::db) fn undo_in_file(&self) -> Result<(), DbError> {
         if self.files.has_wal_bytes() {
-            return Ok(()); // a journal beside a WAL is of no transaction under way
+            return Ok(()); // a journal beside a WAL belongs to no running transaction
         }
         let Ok(journal) = File::open(&self.paths.journal) else {
             return Ok(());
@@ -85,7 +87,7 @@ impl Db {
         }
     }
 
-    /// Writes back what a journal saved.
+    /// Writes back the pages that a journal saved.
     fn play_back(&self, journal: &File, plan: journal::Playback) -> Result<(), DbError> {
         let io = || DbError::io("write", &self.paths.main);
         let main = self.open_to_roll_back()?;

@@ -13,14 +13,14 @@ use crate::db::log::{self, Older, ReadAfter, WalCursor};
 use crate::db::page_checksums::{Loaded, PageChecksums, Unusable};
 use crate::db::{Db, DbError, Inner, Stamp, Trust};
 
-/// What is kept with the page checksums.
+/// The state that is saved with the page checksums.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SavedState {
     cursor: Option<[u32; 5]>,
     stamp: Option<(u64, i64, i64, u64)>,
     page_count: u32,
     page_size: u32,
-    /// The database, should the file with its name be damaged.
+    /// The name of the database, in case the file that holds the name is damaged.
     #[serde(default)]
     name: String,
     /// The database file as a clean end left it.
@@ -79,7 +79,7 @@ impl Db {
         })
     }
 
-    /// Returns which database a directory is about, from the page checksums in it.
+    /// Reads the name of a directory's database from its page checksums.
     #[must_use]
     pub fn recorded_name(
         disk: &dyn crate::base::disk::Disk,
@@ -90,7 +90,7 @@ impl Db {
         extra.name.parse().ok()
     }
 
-    /// Begins the log anew at the position of the page checksums, if damage made it end before that.
+    /// Resets the log to the position of the page checksums, if damage made it end before that.
     fn continue_from_checksums(&self, table: &Loaded, extra: &SavedState) -> Result<(), DbError> {
         let (Some(end), Some(page_size)) = (self.log.end(), PageSize::new(extra.page_size)) else {
             return Ok(());
@@ -128,7 +128,7 @@ impl Db {
             inner.cursor = extra.cursor.map(cursor_from);
             inner.stamp = extra.stamp.map(stamp_from);
         } else if self.log.end().is_some() && self.log.base().0 > 0 {
-            // The log does not begin at the beginning, and what came before is not known: read everything.
+            // The state before the log's first record is unknown, so all pages must be read.
             self.take_log_end(inner);
             return Ok(end == Pos::ZERO);
         }
@@ -182,10 +182,11 @@ impl Db {
         inner.stamp = None;
     }
 
-    /// Writes down what the next start needs. `durable` also syncs log and files, as for a clean stop.
+    /// Saves the state that the next start needs. `durable` also syncs log and files, as for a
+    /// clean stop.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn persist(&self, durable: bool) -> Result<(), DbError> {
         self.persist_locked(&mut self.lock(), durable)
     }

@@ -1,8 +1,8 @@
 //! Applies ranges on a replica.
 //!
 //! A replica checks a range, logs it, and only then writes its pages (INV-DB-5). If a program has
-//! the database open, the range becomes one WAL commit. Otherwise the pages go straight into the
-//! file, and opens wait meanwhile.
+//! the database open, `wal_writer` or `file_writer` writes them (adr/0002). Otherwise the pages go
+//! straight into the file, and opens wait meanwhile.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,7 +16,7 @@ use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::range::{Applied, LtxRange, Wants};
 use crate::db::{Busy, Db, DbError, Inner, steps};
 
-/// What some records say, put together: the last version of each page.
+/// The last version of each page in a series of records.
 #[derive(Debug)]
 pub(in crate::db) struct Merged {
     pub(in crate::db) page_size: PageSize,
@@ -62,7 +62,8 @@ impl Merged {
 }
 
 impl Db {
-    /// Applies records, each beginning where the one before ended; the first may begin before our position. Returns where readers are.
+    /// Applies consecutive records. The first may begin before the current position. Returns the
+    /// position that readers see.
     ///
     /// # Errors
     /// `PosMismatch`, `Ltx` and `Log` leave the database as it was.
@@ -103,7 +104,8 @@ impl Db {
         self.check_is_replica()?;
         let end = self.log.end_pos();
         if inner.trouble.is_some() && !records.iter().any(|r| r.meta.post_pos() == end) {
-            // Not what was half written, again, but what another primary has: it follows from nothing that is here.
+            // These records do not repeat the half-written range. They come from another primary,
+            // and must be checked against the real file.
             self.look_at_half_written(inner);
         }
         let known = inner.pos;
@@ -133,7 +135,8 @@ impl Db {
             });
         }
         if overlaps && !self.is_surely_within(first.meta.epoch, sender_epoch) {
-            // Its pages may hide that ours were others: a page copy says where the two histories part.
+            // The range could overwrite diverged pages unnoticed. A snapshot finds where the
+            // histories diverge.
             return Err(DbError::PosMismatch {
                 have: known,
                 want: first.meta.pre_pos(),
@@ -157,7 +160,7 @@ impl Db {
             post_apply_checksum: last.meta.post,
         };
         if inner.checksums.total_after(merged.page_count, &sums) != target.post_apply_checksum {
-            // The pages are not those of our lineage: a difference will tell.
+            // The pages belong to another history. A delta snapshot resolves that.
             return Err(DbError::PosMismatch {
                 have: known,
                 want: first.meta.pre_pos(),
@@ -177,9 +180,10 @@ impl Db {
         Ok(target)
     }
 
-    /// Returns whether a range that begins before our position goes on from it: where the tenure is the one in which we
-    /// got here, or the range was committed in, because a tenure has one history (INV-LOST-2). `committed` is zero if
-    /// that is not known.
+    /// Returns whether a range that begins before the current position is known to contain it.
+    ///
+    /// An epoch has one history (INV-LOST-2). So the local epoch must be the sender's, or the one
+    /// in which the range was committed. `committed` is zero if that epoch is unknown.
     fn is_surely_within(&self, committed: u64, sender_epoch: u64) -> bool {
         use std::sync::atomic::Ordering;
         let ours = self.log.end().map_or(0, |end| end.epoch);
@@ -187,7 +191,7 @@ impl Db {
         is_one_epoch && !self.node.role.was_primary.load(Ordering::Acquire)
     }
 
-    /// Refuses what others wrote while programs here may write, or once it is closed.
+    /// Fails if the database is writable or closed. Pages from other nodes are refused then.
     pub(in crate::db) fn check_is_replica(&self) -> Result<(), DbError> {
         self.check_is_open()?;
         match self.is_writable() {
@@ -196,7 +200,7 @@ impl Db {
         }
     }
 
-    /// Refuses what comes after [`close_for_unmount`](Db::close_for_unmount); decided under the lock.
+    /// Fails after [`close_for_unmount`](Db::close_for_unmount). Call it under `inner`.
     pub(in crate::db) fn check_is_open(&self) -> Result<(), DbError> {
         use std::sync::atomic::Ordering;
         match self.is_closed.load(Ordering::Acquire) {
@@ -216,10 +220,10 @@ impl Db {
         }
     }
 
-    /// Makes what was applied durable, for it to be acknowledged as such.
+    /// Makes the applied records durable, so that they can be acknowledged as durable.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn sync_applied(&self) -> Result<(), DbError> {
         let inner = self.lock();
         let is_replica = !self.is_writable() || self.is_borrowed();
@@ -231,7 +235,7 @@ impl Db {
         Ok(())
     }
 
-    /// Returns where the copy here is.
+    /// Returns the visible and the durable position.
     pub fn applied(&self) -> Applied {
         Applied {
             pos: self.pos(),
@@ -242,7 +246,7 @@ impl Db {
     /// Removes the database because the primary dropped it at `at`.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn apply_drop(&self, at: Pos, sender_epoch: u64) -> Result<(), DbError> {
         let mut inner = self.lock();
         self.check_is_replica()?;
@@ -251,7 +255,8 @@ impl Db {
         }
         let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
         let meta = RecordMeta {
-            // Not that of what it ends: who takes over goes by it (INV-TAKEOVER-2), and an older copy must not win.
+            // Use the sender's epoch. A takeover compares epochs (INV-TAKEOVER-2), and an older
+            // copy must not win.
             epoch: sender_epoch,
             min_txid: at.txid,
             max_txid: at.txid,
@@ -286,14 +291,15 @@ impl Db {
             pages: BTreeMap::new(),
         };
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
-        // The log begins anew with it, on disk; or a power cut brings the file back.
+        // The reset of the log is durable. The removal must be too, or a power cut restores the
+        // file.
         self.files.sync()?;
         self.log.close_files();
         *self.durable.lock() = at;
         Ok(())
     }
 
-    /// Returns whether the log begins anew, after what the records have.
+    /// Logs the records. Returns `true` if the log had to be reset to their end instead.
     fn log_records(
         &self,
         inner: &mut Inner,
@@ -301,7 +307,7 @@ impl Db {
         overlaps: bool,
         merged: &Merged,
     ) -> Result<bool, DbError> {
-        // An earlier try may have got as far as the log, or a part of the way.
+        // An earlier try may have logged some or all of them.
         let end = self.log.end_pos();
         let logged = records.iter().position(|r| r.meta.post_pos() == end);
         if let Some(logged) = logged {
@@ -309,7 +315,8 @@ impl Db {
         }
         let is_continued = end == inner.pos;
         if !is_continued || overlaps {
-            // One range from where we are: as the log wants it, and just as true.
+            // The log needs consecutive records, so merge these into one range from the current
+            // position.
             let (Some(first), Some(last)) = (records.first(), records.last()) else {
                 return Ok(false);
             };
@@ -349,7 +356,8 @@ impl Db {
     pub(in crate::db) fn append_records(&self, records: &[LtxRange]) -> Result<(), DbError> {
         for record in records {
             let mut meta = to_log(&record.meta)?;
-            // A copy of pages is of the tenure that sent it, which may be later than that of what follows.
+            // A snapshot has its sender's epoch, which may be later than that of the records after
+            // it.
             let end = self.log.end().map_or(0, |end| end.epoch);
             meta.epoch = self.epoch_of(meta.epoch).max(end);
             self.log
@@ -359,8 +367,8 @@ impl Db {
         Ok(())
     }
 
-    /// Returns the epoch under which a record goes into the log here. The sender does not know that of a record which
-    /// it has compacted, and sends zero; it is not lower than that of what came before.
+    /// Returns the epoch under which a record is logged here. The sender sends zero for a compacted
+    /// record, whose epoch is at least that of the previous one.
     fn epoch_of(&self, sent: u64) -> u64 {
         match sent {
             0 => self.log.end().map_or(0, |end| end.epoch),
@@ -385,11 +393,12 @@ impl Db {
         Ok(())
     }
 
-    /// Brings into the files what a replica's log has and an error kept from them, on a full disk for one. A page copy of an older
-    /// tenure than one that this node has `seen` is left: the cluster went on without it.
+    /// Writes the logged pages that an error, such as a full disk, kept from a replica's files.
+    /// Skips a snapshot of an epoch before `seen`, because the cluster went on without it.
     ///
     /// # Errors
-    /// Disk, log; or `Corrupt` if the log alone does not lead there: the primary sends the difference.
+    /// The disk or the log fails. `BehindLog` means that the log is not enough, and the primary
+    /// must send a delta snapshot.
     pub fn finish_logged(&self, seen: u64) -> Result<(), DbError> {
         self.check_for_foreign_writes()?;
         let mut inner = self.lock();
@@ -402,7 +411,7 @@ impl Db {
 
     pub(in crate::db) fn finish_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
         if inner.unconfirmed_pos().is_some() {
-            return Ok(()); // all but that is in the files
+            return Ok(()); // the files have all earlier commits
         }
         while !self.is_writable() && inner.pos.txid < self.log.end_pos().txid {
             let read = self
@@ -487,7 +496,7 @@ impl Db {
         }
         wal.append(&self.paths, pages)?;
         if wal.wants_checkpoint() {
-            // What was applied is in the WAL, and readers see it.
+            // A failure is harmless: the pages are in the WAL, and readers see them.
             if let Err(error) = wal.checkpoint(&self.paths) {
                 tracing::warn!(db = %self.name, error = crate::base::chain(&error), "cannot checkpoint, will try again");
             }
@@ -496,7 +505,8 @@ impl Db {
     }
 
     fn install_in_file(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
-        // Nobody can open it meanwhile: an open that finds no WAL of ours waits for the lock of `inner`.
+        // No program can open the file meanwhile. While no readers are served, an open waits for
+        // `inner`.
         if inner.page_count == 0 {
             return match self.fill_reserved(inner, pages)? {
                 true => Ok(()),
@@ -511,7 +521,8 @@ impl Db {
         Ok(())
     }
 
-    /// A file that was written in part is not what the checksums say: a difference must be one from what is there.
+    /// Recomputes the checksums of a half-written file. A delta snapshot must start from its real
+    /// pages.
     pub(in crate::db) fn look_at_half_written(&self, inner: &mut Inner) {
         if inner.trouble.is_none() || self.is_writable() || inner.has_readers() {
             return;
@@ -541,7 +552,7 @@ impl Db {
         self.put_in_place(&tmp)
     }
 
-    /// Renames a finished file to the database's name; whatever was there is forgotten or kept aside.
+    /// Renames a finished file to the database's name. An earlier file is replaced or moved aside.
     pub(in crate::db) fn put_in_place(&self, tmp: &std::path::Path) -> Result<(), DbError> {
         self.files.refuse_special_files()?;
         let main = &self.paths.main;
@@ -561,14 +572,14 @@ impl Db {
         Ok(())
     }
 
-    /// Moves away files of this node's own that have the names of a replicated database and its companions, which SQLite
-    /// would take for parts of it. An empty one may stay in the database's place.
+    /// Moves aside local files that have the names of a replicated database or its companions.
+    /// SQLite would take them for parts of that database. An empty database file may stay.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn keep_aside_strangers(&self) -> Result<(), DbError> {
         if self.published().page_count > 0 {
-            return Ok(()); // they are ours
+            return Ok(()); // the files belong to this database
         }
         self.files.move_files_aside()
     }

@@ -2,8 +2,8 @@
 //!
 //! litefs holds RESERVED, so no program writes. It holds SHARED too, so none gets EXCLUSIVE.
 //!
-//! Under an EXCLUSIVE lock of litefs, a reader without a busy timeout would fail. So readers wait at
-//! a gate instead. A transaction takes SHARED, then looks for a journal, and only then reads
+//! Under an EXCLUSIVE lock of litefs, a reader without a busy timeout would fail. So readers wait
+//! at a gate instead. A transaction takes SHARED, then looks for a journal, and only then reads
 //! (`sqlite3PagerSharedLock` in pager.c). The gate is at the journal's name:
 //!
 //! ```text
@@ -97,7 +97,7 @@ impl ReplicaFile {
     /// Writes pages, among them page 1, as soon as no program is in a transaction.
     ///
     /// # Errors
-    /// Disk. Nothing is written then.
+    /// The disk fails. Nothing is written then.
     pub(super) fn write(&mut self, pages: &dyn Pages) -> Result<Written, DbError> {
         let DbFiles { node, paths, .. } = &self.files;
         let io = || DbError::io("write", &paths.main);

@@ -1,9 +1,9 @@
 //! Keeps the database file unchanged for read transactions that began before there was a WAL.
 //!
-//! Such a transaction reads the file alone, and checkpoints know nothing of it. So litefs holds read
-//! lock 0 of the wal-index in its place, which stops every checkpoint (`walCheckpoint` in wal.c).
-//! litefs also keeps RESERVED, so that the transaction cannot write. Both outlast a change of the
-//! role.
+//! Such a transaction reads the file alone, and checkpoints know nothing of it. So litefs holds
+//! read lock 0 of the wal-index in its place, which stops every checkpoint (`walCheckpoint` in
+//! wal.c). litefs also keeps RESERVED, so that the transaction cannot write. Both outlast a change
+//! of the role.
 //!
 //! The end of such a transaction is not always visible. SQLite takes one SHARED lock for all
 //! connections of a process, and a connection with a WAL never releases it. [`Seen::is_over`]

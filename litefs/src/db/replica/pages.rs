@@ -11,11 +11,11 @@ use super::apply::Merged;
 
 /// New pages of a database, and how long it is with them.
 pub(in crate::db) trait Pages {
-    /// All of this size.
+    /// Returns the size of each page.
     fn page_size(&self) -> PageSize;
-    /// Pages of the database, which none of these is past.
+    /// Returns the size of the database in pages. No page of this source is past it.
     fn page_count(&self) -> u32;
-    /// Which pages these are, in order.
+    /// Returns the page numbers, in order.
     fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_>;
     /// Appends one page to a buffer.
     fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()>;
@@ -41,7 +41,7 @@ impl Pages for Merged {
     }
 }
 
-/// Pages in a file, each where it is in the database.
+/// Pages in a file, at the same offsets as in the database.
 pub(in crate::db) struct InFile<'a> {
     pub(in crate::db) file: &'a File,
     pub(in crate::db) page_size: PageSize,

@@ -86,7 +86,7 @@ impl Db {
 
     /// Returns how many handles programs have on the database file, as the mount knows.
     pub fn handles_in_mount(&self) -> u32 {
-        // Our own handles may come or go meanwhile. Too high a result is harmless.
+        // litefs's own handles may come or go meanwhile. Too high a result is harmless.
         let own = || u32::from(self.serves_readers()) + u32::from(self.has_old_file_handle());
         let (before, all) = (own(), self.files.handle_count(""));
         all.saturating_sub(before.min(own()))
@@ -105,7 +105,7 @@ impl Db {
     /// May use the mount: call it from a thread that serves none of its requests.
     ///
     /// # Errors
-    /// Disk, or a lock that a program holds.
+    /// The disk fails, or a program holds a lock.
     pub fn open_for_readers(&self) -> Result<(), DbError> {
         if self.open_if_ready() {
             return Ok(());
@@ -158,7 +158,7 @@ impl Db {
     /// that file alone then get them too.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn checkpoint_idle(&self) -> Result<(), DbError> {
         let Some(mut inner) = self.inner.try_lock() else {
             return Ok(());
@@ -174,7 +174,7 @@ impl Db {
     /// Stops serving readers if no program has the database open. Returns whether it has stopped.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn release_readers(&self) -> Result<bool, DbError> {
         self.release_readers_locked(&mut self.lock())
     }
@@ -226,7 +226,7 @@ impl Db {
     /// The programs could otherwise commit what no node captures.
     ///
     /// # Errors
-    /// Disk. The log has what was not copied into the file.
+    /// The disk fails. The log has what was not copied into the file.
     pub fn close_for_unmount(&self) -> Result<(), DbError> {
         let is_in_use = self.handles_in_mount() > 0;
         if !is_in_use {

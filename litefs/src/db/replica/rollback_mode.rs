@@ -65,8 +65,8 @@ impl Db {
         self.allows_file_readers() && !self.files.has_wal_bytes()
     }
 
-    /// Writes pages for the readers of the file, if there are such. After `false` there are none, and
-    /// the pages are still to be written.
+    /// Writes pages for the readers of the file, if there are such. After `false` there are none,
+    /// and the pages are still to be written.
     pub(in crate::db) fn write_for_file_readers(
         &self,
         inner: &mut Inner,
@@ -158,11 +158,11 @@ impl Db {
         wal.show(&self.paths).map(|()| Some(old_file))
     }
 
-    /// Removes the WAL of a database in a rollback mode that no program has open. A program is about
-    /// to open it, and would keep the WAL in use.
+    /// Removes the WAL of a database in a rollback mode that no program has open. A program is
+    /// about to open it, and would keep the WAL in use.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn remove_unused_wal(&self) -> Result<(), DbError> {
         if !self.files.has_wal_bytes() || self.reader_count() > 0 || !self.allows_file_readers() {
             return Ok(());

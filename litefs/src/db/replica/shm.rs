@@ -1,4 +1,5 @@
-//! The wal-index of a replica as shared memory, mapped through the mount so that every reader sees the same bytes.
+//! The wal-index of a replica as shared memory, mapped through the mount so that every reader sees
+//! the same bytes.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +12,7 @@ use sqlite_format::wal_index::{BLOCK_LEN, Shm};
 
 use crate::db::{NodeContext, steps};
 
-/// Blocks of 32 KiB, each its own mapping, so that growing moves nothing that somebody reads.
+/// Maps each block of 32 KiB separately, so that growth moves no memory that is in use.
 #[derive(Debug)]
 pub(in crate::db) struct MappedShm {
     file: File,
@@ -55,7 +56,7 @@ impl Shm for MappedShm {
         }
         let old = self.file.metadata()?.len();
         if old < len {
-            // Written, not only made longer: a hole that finds the disk full later would be a SIGBUS.
+            // Write zeros instead of leaving a hole, which would cause SIGBUS on a full disk.
             let missing = usize::try_from(len - old).map_err(io::Error::other)?;
             self.node.in_mount(|| {
                 self.node
@@ -81,7 +82,8 @@ impl Shm for MappedShm {
     }
 
     fn load_u16(&self, offset: usize) -> u16 {
-        // SAFETY: in the mapping and aligned, as every field of the format is; others may write, hence volatile.
+        // SAFETY: in the mapping and aligned, as every field of the format is; others may write,
+        // hence volatile.
         unsafe { self.at(offset, 2).cast::<u16>().read_volatile() }
     }
 

@@ -8,13 +8,13 @@
 //! |---|---|---|
 //! | database | SHARED, shared | no program can be the last to close, which would remove the WAL |
 //! | `-shm` | DMS, shared | no program truncates the index |
-//! | `-shm` | WRITE and CKPT, exclusive | no program writes, checkpoints, or rebuilds the index (INV-DB-4) |
+//! | `-shm` | WRITE, CKPT, exclusive | no program writes, checkpoints or recovers (INV-DB-4) |
 //!
 //! Without passthrough the kernel caches the files. litefs tells it about new bytes before the
 //! index leads a reader to them.
 //!
 //! This works for every journal mode: SQLite reads through an existing WAL whatever the header
-//! says.
+//! says. A database in a rollback mode gets a WAL only as a fallback (`rollback_mode`).
 
 mod adopt;
 mod checkpoint;
@@ -45,7 +45,7 @@ use crate::db::log::WalCursor;
 use crate::db::write_access::lockless::Seal;
 use crate::db::{Busy, DbError, DbPaths, NodeContext, steps};
 
-/// A WAL this long is checkpointed when readers allow, in frames; SQLite's own default.
+/// The number of frames at which a checkpoint is tried. This is SQLite's default.
 const CHECKPOINT_FRAMES: u32 = 1000;
 /// Frames are written in pieces of about this many bytes.
 const WRITE_LEN: usize = 1 << 20;
@@ -59,15 +59,15 @@ pub(in crate::db) struct ReplicaWal {
     main_backing: File,
     /// The state in which litefs left that file.
     seal: Seal,
-    /// Frames up to this one are of programs, and lack the checksums that pages of the database
-    /// file have.
+    /// Programs wrote the frames up to this one. Their pages lack the checksums that the file's
+    /// pages have.
     unsummed: u32,
     /// Backing file of the WAL.
     wal: File,
     index: WalIndex<MappedShm>,
     wal_header: WalHeader,
     header: WalIndexHeader,
-    /// The header is in the file; that of a WAL that begins again is written with its first frame.
+    /// The header is in the file. After a reset it is written with the first frame.
     header_is_written: bool,
     buffer: Vec<u8>,
     /// Frames at the last attempt to checkpoint.
@@ -96,9 +96,10 @@ impl ReplicaWal {
         ReplicaWal::build(files, main, shm, page_size, page_count)
     }
 
-    /// Begins a WAL beside a file that has everything; `shm` is empty, and no program is in a transaction.
+    /// Begins a WAL beside a file that has everything; `shm` is empty, and no program is in a
+    /// transaction.
     ///
-    /// Of the files opened through the mount the locks DMS, WRITE and CKPT are held, and SHARED in whatever way.
+    /// The caller holds DMS, WRITE and CKPT on `shm`, and SHARED on `main` in either mode.
     pub(in crate::db) fn begin_empty(
         files: &DbFiles,
         main: File,
@@ -168,7 +169,7 @@ impl ReplicaWal {
             .map_err(DbError::io("write", &paths.wal))
     }
 
-    /// Gives back locks by which readers were kept out while there was no WAL for them.
+    /// Releases the locks that kept readers out until the WAL was ready.
     pub(super) fn admit_readers(&self) -> io::Result<()> {
         let main = OfdLocks::new(self.locked.as_fd());
         main.try_read(db::SHARED)?;
@@ -181,8 +182,8 @@ impl ReplicaWal {
         Ok(())
     }
 
-    /// Writes the header of a WAL that began again, if no frame did that: to whoever reads on by the frames alone, those of
-    /// before would be of this one.
+    /// Writes the header after a reset, if no frame has done so. A scan without the wal-index would
+    /// otherwise accept the old frames.
     pub(in crate::db) fn write_header(&mut self, paths: &DbPaths) -> Result<(), DbError> {
         if !self.header_is_written {
             self.begin_again(paths)?;
@@ -193,14 +194,16 @@ impl ReplicaWal {
         Ok(())
     }
 
-    /// Writes the header of a WAL that begins again, in an order that a power cut leaves whole.
+    /// Writes the header after a reset, in an order that is safe in a power cut.
     fn begin_again(&self, paths: &DbPaths) -> Result<(), DbError> {
-        // Of what the frames that end now had, the log may have nothing: it came by a page copy, or the log let go of it.
+        // The log may lack the pages of the old frames. They came in a snapshot, or their records
+        // were removed.
         self.node
             .disk
             .sync_data(steps::REPLICA_WAL_RESTART, &self.main_backing)
             .map_err(DbError::io("sync", &paths.main))?;
-        // As SQLite does: after a power cut the old header would make frames count that the file has gone past.
+        // Sync the header, as SQLite does. After a power cut, the old header would validate frames
+        // that are older than the file.
         self.node
             .disk
             .write_all_at(
@@ -217,12 +220,13 @@ impl ReplicaWal {
             .map_err(DbError::io("write", &paths.wal))
     }
 
-    /// Returns what the wal-index says is committed.
+    /// Returns the header of the wal-index.
     pub(in crate::db) fn index_header(&self) -> WalIndexHeader {
         self.header
     }
 
-    /// Returns where the WAL ends, for the capture that goes on after us; its header is written.
+    /// Returns the end of the WAL, where capture continues once writes are granted. The header must
+    /// be written.
     pub(in crate::db) fn cursor(&self) -> WalCursor {
         let checksum = match self.header.mx_frame {
             0 => self.wal_header.checksum(),
@@ -240,7 +244,7 @@ impl ReplicaWal {
     /// Appends pages as one commit and makes it visible to readers.
     ///
     /// # Errors
-    /// Disk; then nothing is visible and the same can be appended again.
+    /// The disk fails. Then nothing is visible and the same can be appended again.
     pub(in crate::db) fn append(
         &mut self,
         paths: &DbPaths,
@@ -257,7 +261,7 @@ impl ReplicaWal {
         self.header.n_page
     }
 
-    /// Reads pages as readers find them; what is past the end of the file is zeros.
+    /// Reads pages as readers see them. Bytes past the end of the file are zeros.
     pub(in crate::db) fn read_seen(
         &self,
         paths: &DbPaths,
@@ -291,7 +295,7 @@ impl ReplicaWal {
         Ok(())
     }
 
-    /// Writes frames, and returns the header by which they are seen.
+    /// Writes frames, and returns the wal-index header that makes them visible.
     fn write_frames(
         &mut self,
         paths: &DbPaths,
@@ -356,7 +360,7 @@ impl ReplicaWal {
         })
     }
 
-    /// Lets the kernel forget what it knows of a file that was written.
+    /// Invalidates the kernel's cache of a file that litefs wrote.
     fn tell_kernel(&self, file: &File, relative: &Path) -> io::Result<()> {
         if self.node.shm_is_shared() {
             self.node.invalidate(|inv| inv.attributes(relative));
@@ -411,7 +415,7 @@ pub(super) fn open_backing(path: &Path) -> Result<File, DbError> {
         .map_err(DbError::io("open", path))
 }
 
-/// Takes a lock that nobody can be holding for long.
+/// Takes one of SQLite's locks without waiting. No program should be holding it for long.
 pub(super) fn lock(
     file: &File,
     range: LockRange,

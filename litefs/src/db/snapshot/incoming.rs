@@ -21,11 +21,12 @@ use crate::db::replica::readers::Serving;
 use crate::db::snapshot::install::Delta;
 use crate::db::{Db, DbError, Inner, steps};
 
-/// How long a change of the page size waits for readers to end their transactions; new ones wait meanwhile.
+/// How long a change of the page size waits for readers to end their transactions; new ones wait
+/// meanwhile.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 const READERS_PAUSE: Duration = Duration::from_micros(200);
 
-/// The receiver's side of a page copy.
+/// The receiver's side of a snapshot.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     db: Arc<Db>,
@@ -33,7 +34,7 @@ pub struct IncomingSnapshot {
     page_size: PageSize,
     page_count: u32,
     is_difference: bool,
-    /// Tenure of the sender, and where its history was, newest first.
+    /// The sender's epoch, and positions of its history, newest first.
     sender_epoch: u64,
     history: Vec<Milestone>,
     file: File,
@@ -43,10 +44,11 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Begins a copy, in a file of its own beside the log. Of the sender's start, only the page size is checked before.
+    /// Begins a snapshot in a file beside the log. The caller has checked only the page size of
+    /// `snapshot`.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn begin(
         db: Arc<Db>,
         snapshot: &SnapshotStart,
@@ -55,7 +57,8 @@ impl IncomingSnapshot {
     ) -> Result<IncomingSnapshot, DbError> {
         let path = db.files.copy_path();
         if db.files.is_marked(Marker::Installing) {
-            // Of a copy that could not be put in place: a start would take this one for it, whole or not.
+            // A failed installation left the marker. Recovery would install this snapshot in its
+            // place, even if incomplete.
             db.files.unmark(Marker::Installing)?;
         }
         let file = db
@@ -77,29 +80,29 @@ impl IncomingSnapshot {
         })
     }
 
-    /// Returns where the copy starts from and the first page that it lacks.
+    /// Returns where the snapshot starts from and the first page that it lacks.
     #[must_use]
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
         let next = self.sums.last_key_value().map_or(1, |(p, _)| p.get() + 1);
         (self.records.is_empty() && !self.is_difference).then_some((self.start, Pgno::new(next)?))
     }
 
-    /// Goes on with a copy that was broken off, from another sender maybe.
+    /// Resumes an interrupted snapshot, possibly from another sender.
     pub fn resumed(&mut self, snapshot: &SnapshotStart, history: Vec<Milestone>) {
         self.sender_epoch = snapshot.sender_epoch;
         self.history = history;
     }
 
-    /// Returns how many pages were taken so far.
+    /// Returns how many pages were received so far.
     #[must_use]
     pub fn taken_count(&self) -> usize {
         self.sums.len()
     }
 
-    /// Takes pages.
+    /// Writes received pages into the snapshot's file.
     ///
     /// # Errors
-    /// Disk, or a page of the wrong length.
+    /// The disk fails, or a page has the wrong length.
     pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
         let path = self.db.files.copy_path();
         let len = self.page_size.len();
@@ -132,10 +135,11 @@ impl IncomingSnapshot {
         self.records.extend(records);
     }
 
-    /// Checks the copy and puts it in place.
+    /// Verifies the snapshot and installs it.
     ///
     /// # Errors
-    /// `PosMismatch` if the checksum is not that of `end`: copy again. Disk.
+    /// The disk fails. `PosMismatch` means that the result does not match `end`, and a new snapshot
+    /// is needed.
     pub fn finish(self, end: Pos) -> Result<Pos, DbError> {
         let db = self.db.clone();
         let finished = self.wait_for_readers().and_then(|()| self.install(end));
@@ -145,11 +149,12 @@ impl IncomingSnapshot {
         finished
     }
 
-    /// Waits until no reader is in a transaction, some time, and holds off new ones, if the page size is to change.
+    /// If the page size changes, keeps new readers out and waits a limited time for the others to
+    /// finish.
     fn wait_for_readers(&self) -> Result<(), DbError> {
         let until = Instant::now() + READERS_WAIT;
         loop {
-            // Readers may need what the lock is held for, hence only for moments.
+            // Hold the lock only briefly, because a reader's request may need it.
             let mut inner = self.db.lock();
             if inner.page_size.is_none_or(|size| size == self.page_size) {
                 return Ok(());
@@ -209,7 +214,7 @@ impl IncomingSnapshot {
                 want: if have == target { end } else { target },
             });
         }
-        // The file now gets the ranges too, and is the whole of what is to change.
+        // Add the ranges to the file, so that it has every page that changes.
         if let Some(overlay) = &overlay {
             for (pgno, data) in &overlay.pages {
                 db.node
@@ -235,7 +240,8 @@ impl IncomingSnapshot {
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
         let older = self.save_if_diverged(&inner, target)?;
         let meta = RecordMeta {
-            // Not that of the log it replaces: who takes over goes by it (INV-TAKEOVER-2).
+            // Use the sender's epoch, not the old log's. A takeover compares epochs
+            // (INV-TAKEOVER-2).
             epoch: self.sender_epoch,
             min_txid: target.txid,
             max_txid: target.txid,
@@ -263,7 +269,8 @@ impl IncomingSnapshot {
             let pages = self.sums.keys().copied();
             Delta::new(self.page_size, page_count, pages)
         });
-        // The log lets go of what was here before the copy has its place; of what a difference leaves as it is, only the log may be on disk.
+        // The log is reset before the snapshot is installed, so sync the snapshot first. Pages that
+        // a delta leaves alone may be durable only in the log, so sync them too.
         db.node
             .disk
             .sync_data(steps::COPY_WRITE, &self.file)
@@ -279,7 +286,7 @@ impl IncomingSnapshot {
         db.log.restart(&meta, older).map_err(db.log_error())?;
         inner.take_unconfirmed();
         crate::base::disk::crash_point(steps::COPY_LOGGED);
-        // Programs may have the empty file open that it is to be: then it comes into that one.
+        // If programs have the empty file open, the pages go into that file.
         if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
             self.install_delta(&mut inner, page_count, target)?;
         } else if !(is_read && self.replace_for_readers(&mut inner, page_count)?) {
@@ -293,7 +300,8 @@ impl IncomingSnapshot {
         Ok(target)
     }
 
-    /// Keeps what is here if it is not of the history that takes its place. Returns what may become of the log.
+    /// Saves the local history if it diverges from the snapshot's. Returns whether the old log may
+    /// be removed.
     fn save_if_diverged(&self, inner: &Inner, target: Pos) -> Result<Older, DbError> {
         let db = &self.db;
         let unconfirmed = inner.unconfirmed_pos();
@@ -312,7 +320,7 @@ impl IncomingSnapshot {
         }
         let was_removed = inner.page_count == 0 && inner.pos != Pos::ZERO;
         if was_removed && db.log.base() == inner.pos.txid {
-            return Ok(Older::Remove); // all that is here is where it ended
+            return Ok(Older::Remove); // the log has only the position of the drop
         }
         let relation = match inner.pos == self.start {
             true => Relation::Within,
@@ -327,7 +335,7 @@ impl IncomingSnapshot {
                 lineage::is_kept(inner.pos, self.start, was_primary)
             }
         };
-        // The remains of what was kept before are no branch, and the log has nothing of it.
+        // The remains of a history that is already saved need no entry, and the log has none of it.
         if !has_diverged || (db.is_diverged_saved() && inner.pos != db.log.end_pos()) {
             return Ok(Older::Remove);
         }
@@ -356,8 +364,8 @@ impl IncomingSnapshot {
         Ok(self.db.write_for_file_readers(inner, &pages)? || self.replace(inner, page_count))
     }
 
-    /// Gives those who read the database the copy, if they let us: no WAL leads from one page size to another. If not,
-    /// they are told at their next transaction that what they have open is over.
+    /// Writes the snapshot into the readers' file, because a WAL cannot change the page size. If
+    /// readers prevent that, they get an error at their next transaction.
     fn replace(&self, inner: &mut Inner, page_count: u32) -> bool {
         let db = &self.db;
         let Some(wal) = inner.replica_wal() else {

@@ -24,7 +24,7 @@ use crate::db::page_checksums::PageChecksums;
 use crate::db::replica::pages::InFile;
 use crate::db::{Db, DbError, Inner, steps};
 
-/// Which pages of a database a difference has, in a file of its own.
+/// The list of pages in the file of a delta snapshot.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) struct Delta {
     page_size: PageSize,
@@ -102,13 +102,13 @@ impl Db {
             .map_err(DbError::io("write", &mark))
     }
 
-    /// Ends a replacement that was interrupted, before anything of the database is looked at.
+    /// Finishes an interrupted installation, before any page of the database is read.
     pub(in crate::db) fn finish_installing(&self, inner: &Inner) -> Result<(), DbError> {
         let Some((target, delta)) = self.installing() else {
             return Ok(());
         };
         let copy = self.files.copy_path();
-        // The log tells whether it was decided.
+        // The installation must finish only if the log was already reset.
         if target == self.log.end_pos().to_string() && copy.exists() {
             if let Some(delta) = delta {
                 let is_whole = self.put_over(inner, &copy, &delta)?;
@@ -135,7 +135,7 @@ impl Db {
         self.files.unmark(Marker::Installing)
     }
 
-    /// Reads the mark.
+    /// Reads the marker.
     fn installing(&self) -> Option<(String, Option<Delta>)> {
         let text = std::fs::read_to_string(self.files.marker_path(Marker::Installing)).ok()?;
         let (target, delta) = match text.split_once('\n') {
@@ -145,10 +145,10 @@ impl Db {
         Some((target.to_owned(), delta))
     }
 
-    /// Writes a difference into the file, whatever part of it is there; nobody has the database open. Returns whether there was room: if
-    /// not, nothing has changed.
+    /// Writes a delta snapshot into the file, which may have a part of it already. No program has
+    /// the database open. Returns `false` and changes no page if the disk has no room.
     fn put_over(&self, inner: &Inner, copy: &Path, delta: &Delta) -> Result<bool, DbError> {
-        // Frames of before must not be put on top of it.
+        // Older frames must not overlay the new pages.
         self.fold_wal_into_file(inner)?;
         let copy_file = File::open(copy).map_err(DbError::io("open", copy))?;
         let main = &self.paths.main;
@@ -184,14 +184,15 @@ impl Db {
         Ok(true)
     }
 
-    /// Returns whether a page copy has been decided for, and is not in the files yet.
+    /// Returns whether the log was reset for a snapshot that is not in the files yet.
     fn is_installing(&self, pos: Pos) -> bool {
         let end = self.log.end_pos();
         let is_behind = !self.is_writable() && pos.txid < end.txid;
         is_behind && (self.installing()).is_some_and(|(target, _)| target == end.to_string())
     }
 
-    /// Returns where this copy is to a primary that it begins to follow.
+    /// Returns the position to report to a new primary. A damaged or half-installed database
+    /// reports a wrong checksum, to get a snapshot.
     #[must_use]
     pub fn pos_to_follow_from(&self) -> Pos {
         let pos = self.pos();
@@ -209,10 +210,11 @@ impl Db {
         }
     }
 
-    /// Tries again to put a difference in place that the log has led to already, if there is one: a full disk kept it from the files.
+    /// Retries the installation of a delta snapshot that failed after the log was reset, as on a
+    /// full disk.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub(in crate::db) fn finish_delta(&self, inner: &mut Inner) -> Result<(), DbError> {
         let Some((target, Some(delta))) = self.installing() else {
             return Ok(());
@@ -249,7 +251,7 @@ impl Db {
         Ok(())
     }
 
-    /// Learns that the files have what a copy led to; `end` is where the log is.
+    /// Ends an installation whose pages are in the files. `end` is the end of the log.
     pub(in crate::db) fn copy_is_written(
         &self,
         inner: &mut Inner,
@@ -261,10 +263,10 @@ impl Db {
         inner.page_size = Some(end.page_size);
         inner.page_count = end.commit;
         inner.pos = end.pos();
-        // Of another history, maybe, and longer.
+        // The old durable position may belong to another, longer history.
         *self.durable.lock() = Pos::ZERO;
         self.publish(inner, end.timestamp_ms);
-        // The log has nothing of it, and what it gets from now on is acknowledged together with it.
+        // The log lacks these pages, and each later acknowledgement covers them.
         self.files.sync()?;
         self.files.unmark(Marker::Installing)?;
         let _ = self

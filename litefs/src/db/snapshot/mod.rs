@@ -4,6 +4,12 @@
 //! as they are. The log has every change since the pin. A page that was read in the middle of a
 //! change fails its checksum and is sent again. The receiver applies the log's ranges on top,
 //! reaches the state at `end`, and verifies its checksum.
+//!
+//! | module | job |
+//! |---|---|
+//! | `outgoing` | reads the pages on the sender |
+//! | `incoming` | receives, verifies and installs them |
+//! | `install` | finishes an installation, also after a crash or a full disk |
 
 mod incoming;
 mod install;

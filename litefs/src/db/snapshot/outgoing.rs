@@ -14,11 +14,11 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long to wait for a page to become what it was captured as; heartbeats wait meanwhile.
+/// How long to wait for a page to return to its captured version. Heartbeats wait meanwhile.
 const CORRECTION_WAIT: Duration = Duration::from_secs(1);
 const CORRECTION_PAUSE: Duration = Duration::from_millis(5);
 
-/// The sender's side of a page copy.
+/// The sender's side of a snapshot.
 #[derive(Debug)]
 pub struct OutgoingSnapshot {
     db: Arc<Db>,
@@ -31,15 +31,15 @@ pub struct OutgoingSnapshot {
     /// Pages that were read in another version than that of `start`.
     other: BTreeSet<Pgno>,
     wal: Option<SeenWal>,
-    /// Where this history was, newest first.
+    /// Positions of the local history, newest first.
     history: Vec<Milestone>,
     pin: u64,
 }
 
-/// What was in the WAL at some moment.
+/// A cached view of the WAL.
 #[derive(Debug)]
 struct SeenWal {
-    /// Nothing if the database has another page size now, or is gone.
+    /// `None` if the database has another page size now, or is gone.
     view: Option<View>,
     at: Instant,
     took: Duration,
@@ -53,10 +53,11 @@ impl SeenWal {
 }
 
 impl OutgoingSnapshot {
-    /// Pins the newest position, or `resume_at` if the log still leads on from it, and opens the pages.
+    /// Pins the newest position, or `resume_at` if the log still continues from it, and opens the
+    /// pages.
     ///
     /// # Errors
-    /// Disk; or there is nothing to copy.
+    /// The disk fails, or the database has no pages.
     pub fn open(
         db: Arc<Db>,
         have: Vec<u64>,
@@ -98,7 +99,7 @@ impl OutgoingSnapshot {
         self.start
     }
 
-    /// Returns where this history was at the receiver's position and before, newest first.
+    /// Returns positions of the local history up to the receiver's TXID, newest first.
     #[must_use]
     pub fn history(&self) -> &[Milestone] {
         &self.history
@@ -110,7 +111,7 @@ impl OutgoingSnapshot {
         self.page_size
     }
 
-    /// Returns how many pages the copy has.
+    /// Returns how many pages the snapshot has.
     #[must_use]
     pub fn page_count(&self) -> u32 {
         self.sums.page_count()
@@ -124,7 +125,7 @@ impl OutgoingSnapshot {
     /// Reads some pages, ascending in the first pass; none when all have been read.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn next_pages(&mut self, max_bytes: usize) -> Result<Vec<(Pgno, Bytes)>, DbError> {
         let count = (max_bytes / self.page_size.len()).max(1);
         let lock_pgno = self.page_size.lock_pgno();
@@ -169,8 +170,9 @@ impl OutgoingSnapshot {
             if page_checksum(*pgno, page) == want {
                 continue;
             }
-            // Newer, or not yet checkpointed: the WAL tells. To read through a long one takes longer than to read pages, so
-            // what was found in it is used for some time; what it then has not is read anew at the end.
+            // The page is newer, or not checkpointed yet, so look in the WAL. Scanning a long WAL
+            // is slow, so its view is cached for a while. Pages that the view lacks are read again
+            // at the end.
             if !is_fresh && self.wal.as_ref().is_none_or(|seen| seen.is_old()) {
                 let began = Instant::now();
                 let view = View::open(&self.db.paths, true)?;
@@ -187,8 +189,8 @@ impl OutgoingSnapshot {
             if page_checksum(*pgno, page) == want {
                 continue;
             }
-            // A rollback-mode transaction is under way: its journal has what the page was. Or a commit is held, maybe until this
-            // copy is there: the log alone has it.
+            // During a transaction in a rollback mode, the journal has the old page. Only the log
+            // has the pages of a pending commit, which may be waiting for this snapshot.
             let elsewhere =
                 elsewhere.get_or_insert_with(|| [self.pages_in_journal(), self.pending_pages()]);
             let mut versions = elsewhere.iter().filter_map(|pages| pages.get(pgno));
@@ -207,7 +209,7 @@ impl OutgoingSnapshot {
             .collect())
     }
 
-    /// Reads what the journal saved of the pages that a transaction has overwritten; nothing if there is none.
+    /// Reads the old pages that the journal saved, if there is a journal.
     fn pages_in_journal(&self) -> BTreeMap<Pgno, Vec<u8>> {
         let mut pages = BTreeMap::new();
         let Ok(file) = File::open(&self.db.paths.journal) else {
@@ -226,7 +228,7 @@ impl OutgoingSnapshot {
         pages
     }
 
-    /// Reads from the log what the last transaction wrote, if programs do not see it yet.
+    /// Reads the pages of the last transaction from the log, if programs do not see it yet.
     fn pending_pages(&self) -> BTreeMap<Pgno, Vec<u8>> {
         let mut pages = BTreeMap::new();
         if self.db.is_last_seen() {
@@ -246,10 +248,11 @@ impl OutgoingSnapshot {
         pages
     }
 
-    /// Returns pages that were read in a version that the log will not put right, read anew; none when all are good.
+    /// Rereads the pages that were sent in a wrong version and that the log will not correct.
+    /// Returns none when all are right.
     ///
     /// # Errors
-    /// Disk, or a page that stays wrong.
+    /// The disk fails, or a page stays wrong.
     pub fn corrections(&mut self) -> Result<Vec<(Pgno, Bytes)>, DbError> {
         let deadline = Instant::now() + CORRECTION_WAIT;
         loop {
@@ -276,7 +279,7 @@ impl OutgoingSnapshot {
             if Instant::now() > deadline {
                 break;
             }
-            // A writer in a rollback mode is in the middle of a transaction; it ends.
+            // Wait for a transaction in a rollback mode to end.
             std::thread::sleep(CORRECTION_PAUSE);
         }
         let pgno = self.other.first().map_or(0, |p| p.get());
@@ -286,10 +289,10 @@ impl OutgoingSnapshot {
         })
     }
 
-    /// Returns the position by now: what was read is not newer.
+    /// Returns the current position. No page that was read is newer.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn end(&self) -> Result<Pos, DbError> {
         if self.db.is_writable() {
             self.db.capture_wal()?;
@@ -316,21 +319,21 @@ impl Db {
         self.pins.lock().retain(|(i, _)| *i != id);
     }
 
-    /// Returns the lowest position that somebody copies from.
+    /// Returns the lowest TXID that an outgoing snapshot has pinned.
     #[must_use]
     pub fn pinned(&self) -> Option<Txid> {
         self.pins.lock().iter().map(|(_, txid)| *txid).min()
     }
 
-    /// Returns whether the log holds what comes after a position, and the position is of its history.
+    /// Returns whether a position is in this history, and the log has all records after it.
     pub(in crate::db) fn leads_on_from(&self, pos: Pos) -> bool {
         self.check_position(pos).is_ok()
     }
 
-    /// Says whether the log can lead on from a position, or why not.
+    /// Checks that the log continues from a position.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// The log does not continue from there. The text says why.
     pub fn check_position(&self, pos: Pos) -> Result<(), String> {
         use crate::db::log::ReadAfter;
         let end = self.log.end_pos();

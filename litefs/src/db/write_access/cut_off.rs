@@ -23,17 +23,17 @@ use crate::db::files::inspect::is_wal_mode;
 use crate::db::{Db, DbError, Stamp, steps};
 use crate::survivors::CutOffError;
 
-/// How a database is held by a program that lets nobody else in.
+/// How a program locks all others out of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hold {
-    /// It is not.
+    /// No program does.
     Free,
-    /// It is, by a transaction that is under way.
+    /// A transaction is under way.
     Transaction,
     /// The program keeps the lock between transactions.
     Lasting,
-    /// It has the lock and no journal: a transaction has not written yet, or the program writes
-    /// without one.
+    /// The program has the lock and no journal. It has not written yet, or it writes without a
+    /// journal.
     WithoutJournal(FileStamp),
 }
 
@@ -48,16 +48,16 @@ pub(in crate::db) enum CutOff {
     None,
     /// Copies are taking the places of the files.
     UnderWay,
-    /// They did at this time, and writes are not revoked yet.
+    /// The files were replaced at this time, and writes are not revoked yet.
     Done(Instant),
 }
 
 impl Db {
-    /// Looks at how the database is held. Uses the mount: call it from a thread that serves none of
-    /// its requests.
+    /// Returns how the database is locked. Uses the mount: call it from a thread that serves none
+    /// of its requests.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn hold(&self) -> Result<Hold, DbError> {
         if self.removed_wal().is_some() {
             return Ok(Hold::Lasting);
@@ -71,15 +71,15 @@ impl Db {
         }
         let has_wal = self.files.has_wal_bytes();
         if has_wal || is_wal_mode(&main) {
-            // A transaction in a WAL leaves readers their lock.
+            // An ordinary transaction in WAL mode does not lock readers out.
             return Ok(Hold::Lasting);
         }
         if !self.paths.journal.exists() {
             let stamp = Stamp::of(&main).map_err(DbError::io("stat", path))?;
             return Ok(Hold::WithoutJournal(FileStamp(stamp)));
         }
-        // In the exclusive mode SQLite keeps the journal open, with a header of zeros. Others close
-        // it with the transaction.
+        // In the exclusive mode SQLite keeps the journal open, with a header of zeros. In other
+        // modes it closes the journal with the transaction.
         Ok(
             match self.files.is_journal_open() && !self.files.has_begun_journal() {
                 true => Hold::Lasting,
@@ -88,7 +88,7 @@ impl Db {
         )
     }
 
-    /// Returns whether the kernel takes commits of programs without asking us.
+    /// Returns whether programs can commit by passthrough, without a request to litefs.
     #[must_use]
     pub fn is_committed_by_kernel(&self) -> bool {
         let has_wal = self.files.has_wal_bytes();
@@ -103,7 +103,7 @@ impl Db {
         names.any(|name| self.node.is_passed_through(&name))
     }
 
-    /// Learns that the name of the WAL is about to go, whoever has the file open.
+    /// Notes that the WAL is about to be unlinked. Programs may still have it open.
     pub fn wal_loses_name(&self) {
         let wal = with_suffix(&self.paths.relative, "-wal");
         let invalidator = self.node.mount.invalidator.lock().clone();
@@ -118,17 +118,17 @@ impl Db {
             });
     }
 
-    /// Returns the WAL of this database that programs write though it has no name any more.
+    /// Returns the unlinked WAL that programs still write, if there is one.
     #[must_use]
     pub fn removed_wal(&self) -> Option<Arc<File>> {
         let removed = self.removed.lock();
         let removed = removed.as_ref().filter(|r| r.at.elapsed() >= CLOSES)?;
         let wal = removed.file.removed()?;
-        // Else the database was removed too, and another has its name.
+        // Another inode means that the database was removed too, and a new one has its name.
         (self.files.main_ino() == Some(removed.main_ino)).then_some(wal)
     }
 
-    /// Says once that programs write a WAL without a name.
+    /// Warns once that programs write an unlinked WAL.
     pub fn tell_of_removed_wal(&self) {
         if self.removed_wal().is_some()
             && let Some(removed) = &mut *self.removed.lock()
@@ -143,8 +143,8 @@ impl Db {
         }
     }
 
-    /// Puts back a WAL that programs write though it has no name any more; `end_writes` sees to it
-    /// that they cannot go on. If another has the name, it is kept aside.
+    /// Restores an unlinked WAL that programs still write, after `end_writes` has stopped them. If
+    /// another WAL has the name, the unlinked one goes to `quarantine`.
     fn bring_back_wal(
         &self,
         end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
@@ -187,7 +187,7 @@ impl Db {
             .sync_all(steps::role::RESTORE_WAL, &copy)
             .map_err(io())?;
         if is_free {
-            // Of what it has, some may have been taken for lost.
+            // Some of its commits may have been recorded as undone.
             self.lock().trouble = Some("a WAL that was removed is back".into());
             tracing::warn!(db = %self.name, "brought back the WAL that was removed under a program, with all that the program committed");
         } else {
@@ -201,8 +201,8 @@ impl Db {
         Ok(())
     }
 
-    /// Puts a journal aside that was begun while programs could not write here: rolled back, it
-    /// would undo what another primary committed.
+    /// Moves aside a journal that was begun while writes were revoked. Its rollback would undo
+    /// another primary's commits.
     pub(in crate::db) fn put_journal_aside(&self) -> Result<(), DbError> {
         let path = &self.paths.journal;
         let Ok(found) = std::fs::metadata(path) else {
@@ -210,7 +210,7 @@ impl Db {
         };
         let changed_ms = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
         if changed_ms <= self.opened_ms || !self.files.has_begun_journal() {
-            return Ok(()); // of before this start, which dealt with it
+            return Ok(()); // recovery has handled a journal from before the start
         }
         let to = self.files.aside("journal")?;
         let relative = with_suffix(&self.paths.relative, "-journal");
@@ -263,7 +263,7 @@ impl Db {
             .collect();
         let index = invalidator.and_then(|inv| inv.file(&names[2]));
         files.iter().for_each(|file| file.cut_off(true));
-        // By then no transaction begins any more, and what was asked before is answered.
+        // After this, no new transaction can begin, and earlier requests are answered.
         std::thread::sleep(2 * fuse::KEEP_FILE_ATTRIBUTES);
         let replaced = self
             .bring_back_wal(end_writes)
@@ -272,7 +272,7 @@ impl Db {
             Ok(()) => {
                 self.node.mount.survivors.replaced(&self.paths.relative);
                 files.iter().for_each(fuse::KnownFile::replaced);
-                // SQLite tries to make the index anew, for which it asks for the size of the WAL:
+                // SQLite then tries to rebuild the wal-index. It asks for the WAL's size, and gets
                 // an I/O error.
                 if let Some(index) = index
                     && let Err(error) = self.erase_index_header(&index)
@@ -283,7 +283,7 @@ impl Db {
             Err(_) => files.iter().for_each(|file| file.cut_off(false)),
         }
         {
-            // What is open here is open in the old files.
+            // litefs's own descriptors still refer to the old files.
             let mut inner = self.lock();
             inner.forget_wal();
             inner.forget_index_change();
@@ -326,14 +326,14 @@ impl Db {
 
 /// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
 const REVOCATION: Duration = Duration::from_secs(2);
-/// How long the last close of a file may take to be told of after the file was removed.
+/// How long after an unlink the kernel may take to report the last close.
 const CLOSES: Duration = Duration::from_millis(500);
 
-/// A WAL that lost its name.
+/// An unlinked WAL.
 #[derive(Debug)]
 pub(in crate::db) struct Removed {
     file: fuse::KnownFile,
-    /// The database file beside which it was, as long as a program has that open too.
+    /// The inode of its database file. It stays unique while a program has that file open.
     main_ino: u64,
     at: Instant,
     is_told: bool,

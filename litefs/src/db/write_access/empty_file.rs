@@ -27,8 +27,8 @@ use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Busy, Db, DbError, Inner};
 
 impl Db {
-    /// Opens the empty file through the mount, and takes the locks by which SQLite begins to read and to fill it; `None` if there
-    /// is no such file, `false` if a program is about to fill it.
+    /// Opens the empty file through the mount, and takes RESERVED and PENDING. Returns `None` if
+    /// there is no empty file, and `false` if a program is about to fill it.
     fn reserve(&self, until: Instant) -> Result<Option<(File, bool)>, DbError> {
         if !self.files.is_empty_file() {
             return Ok(None);
@@ -44,12 +44,12 @@ impl Db {
         Ok(Some((file, is_ours)))
     }
 
-    /// Lets a program open the empty file, or what it has become meanwhile.
+    /// Lets a program open the empty file, or the database if it has arrived meanwhile.
     ///
     /// Uses the mount: call it from a thread that serves none of its requests.
     ///
     /// # Errors
-    /// Disk, or a lock that somebody holds.
+    /// The disk fails, or a program holds a lock.
     pub fn open_empty(&self) -> Result<(), DbError> {
         let is_held = || self.is_writable() || self.serving() == Serving::EmptyFile;
         let reserved = match is_held() {
@@ -69,14 +69,14 @@ impl Db {
         self.open_for_readers()
     }
 
-    /// Fences a database that has no pages; not if it gets some just now.
+    /// Revokes writes to a database without pages. Returns `None` if it is getting pages right now.
     pub(in crate::db) fn revoke_empty(&self, until: Instant) -> Result<Option<Try>, DbError> {
         let reserved = match self.reserve(until)? {
             Some((_, false)) => return Ok(Some(Try::Blocked(Busy::Lock("RESERVED")))),
             Some((file, true)) => Some(file),
             None => None,
         };
-        // What is copied here just now and not whole yet stays this node's own.
+        // An unfinished copy stays a local file.
         let is_filled = !self.files.is_being_copied()
             && View::open(&self.paths, false)?.is_some_and(|view| view.is_whole());
         if reserved.is_some() != self.files.is_empty_file() || is_filled {
@@ -94,8 +94,8 @@ impl Db {
         Ok(Some(Try::Revoked))
     }
 
-    /// Brings a database that is new to this node into the empty file that programs have open. Returns whether it could: a
-    /// program that goes on reading the empty one keeps it, and can never write it.
+    /// Writes a new database into the empty file that programs have open. Returns `false` if it
+    /// cannot. A program that still reads the empty file then keeps it, and can never write it.
     pub(in crate::db) fn fill_reserved(
         &self,
         inner: &mut Inner,
@@ -105,7 +105,7 @@ impl Db {
             return Ok(false);
         };
         let io = || DbError::io("write", &self.paths.main);
-        // As the mount numbers them.
+        // Compare the mount's inode numbers, not those of the backing files.
         let inode = |m: std::fs::Metadata| m.ino();
         let here = (self.node).in_mount(|| std::fs::symlink_metadata(&self.paths.mounted));
         let is_here = here.is_ok_and(|here| main.metadata().map(inode).ok() == Some(here.ino()));

@@ -9,12 +9,14 @@ use crate::db::{Db, DbError, Inner, Stamp, steps};
 type Step = fn(&Db) -> Result<(), DbError>;
 
 impl Db {
-    /// Makes durable what this node wrote to the files as a replica, without a sync, because the log had it. INV-ROLE-7: it is on disk
-    /// before this node counts as a primary. Programs sync only what they write, and after a power cut a primary's files are
-    /// believed where they are newer than the log. If they lack what the log has, and still do, a mark says so.
+    /// Syncs the pages that this node wrote as a replica, when it relied on the log.
+    ///
+    /// INV-ROLE-7: they are on disk before this node counts as a primary. Programs sync only their
+    /// own writes, and after a power cut a primary's files win if they are newer than the log. If
+    /// the files still lack pages of the log, a marker says so.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn prepare_for_writers(&self) -> Result<(), DbError> {
         let is_marked = self.unconfirmed_pos().is_some();
         let mut steps: Vec<Step> = vec![Db::settle_files];
@@ -42,7 +44,7 @@ impl Db {
             return Ok(());
         }
         if inner.unconfirmed_pos().is_none() {
-            // Nobody who was asked has more than this.
+            // No node that the takeover asked has more than this snapshot.
             self.finish_delta(&mut inner)?;
         }
         self.finish_locked(&mut inner)?;
@@ -58,10 +60,10 @@ impl Db {
         }
     }
 
-    /// Does the same ahead for a replica's database that is not written just now: a takeover waits for it.
+    /// Syncs the files of an idle replica early, so that a takeover need not wait for that.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn sync_idle(&self) -> Result<(), DbError> {
         let unsynced = |inner: &Inner| {
             let is_due = is_unsynced(inner);
@@ -91,7 +93,8 @@ impl Db {
     /// Gives the right to write to the programs that have the database open.
     ///
     /// # Errors
-    /// `Corrupt` if the database is half written: it must be fetched again first. Disk.
+    /// The disk or the log fails. After `BehindLog` or `WrittenByProgram`, the database must be
+    /// fetched again first.
     pub fn grant_writes(&self) -> Result<(), DbError> {
         self.settle_files()?;
         if !self.is_writable() {
@@ -103,7 +106,7 @@ impl Db {
         }
         let was_unconfirmed = inner.unconfirmed_pos().is_some();
         if was_unconfirmed {
-            // Also where a full disk kept it from the files until now.
+            // This also retries a commit that a full disk kept from the files.
             self.show_unconfirmed(&mut inner)?;
         }
         self.check_is_finished(&inner)?;

@@ -1,7 +1,7 @@
 //! A database on loan: another node writes it, and the primary accepts or refuses each commit.
 //!
 //! ```text
-//! primary    revokes writes (`role`), readers continue ─▶ applies commits as a replica would
+//! primary    revokes writes, readers continue ─▶ applies commits as a replica would
 //! borrower   catches up, then grants writes: frames of a transaction ─▶ WAL
 //!            last write of the commit frame waits ─▶ sent ─▶ accepted ─▶ log ─▶ WAL, reply
 //!                                                     └─▶ refused or no answer: EIO, rollback
@@ -17,7 +17,7 @@
 //!
 //! INV-LOAN-1 has one exception: programs that opened the WAL with passthrough before the loan
 //! began. Their commits are captured first and sent afterwards. If they diverge, the borrower keeps
-//! them (`lost`).
+//! them (`db::diverged`).
 
 use std::fs::{File, OpenOptions};
 use std::sync::Arc;
@@ -40,16 +40,18 @@ use crate::db::{Busy, Db, DbError, Inner, steps};
 
 /// Borrows databases from the primary for programs of this node.
 pub trait Loans: Send + Sync {
-    /// Learns that a program has opened the halt lock of a database: returns once the lock is as it should be. Uses the mount.
+    /// Handles a program's open of a halt lock. Returns once the lock is in the right state. Uses
+    /// the mount.
     fn lock_opened(&self, db: &Arc<Db>);
-    /// Learns that a program has closed it.
+    /// Handles a program's close of a halt lock.
     fn lock_closed(&self, db: &Db);
-    /// Learns that a program is about to write a database that programs here cannot write now: returns once they can, or after a
-    /// while. Uses the mount.
+    /// Borrows a database that a program is about to write. Returns once it is writable, or after a
+    /// timeout. Uses the mount.
     fn wanted(&self, db: &Arc<Db>);
-    /// Asks the primary to take what it lacks of a database that is on loan, and what is held, which begins at `before`. Returns
-    /// whether it says that it has; then what was held is logged here too. Otherwise the program must be told that its commit
-    /// failed: it is forgotten, or in doubt.
+    /// Sends the primary the commits that it lacks, and the pending commit that begins at `before`.
+    ///
+    /// Returns whether the primary accepted them. The pending commit is then logged here too.
+    /// Otherwise it is forgotten or in doubt, and its program must get an error.
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool;
 }
 
@@ -84,13 +86,13 @@ impl Db {
         self.borrowed_in.load(Ordering::Acquire) != 0
     }
 
-    /// Returns whether it is on loan from the primary of a tenure.
+    /// Returns whether the database is borrowed from the primary of this epoch.
     #[must_use]
     pub fn is_borrowed_in(&self, epoch: u64) -> bool {
         self.borrowed_in.load(Ordering::Acquire) == epoch
     }
 
-    /// The tenure of which what is committed here is.
+    /// Returns the epoch of commits on this node.
     pub(in crate::db) fn epoch(&self) -> u64 {
         match self.borrowed_in.load(Ordering::Acquire) {
             0 => self.node.role.epoch.load(Ordering::Acquire),
@@ -98,7 +100,8 @@ impl Db {
         }
     }
 
-    /// Opens the database to programs here, which the primary of a tenure has lent. It is level with that.
+    /// Grants writes to a database that the primary of `epoch` has lent. This node must have caught
+    /// up.
     ///
     /// # Errors
     /// As [`Db::grant_writes`].
@@ -108,7 +111,7 @@ impl Db {
             .inspect_err(|_| self.borrowed_in.store(0, Ordering::Release))
     }
 
-    /// Learns that the loan is over: the database is fenced, or this node is its primary now.
+    /// Notes that the loan is over. Writes are revoked, or this node is the primary now.
     pub fn loan_ended(&self) {
         self.borrowed_in.store(0, Ordering::Release);
     }
@@ -120,7 +123,7 @@ impl Db {
         }
     }
 
-    /// Returns what waits for the primary's word: where the database is after it, and the LTX file.
+    /// Returns the end position and the LTX file of the commit that waits for the primary.
     #[must_use]
     pub fn forwarded_commit(&self) -> Option<(Pos, Bytes)> {
         let inner = self.lock();
@@ -128,19 +131,19 @@ impl Db {
         forwarded.map(|forwarded| (forwarded.meta.pos(), forwarded.ltx.clone()))
     }
 
-    /// Learns that the primary has all up to `pos`. Returns whether that is so here too: what was held is logged then, and its
-    /// program may write it.
+    /// Logs the forwarded commit, now that the primary has everything up to `pos`. Returns whether
+    /// this node is at `pos` too. The program may then write its commit.
     ///
     /// # Errors
-    /// Log.
+    /// The log fails.
     pub fn accept_forwarded(&self, pos: Pos) -> Result<bool, DbError> {
         let mut inner = self.lock();
         self.log_forwarded(&mut inner, pos)?;
         Ok(inner.pos == pos)
     }
 
-    /// Forgets what was held since `before`: the primary does not say that it has it. If its stream has brought it meanwhile, it is in
-    /// doubt, for a majority may lack it.
+    /// Forgets the forwarded commit after `before`, which the primary did not confirm. If the
+    /// stream has delivered it meanwhile, it is in doubt, because a majority may lack it.
     pub fn refuse_forwarded(&self, before: Pos) {
         let is_logged = {
             let mut inner = self.lock();
@@ -155,16 +158,18 @@ impl Db {
         }
     }
 
-    /// Holds a commit that is in the WAL and that the wal-index does not show yet: its program wrote it without us, and is about to
-    /// sync it. Returns at which byte of the WAL it begins, and at which position, if there is one.
+    /// Prepares to forward a commit that a program wrote by passthrough and is about to sync. The
+    /// wal-index does not show it yet. Returns the WAL offset and the position at which it begins,
+    /// if there is one.
     ///
     /// # Errors
-    /// Disk, log; the commit must then fail.
+    /// The disk or the log fails. The commit must then fail.
     pub fn hold_synced(&self) -> Result<Option<(u64, Pos)>, DbError> {
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
         if !self.node.shm_is_shared() || !self.is_index_open() || inner.forwarded().is_some() {
-            // What is written comes to us; or this is a checkpoint, which copies nothing that waits.
+            // The daemon sees each write anyway. Or this is a checkpoint, which copies no pending
+            // commit.
             return Ok(None);
         }
         self.capture_wal_locked(&mut inner)?;
@@ -210,10 +215,10 @@ impl Db {
         Ok(Some((frame_offset(page_size, start.frame_no + 1), before)))
     }
 
-    /// Takes a commit out of the WAL that was written there, from a byte on, and refused.
+    /// Truncates the WAL at `begin`, to remove a refused commit.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn cut_refused(&self, begin: u64) -> Result<(), DbError> {
         let wal = OpenOptions::new().write(true).open(&self.paths.wal);
         wal.and_then(|wal| {
@@ -248,7 +253,8 @@ impl Db {
         Ok(())
     }
 
-    /// Takes what the primary sends of a database that is on loan here: what was committed here, and nothing else.
+    /// Handles the primary's records for a borrowed database. Accepts only commits that this node
+    /// made.
     pub(in crate::db) fn receive_own_commits(
         &self,
         inner: &mut Inner,
@@ -256,7 +262,7 @@ impl Db {
         sync: bool,
     ) -> Result<Pos, DbError> {
         if let Some(last) = records.last() {
-            // Another node may have committed the same change, from which ours has to be told.
+            // Compare the bytes, because another node may have committed the same change.
             let is_ours = inner
                 .forwarded()
                 .is_some_and(|forwarded| forwarded.ltx == last.ltx);
@@ -275,8 +281,8 @@ impl Db {
         Ok(inner.pos)
     }
 
-    /// Takes a commit from the node that has the database on loan (INV-LOAN-1), or finds that it is the last one here. Returns where it
-    /// ends. What is hidden here is decided if the commit follows it.
+    /// Applies a borrower's commit (INV-LOAN-1), unless it is already the last one here. Returns
+    /// the position after it. It confirms an unconfirmed commit that it follows.
     ///
     /// # Errors
     /// `PosMismatch` if it begins elsewhere. As [`apply`](Db::apply).
@@ -309,10 +315,11 @@ impl Db {
         Ok(end)
     }
 
-    /// Returns LTX files of what was logged here after `pos`, oldest first, with where each leads.
+    /// Returns the LTX files logged after `pos`, oldest first, each with its end position.
     ///
     /// # Errors
-    /// `Corrupt` if the log does not go back so far, which does not change. Log.
+    /// The log fails. `NotForwardable` means that it does not reach back to `pos`, so a retry is of
+    /// no use.
     pub fn logged_after(&self, pos: Pos) -> Result<Vec<(Pos, Bytes)>, DbError> {
         if self.log.end_pos() == pos {
             return Ok(Vec::new());
@@ -328,13 +335,14 @@ impl Db {
         }
     }
 
-    /// Takes the right to write from programs here, for programs of another node.
+    /// Revokes writes here, so that another node can borrow the database.
     ///
     /// # Errors
-    /// As [`Db::revoke_writes`]. The database may be fenced then; [`Db::grant_writes`] gives it back.
+    /// As [`Db::revoke_writes`]. Writes may be revoked all the same; [`Db::grant_writes`] undoes
+    /// that.
     pub fn lend(&self, patience: Duration) -> Result<(), DbError> {
         self.revoke_writes(patience)?;
-        // What changes from now on is in the log first, and in the files without a sync.
+        // From now on, pages go into the log first, and into the files without a sync.
         self.log.sync().map_err(self.log_error())?;
         self.files.sync()?;
         self.files.mark(Marker::Lent)

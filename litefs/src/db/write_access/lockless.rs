@@ -1,6 +1,6 @@
 //! Keeps a replica's database safe from programs that take no POSIX locks.
 //!
-//! litefs revokes writes by taking SQLite's locks (`role`). Programs with `nolock=1` or
+//! litefs revokes writes by taking SQLite's locks (`revoke`). Programs with `nolock=1` or
 //! `unix-dotfile` do not see those locks. Four other measures apply to them:
 //!
 //! | the program | litefs |
@@ -8,7 +8,7 @@
 //! | has a journal open | waits for the transaction, and lets no new journal be opened meanwhile |
 //! | writes through the daemon | refuses the write |
 //! | writes by passthrough, and syncs | refuses the sync, so that the commit fails |
-//! | writes by passthrough, and does not sync | finds the pages, keeps a copy, and fetches them again |
+//! | writes by passthrough, and does not sync | keeps a copy, and fetches the pages again |
 //!
 //! INV-FENCE-2: a database file that a program wrote on a replica is compared before litefs
 //! overwrites it or opens it for writes.
@@ -145,7 +145,7 @@ impl Db {
     /// the node keeps a copy of the file and asks its primary for them.
     ///
     /// # Errors
-    /// Disk.
+    /// The disk fails.
     pub fn check_for_foreign_writes(&self) -> Result<(), DbError> {
         let mut inner = self.lock();
         if inner

@@ -1,17 +1,20 @@
-//! Changes the role of a database while programs have it open.
+//! Revokes writes to a database while programs have it open.
 //!
 //! ```text
-//! primary ──fence: litefs takes SQLite's write locks, and captures everything──▶ replica
-//! replica ──promote: litefs leaves the WAL as SQLite would, and unlocks──▶ primary
+//! Writable ──revoke: litefs takes SQLite's write locks, and captures everything──▶ ReadOnly
+//! ReadOnly ──grant: litefs leaves the files as SQLite would, and unlocks──▶ Writable
 //! ```
 //!
 //! Invariants:
-//! - INV-ROLE-1: a database has the replica role only while litefs holds the write lock, or no
-//!   program has it open. All earlier commits are in the log by then.
-//! - INV-ROLE-2: a thread that holds the lock of `Inner` neither waits for a lock nor calls into
-//!   the mount. A program that holds SQLite's lock may be waiting for litefs in a hook.
-//! - INV-ROLE-3: a program keeps its connection. Its writes get SQLITE_BUSY while the database has
-//!   the replica role, and are allowed otherwise.
+//! - INV-ROLE-1: a database is read-only only while litefs holds the write lock, or no program has
+//!   it open. All earlier commits are in the log by then.
+//! - INV-ROLE-2: litefs waits for a writer's SQLite lock before it takes `Db::inner`, because that
+//!   writer may need `inner` in a hook. Under `inner` it only tries locks, for a limited time. It
+//!   opens files or invalidates names in the mount under `inner` only while the database is
+//!   read-only. The hooks that capture do not run then, and opens wait on threads of their own.
+//!   docs/internals/concurrency.md has the details and the exceptions.
+//! - INV-ROLE-3: a program keeps its connection. Its writes get SQLITE_BUSY while the database is
+//!   read-only, and are allowed otherwise.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -33,10 +36,10 @@ use crate::db::{Busy, Db, DbError, Inner, steps};
 const POLL: Duration = Duration::from_micros(50);
 /// How long one round waits at least for a lock that is contended.
 const ROUND: Duration = Duration::from_millis(10);
-/// How long new readers of a rollback mode are kept out for those there are to leave, before they are let in again.
+/// How long new readers in a rollback mode are kept out while litefs waits for the current ones.
 const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 
-/// What was found at one try to fence.
+/// The result of one try to revoke writes.
 pub(in crate::db) enum Try {
     Revoked,
     /// A program holds this lock.
@@ -49,7 +52,7 @@ pub(in crate::db) struct Opened {
     pub(in crate::db) shm: Option<File>,
 }
 
-/// Takes a lock that programs hold most of the time, in the moment in which they let go of it.
+/// Waits for a lock that programs hold most of the time, and takes it as soon as they release it.
 pub(in crate::db) fn seize(
     locks: &OfdLocks<'_>,
     range: LockRange,
@@ -58,7 +61,8 @@ pub(in crate::db) fn seize(
     locks.wait_write(range, until.max(Instant::now() + ROUND))
 }
 
-/// Keeps programs from reading a database in a rollback mode, once those that do have ended; they may go on if that takes long.
+/// Takes EXCLUSIVE on a database in a rollback mode, once its readers have finished. Returns
+/// `false` and admits readers again if that takes too long.
 pub(in crate::db) fn keep_readers_out(main: &OfdLocks<'_>) -> std::io::Result<bool> {
     let until = Instant::now() + HOLD_READERS_OFF;
     if !main.try_write(db::PENDING)? {
@@ -74,19 +78,21 @@ pub(in crate::db) fn keep_readers_out(main: &OfdLocks<'_>) -> std::io::Result<bo
     Ok(true)
 }
 
-/// Takes the locks of a writer and checkpointer of a wal-index; `false` if somebody has one of them.
+/// Takes DMS, WRITE and CKPT on a wal-index. Returns `false` if a program prevents that.
 pub(in crate::db) fn lock_index(shm: &File) -> std::io::Result<bool> {
     let locks = OfdLocks::new(shm.as_fd());
     Ok(locks.try_read(shm::DMS)? && locks.try_write(shm::WRITE)? && locks.try_write(shm::CKPT)?)
 }
 
 impl Db {
-    /// Takes the right to write from the programs that have the database open, capturing all they committed; readers go on.
+    /// Revokes writes from the programs that have the database open, and captures all their
+    /// commits. Readers continue.
     ///
     /// Uses the mount: call it from a thread that serves none of its requests.
     ///
     /// # Errors
-    /// `Locked` if a program is in a write transaction for longer than `patience`; it goes on then as before. Disk, log.
+    /// The disk or the log fails. `Locked` means that a write transaction outlasted `patience`; its
+    /// program continues as before.
     pub fn revoke_writes(&self, patience: Duration) -> Result<(), DbError> {
         let deadline = Instant::now() + patience;
         let mut opened = None;
@@ -139,14 +145,15 @@ impl Db {
             return Ok(Try::Blocked(Busy::NotReady));
         };
         let io = || DbError::io("lock", &self.paths.shm);
-        // Keeps whoever closes the database from removing its companions.
+        // SHARED keeps the last program that closes the database from removing the WAL and the
+        // wal-index.
         if !OfdLocks::new(files.main.as_fd())
             .try_read(db::SHARED)
             .map_err(io())?
         {
             return Ok(Try::Blocked(Busy::Lock("SHARED")));
         }
-        // The last program to close the database removes it, so each try opens it again.
+        // The last program to close the database removes the wal-index, so each try opens it again.
         files.shm = Some(self.files.open_companion("-shm")?);
         let (main, index) = (
             OfdLocks::new(files.main.as_fd()),
@@ -184,7 +191,8 @@ impl Db {
             None => false,
         };
         if !is_good {
-            // Nobody reads by it; who would has to build it anew first, which takes these locks.
+            // No reader uses this wal-index. A new reader must rebuild it first, and needs these
+            // locks.
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
                 if !index.try_write(range).map_err(io())? {
                     give_back();
@@ -205,7 +213,7 @@ impl Db {
             .pending()
             .is_some_and(|pending| !pending.is_shown_by(&wal.index_header()))
         {
-            // INV-HELD-2: the lock of a writer is ours.
+            // INV-HELD-2: litefs holds WRITE, so no program can show the commit any more.
             self.doubt_pending(&mut inner);
         }
         let doubtful = self.doubtful(&inner)?;
@@ -242,7 +250,8 @@ impl Db {
             .is_some_and(|((_, end), header)| end.frame_no > header.mx_frame))
     }
 
-    /// A writer of a rollback mode keeps everybody out at its commit; so do we, for a moment.
+    /// Tries to revoke writes in a rollback mode. Like a commit, this may lock readers out for a
+    /// moment.
     fn try_revoke_journal(
         &self,
         opened: &mut Option<Opened>,
@@ -306,12 +315,13 @@ impl Db {
         if stays_as_it_is || self.begins_without_wal() {
             return self.serve_file(opened, stays_as_it_is);
         }
-        // The last program to close the database removes it, so each try opens it again.
+        // The last program to close the database removes the wal-index, so each try opens it again.
         files.shm = Some(self.files.open_companion("-shm")?);
         self.serve_new_wal(opened, false)
     }
 
-    /// Nobody is in a transaction, and nobody can begin one: makes a WAL of ours beside a file that has everything.
+    /// Serves readers through a new, empty WAL, once the file has all commits. No program is in a
+    /// transaction or can begin one.
     fn serve_new_wal(&self, opened: &mut Option<Opened>, with_wal: bool) -> Result<Try, DbError> {
         let Some(Opened {
             main,
@@ -321,7 +331,7 @@ impl Db {
             return Ok(Try::Blocked(Busy::NotReady));
         };
         self.files.open_companion("-wal")?;
-        // What the database has after this is known before the lock of `Inner` is taken: who could write is kept out.
+        // The rollback does not need `inner`, because SQLite's locks keep all writers out.
         let rolled_back = match with_wal {
             true => Rollback::None,
             false => self.roll_back_journal()?,
@@ -402,7 +412,8 @@ impl Db {
         Ok(())
     }
 
-    /// Captures whatever is not, while nobody can write. Returns whether there is a whole database.
+    /// Captures all remaining changes while no program can write. Returns whether the file is a
+    /// whole database.
     fn capture_all(&self, inner: &mut Inner, with_wal: bool) -> Result<bool, DbError> {
         let is_in_doubt = inner.trouble.is_some()
             || inner.file.is_replaced()
@@ -419,7 +430,7 @@ impl Db {
         Ok(true)
     }
 
-    /// Returns how many pages readers find without what is in doubt.
+    /// Returns how many pages readers see, without the commit in doubt.
     pub(in crate::db) fn pages_in_file(&self, inner: &Inner, is_in_doubt: bool) -> u32 {
         let page_size = inner.page_size.map_or(1, |size| u64::from(size.get()));
         match std::fs::metadata(&self.paths.main) {
@@ -428,12 +439,12 @@ impl Db {
         }
     }
 
-    /// Makes a replica's database of one that was opened as a primary's, before any program can open it.
+    /// Makes a database read-only that was opened as writable, before any program can open it.
     ///
     /// # Errors
-    /// Disk, log.
+    /// The disk or the log fails.
     pub fn settle_as_replica(&self) -> Result<(), DbError> {
-        // What is in the WAL has to be in the log for good before it goes.
+        // The WAL's commits must be durable in the log before the WAL is removed.
         self.capture_for_good()?;
         let mut inner = self.lock();
         if !self.is_writable() {

@@ -9,9 +9,8 @@ use crate::db::{Db, DbError};
 const OF_ALL_FILES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EINTR];
 
 impl Db {
-    /// Makes a replica's of a database that could not be opened for its locks, if no program has it
-    /// open: then none can be writing it, and all that it has is captured. Returns whether that is
-    /// done.
+    /// Revokes writes without SQLite's locks, if no program has the database open. There is no
+    /// writer then, so everything can be captured. Returns whether writes are revoked.
     pub(in crate::db) fn revoke_unopened(&self, error: &DbError) -> bool {
         let is_of_file = match error {
             DbError::Io { path, source, .. } => {
@@ -38,7 +37,7 @@ impl Db {
 
     fn settle_unopened(&self) -> Result<bool, DbError> {
         if self.files.has_wal_bytes() {
-            // Readers of a replica begin with an empty one.
+            // Readers of a replica begin with an empty WAL, or with none.
             self.settle_as_replica()?;
         } else {
             self.capture_now()?;

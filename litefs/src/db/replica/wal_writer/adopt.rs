@@ -22,7 +22,7 @@ use crate::db::write_access::lockless::Seal;
 use crate::db::{DbError, DbPaths, steps};
 
 impl ReplicaWal {
-    /// Returns whether the wal-index is one that readers go by, and that the WAL belongs to.
+    /// Returns whether the wal-index is valid and matches the WAL.
     pub(in crate::db) fn index_is_good(shm: &File, paths: &DbPaths) -> bool {
         let mut bytes = [0; 2 * wal_index::HEADER_LEN];
         if shm.read_exact_at(&mut bytes, 0).is_err() {
@@ -37,9 +37,10 @@ impl ReplicaWal {
         }
     }
 
-    /// Takes over a WAL and wal-index that programs have made and go on reading by; [`finish_adoption`](Self::finish_adoption) follows.
+    /// Takes over a WAL and wal-index that programs made and still read. Call
+    /// [`finish_adoption`](Self::finish_adoption) next.
     ///
-    /// Of the files opened through the mount the locks SHARED (shared), DMS, WRITE and CKPT are held.
+    /// The caller holds SHARED (shared) on `main`, and DMS, WRITE and CKPT on `shm`.
     pub(in crate::db) fn adopt(
         files: &DbFiles,
         main: File,
@@ -85,7 +86,7 @@ impl ReplicaWal {
         })
     }
 
-    /// Ends the adoption: what programs left in the WAL is captured. An empty one becomes ours.
+    /// Ends the adoption, after the programs' commits are captured. An empty WAL gets a new header.
     pub(in crate::db) fn finish_adoption(
         &mut self,
         paths: &DbPaths,
@@ -123,8 +124,9 @@ impl ReplicaWal {
             .map_err(DbError::io("read", &paths.wal))
     }
 
-    /// Gives checksums to frames that have none, as SQLite 3.40 leaves some (`held`), and to those after them: who opens the database
-    /// once nobody has it open finds the end of the WAL by them.
+    /// Rewrites the checksums from the first frame that has none, as SQLite 3.40 leaves some
+    /// (`quorum_commit::pending`). A program that rebuilds the wal-index needs them to find the end
+    /// of the WAL.
     fn sign_frames(&mut self, paths: &DbPaths) -> Result<(), DbError> {
         let io = || DbError::io("sign", &paths.wal);
         let (wal, page_size) = (&self.wal, self.wal_header.page_size);

@@ -25,10 +25,11 @@ impl ReplicaWal {
             || self.header.mx_frame < self.last_attempt
     }
 
-    /// Copies frames into the database file as far as no reader still needs the old pages. Returns whether all were.
+    /// Copies frames into the database file as far as no reader still needs the old pages. Returns
+    /// whether all were.
     pub(in crate::db) fn checkpoint(&mut self, paths: &DbPaths) -> Result<bool, DbError> {
         if self.held_off.is_some() {
-            return Ok(false); // it would let them in
+            return Ok(false); // a checkpoint would release the read locks
         }
         if !self.is_sealed() {
             return Ok(false); // INV-FENCE-2
@@ -135,7 +136,7 @@ impl ReplicaWal {
             .map_err(DbError::io("read", &paths.main))
     }
 
-    /// Starts the WAL over if nobody reads from it.
+    /// Resets the WAL if no reader uses it.
     pub(super) fn restart_if_unread(&mut self) -> io::Result<()> {
         let mut held = Vec::new();
         for slot in 1..READ_MARK_COUNT {

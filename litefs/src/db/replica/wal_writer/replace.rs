@@ -14,13 +14,14 @@ use crate::base::files::with_suffix;
 use crate::db::{DbError, DbPaths, steps};
 
 impl ReplicaWal {
-    /// Puts another database, of another page size, into the file that programs have open: they go on with it at their
-    /// next transaction. Returns whether it did; not if a reader is in a transaction.
+    /// Puts a database of another page size into the open file. Programs see it at their next
+    /// transaction. Returns `false` if a reader is in a transaction.
     ///
-    /// Until all is there the file is no database (its first page is empty), for whoever outlives us.
+    /// The first page is zeroed until the end. A program that outlives the daemon therefore cannot
+    /// read a half-written database.
     ///
     /// # Errors
-    /// Disk; the file is then no database, and `copy` must take its name.
+    /// The disk fails. The file is then no database, and `copy` must take its name.
     pub(in crate::db) fn replace(
         &mut self,
         paths: &DbPaths,
@@ -39,10 +40,12 @@ impl ReplicaWal {
         replaced.map(|()| true)
     }
 
-    /// Takes each read lock that is free, and keeps readers from taking one, which they could do in turns for ever: to
-    /// whom the index is not valid, it must be recovered, which our WRITE lock forbids, so they try again, for ten seconds
-    /// at most. (Who outlives us recovers it.) Returns whether all are taken; [`let_readers_in`](Self::let_readers_in)
-    /// ends it.
+    /// Takes each free read lock, and keeps new readers out. Returns whether litefs has all read
+    /// locks. [`let_readers_in`](Self::let_readers_in) ends this.
+    ///
+    /// Overlapping readers could keep a lock for ever, so this invalidates the wal-index. Readers
+    /// cannot rebuild it while litefs holds WRITE, and retry for up to ten seconds. A reader that
+    /// outlives the daemon rebuilds it.
     pub(in crate::db) fn hold_off_readers(&mut self) -> io::Result<bool> {
         let mut held = self.held_off.take().unwrap_or_default();
         self.index.invalidate();
@@ -61,13 +64,14 @@ impl ReplicaWal {
         taken
     }
 
-    /// Lets those in who were held off.
+    /// Lets readers begin transactions again.
     pub(in crate::db) fn let_readers_in(&mut self) {
         let Some(held) = self.held_off.take() else {
             return;
         };
         if let Err(error) = self.index.publish(&self.header) {
-            tracing::error!(%error, "wal-index stays invalid: readers get SQLITE_PROTOCOL"); // its first block is there
+            // This is not expected, because the first block is mapped already.
+            tracing::error!(%error, "wal-index stays invalid: readers get SQLITE_PROTOCOL");
         }
         for range in held {
             let _ = self.locks().unlock(range);
@@ -148,8 +152,8 @@ impl ReplicaWal {
         Ok(())
     }
 
-    /// Ends the serving of files that lost their names: a reader keeps the state he has for the transaction that he is
-    /// in, and gets `SQLITE_NOTADB` at the next, rather than that state for ever.
+    /// Stops serving files that were replaced. A reader finishes its transaction, and gets
+    /// `SQLITE_NOTADB` at the next. Otherwise it would see the old state for ever.
     pub(in crate::db) fn end_readers(&mut self, paths: &DbPaths) {
         let header = WalIndexHeader {
             change: self.header.change.wrapping_add(1),
