@@ -444,12 +444,12 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "waits five seconds for a majority",
-        "cluster/quorum.rs",
-        "PATIENCE: Duration = Duration::from_secs(5);",
+        "cluster/decide/timing.rs",
+        "COMMIT_PATIENCE: Duration = Duration::from_secs(5);",
     ),
     (
         "a handoff waits five seconds",
-        "cluster/handoff.rs",
+        "cluster/decide/timing.rs",
         "DRAIN: Duration = Duration::from_secs(5);",
     ),
     (

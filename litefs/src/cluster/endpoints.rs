@@ -9,7 +9,9 @@ use axum::body::Bytes;
 use axum::http::StatusCode;
 use consensus::View;
 
-use super::election::{Election, peer, write_reply};
+use super::decide::timing::ELECTION_NEWS;
+use super::election::{Election, peer};
+use super::fence::write_reply;
 use super::membership::Joining;
 use crate::api::NodeError;
 use crate::api::client::{Client, ClientError};
@@ -20,8 +22,6 @@ use crate::api::cluster::{
 use crate::config::NodeUrl;
 use crate::replication::Sink;
 
-/// How long the winner's request may be ahead of what this node hears of the election.
-const ELECTED: Duration = Duration::from_millis(500);
 /// How long until this node itself goes by what was agreed on.
 const SETTLE: Duration = Duration::from_millis(500);
 /// How long a promotion may take.
@@ -241,7 +241,7 @@ impl ClusterApi for Cluster {
             let mut views = self.election.cluster.watch();
             let is_seen = self.election.ports.newest_epoch() >= epoch;
             let known = views.wait_for(|view| view.epoch >= epoch);
-            if !is_seen && tokio::time::timeout(ELECTED, known).await.is_err() {
+            if !is_seen && tokio::time::timeout(ELECTION_NEWS, known).await.is_err() {
                 return Err(NodeError::NotReady(format!(
                     "this node has not heard of an election in epoch {epoch}"
                 )));

@@ -1,11 +1,11 @@
 //! Both sides of the fetch in a takeover: the winner gets missing transactions from other nodes.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use ltx::{Pgno, Pos};
 use tokio::sync::watch;
 
+use super::decide::takeover::{Positions, Stream};
 use super::ports::Ports;
 use crate::base::{Changes, DatabaseFilter, DbName, DbPattern};
 use crate::db::range::{Applied, SnapshotStart, Wants};
@@ -69,9 +69,8 @@ impl Source for Lent {
 /// The store of the winner while it fetches some databases from one node, and nothing else.
 pub(crate) struct Borrowing {
     pub(crate) ports: Arc<Ports>,
-    pub(crate) wanted: HashMap<DbName, Pos>,
-    /// Told once the winner has had all that the node has.
-    pub(crate) is_all: watch::Sender<bool>,
+    pub(crate) wanted: Positions,
+    pub(crate) stream: watch::Sender<Stream>,
 }
 
 impl Borrowing {
@@ -166,7 +165,7 @@ impl Sink for Borrowing {
 
     fn heartbeat(&self, _primary_ms: i64, caught_up: bool) {
         if caught_up {
-            self.is_all.send_replace(true);
+            self.stream.send_replace(Stream::CaughtUp);
         }
     }
 

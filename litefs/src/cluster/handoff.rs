@@ -14,16 +14,10 @@ use anyhow::Context;
 use consensus::{NodeId, View};
 use ltx::{Checksum, Pos};
 
-use super::election::{Election, FENCE_PATIENCE, POLL, peer};
+use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL};
+use super::election::{Election, POLL, peer};
 use crate::api::cluster::{Peer, show_id};
 use crate::db::range::Applied;
-
-/// How long a handoff may take to bring the other node level.
-const DRAIN: Duration = Duration::from_secs(5);
-/// How long a handoff waits for a moment at which no program is in a write transaction.
-const FENCE_ALL: Duration = Duration::from_secs(5);
-/// How long programs have that began one since.
-const HANDOFF_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Election {
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
@@ -37,7 +31,7 @@ impl Election {
     }
 
     async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        let _one = self.handing_over.lock().await;
+        let _one = self.roles.handing_over.lock().await;
         let view = self.cluster.watch().borrow().clone();
         let node = self.ports.node.clone();
         let turn = self.roles.turn();
@@ -79,7 +73,9 @@ impl Election {
             let this = self.clone();
             tokio::task::spawn_blocking(move || this.roles.demote(turn, HANDOFF_PATIENCE)).await?
         };
-        self.unfenced.store(!left.is_empty(), Ordering::Release);
+        self.roles
+            .has_old_writers
+            .store(!left.is_empty(), Ordering::Release);
         tracing::info!(
             to = member.hostname,
             elapsed_ms = began.elapsed().as_millis(),
@@ -93,7 +89,7 @@ impl Election {
         let tenure = || self.lease().map(|lease| lease.epoch);
         let mut goes_on = true;
         let mut all = self.ports.store.all();
-        let doubtful = self.doubtful.lock();
+        let doubtful = self.roles.doubtful.lock();
         // Those stay read-only until a quorum has their last commit.
         all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
         drop(doubtful);
@@ -108,7 +104,9 @@ impl Election {
         } else if self.is_primary_in(epoch) {
             // Should the lease come back, this tenure begins anew, with all databases.
             let left = self.roles.demote(turn, Duration::ZERO);
-            self.unfenced.store(!left.is_empty(), Ordering::Release);
+            self.roles
+                .has_old_writers
+                .store(!left.is_empty(), Ordering::Release);
         }
     }
 
@@ -151,7 +149,7 @@ impl Election {
                 loans.recall();
             }
             let tenure = || this.lease().map(|lease| lease.epoch);
-            this.roles.fence_all(epoch, tenure, FENCE_ALL)
+            this.roles.fence_all(epoch, tenure, REVOKE_ALL)
         });
         fenced.await??;
         let deadline = Instant::now() + DRAIN;

@@ -1,14 +1,14 @@
 //! Cuts off programs that never release SQLite's lock, once they may no longer write the database.
 //!
 //! ```text
-//! a program keeps its lock ──PATIENCE──▶ its files are frozen, copies replace them ──▶ fenced
+//! a program keeps its lock ──HOLDER_PATIENCE──▶ its files are frozen, copies replace them ──▶ fenced
 //! ```
 //!
 //! The program's next commit fails with an I/O error, and it has to reopen the database. Its
 //! earlier commits are captured from the copies. If the cluster lacks them, they are kept as
 //! diverged transactions.
 //!
-//! INV-FENCE-1: after the node loses its role, such a program can commit for `PATIENCE` plus the
+//! INV-FENCE-1: after the node loses its role, such a program can commit for `HOLDER_PATIENCE` plus the
 //! time that cutting it off takes.
 //!
 //! The node waits for programs in ordinary transactions, because they release their lock at the
@@ -21,14 +21,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::decide::timing::HOLDER_PATIENCE;
 use crate::base::{DbName, chain};
 use crate::db::Db;
 use crate::db::write_access::cut_off::{FileStamp, Hold};
 use crate::store::data_dir::DataDir;
 use crate::survivors::{self, CutOffError};
 
-/// How long a program may hold a database for good that cannot be fenced.
-const PATIENCE: Duration = Duration::from_secs(1);
 /// When it is tried again to cut off a program.
 const AGAIN: Duration = Duration::from_secs(10);
 
@@ -53,7 +52,7 @@ impl Held {
     /// Takes note of a look at the lock; returns whether it is time to cut the program off.
     fn saw(&mut self, hold: Hold, now: Instant) -> bool {
         let looked = self.looked.replace(now);
-        if looked.is_none_or(|at| now - at > PATIENCE) {
+        if looked.is_none_or(|at| now - at > HOLDER_PATIENCE) {
             // It could be written meanwhile.
             (self.since, self.stamp) = (None, None);
         }
@@ -76,7 +75,10 @@ impl Held {
             }
         }
         let was_tried = self.tried.is_some_and(|at| now - at < AGAIN);
-        let is_due = self.since.is_some_and(|since| now - since >= PATIENCE) && !was_tried;
+        let is_due = self
+            .since
+            .is_some_and(|since| now - since >= HOLDER_PATIENCE)
+            && !was_tried;
         if is_due {
             self.tried = Some(now);
         }

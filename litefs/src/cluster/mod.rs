@@ -9,8 +9,10 @@ mod decide;
 pub(crate) mod dns;
 pub(crate) mod election;
 mod endpoints;
+mod fence;
 pub(crate) mod fetch;
 mod handoff;
+mod lease_guard;
 mod lock_holders;
 mod membership;
 pub(crate) mod peers;
@@ -22,5 +24,6 @@ mod quorum_metrics;
 pub(crate) mod roles;
 #[cfg(test)]
 mod sim;
+mod takeover;
 pub(crate) mod tasks;
 mod witness;

@@ -22,17 +22,15 @@ use tokio::sync::watch;
 use super::decide::acks::Acks;
 use super::decide::backlog::Backlog;
 use super::decide::epochs;
+use super::decide::members::is_commit_quorum;
+use super::decide::timing::{COMMIT_PATIENCE, COMMIT_POLL};
 use crate::base::DbName;
 use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, NodeContext};
 use crate::replication::replicas::AckListener;
 
-/// How long a program waits for its commit. It cannot be interrupted meanwhile.
-const PATIENCE: Duration = Duration::from_secs(5);
 /// It waits longer while the others get a page copy: they take at least so many bytes a second.
 const SLOWEST: f64 = 10e6;
-/// How often a commit that waits looks whether this node is still the primary.
-const LOOK: Duration = Duration::from_millis(20);
 
 /// Who has what, and what no majority has yet.
 #[derive(Debug, Default)]
@@ -98,11 +96,7 @@ impl Quorum {
         let here = here.then_some(self.node.node_id);
         let holders = acks.holders(epoch, db, txid, is_ours, here);
         let coming = self.coming.lock();
-        let of_coming = coming
-            .as_ref()
-            .map(|voters| holders.intersection(voters).count());
-        let is_enough = of_coming.is_none_or(|n| n > coming.as_ref().map_or(0, BTreeSet::len) / 2);
-        is_enough && self.view.borrow().is_quorum(&holders)
+        is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), &holders)
     }
 
     /// Returns whether what a majority lacks, with a commit at `pos`, is within a bound: milliseconds, and transactions.
@@ -200,11 +194,11 @@ impl CommitGate for Quorum {
                 None => base == pos.txid,
                 Some(_) => (known.backlogs.get(db.name())).is_some_and(|b| b.lacks(base)),
             };
-            let patience = PATIENCE + if is_copied { copy_time } else { Duration::ZERO };
+            let patience = COMMIT_PATIENCE + if is_copied { copy_time } else { Duration::ZERO };
             if !holds || begin.elapsed() >= patience {
                 return false;
             }
-            self.changed.wait_for(&mut known, LOOK);
+            self.changed.wait_for(&mut known, COMMIT_POLL);
         }
     }
 

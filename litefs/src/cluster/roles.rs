@@ -6,12 +6,13 @@
 //! INV-ROLE-8: a thread that ends a turn names that turn, and leaves a newer turn running. The node
 //! may have been elected again between the decision and the action.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use parking_lot::Mutex;
+use ltx::Pos;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::decide::epochs;
 use super::lock_holders::Holders;
@@ -49,28 +50,58 @@ pub(crate) struct Roles {
     pub(crate) data_dir: DataDir,
     pub(crate) watcher: Arc<Watcher>,
     pub(crate) programs: Arc<PrimaryPrograms>,
+    /// Allows one handoff at a time. Order: first.
+    pub(super) handing_over: tokio::sync::Mutex<()>,
+    /// Databases with a commit in doubt, and the position after it. Order: before `changing`.
+    pub(super) doubtful: Mutex<Vec<(Arc<Db>, Pos)>>,
+    /// Held while the role changes, or a database is reopened, lent or borrowed. Order: after
+    /// `doubtful`, before `Ports::seen_epoch`.
     pub(crate) changing: Mutex<()>,
+    /// Whether programs are still in write transactions of a turn that has ended.
+    pub(super) has_old_writers: AtomicBool,
     /// How often this node has become the primary.
-    pub(crate) turns: AtomicU64,
+    turns: AtomicU64,
     /// Programs that may have to be cut off.
     pub(crate) holders: Arc<Holders>,
     /// Databases of this tenure that could not be opened for writing, and when that is tried again.
-    pub(crate) closed: Mutex<Option<(Instant, Vec<Arc<Db>>)>>,
+    closed: Mutex<Option<(Instant, Vec<Arc<Db>>)>>,
     /// What this node lends, and what it has on loan.
     pub(crate) loans: OnceLock<Arc<dyn Forwarding>>,
 }
 
+/// A change to the primary's role that is on disk. No other change can come before writes open.
+pub(super) struct Promotion<'a> {
+    epoch: u64,
+    _changing: MutexGuard<'a, ()>,
+}
+
 impl Roles {
-    /// Opens the databases for writing in an epoch, if `tenure`, which is told the highest epoch seen, still says at the last
-    /// moment that this is the node's. Blocks on the disk.
+    pub(crate) fn new(
+        ports: Arc<Ports>,
+        watcher: Arc<Watcher>,
+        programs: Arc<PrimaryPrograms>,
+    ) -> Arc<Roles> {
+        Arc::new(Roles {
+            data_dir: ports.data_dir.clone(),
+            ports,
+            watcher,
+            programs,
+            handing_over: tokio::sync::Mutex::default(),
+            doubtful: Mutex::default(),
+            changing: Mutex::default(),
+            has_old_writers: AtomicBool::new(false),
+            turns: AtomicU64::new(0),
+            holders: Arc::default(),
+            closed: Mutex::default(),
+            loans: OnceLock::new(),
+        })
+    }
+
+    /// Syncs all databases, and records that this node begins an epoch as its primary. Blocks.
     ///
     /// # Errors
-    /// Disk. Databases that cannot be opened stay a replica's, which is logged.
-    pub(crate) fn promote(
-        &self,
-        epoch: u64,
-        tenure: impl Fn(u64) -> Option<u64>,
-    ) -> anyhow::Result<bool> {
+    /// The disk fails.
+    pub(super) fn begin_promotion(&self, epoch: u64) -> anyhow::Result<Promotion<'_>> {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
         // Each of these waits for the disk, and none for another. What `begin_session` says is true
@@ -91,6 +122,20 @@ impl Roles {
         node.role.was_primary.store(true, Ordering::Release);
         let are_compared = !self.ports.store.has_broken();
         self.data_dir.begin_session(true, are_compared)?;
+        Ok(Promotion { epoch, _changing })
+    }
+
+    /// Grants writes, if `tenure` still names the epoch when it is given the highest epoch seen. Returns whether this node is the primary now. Blocks.
+    ///
+    /// # Errors
+    /// The disk fails. A database that cannot be opened stays read-only, which is only logged.
+    pub(super) fn open_writes(
+        &self,
+        promotion: Promotion<'_>,
+        tenure: impl Fn(u64) -> Option<u64>,
+    ) -> anyhow::Result<bool> {
+        let Promotion { epoch, _changing } = promotion;
+        let node = &self.ports.node;
         let seen = self.ports.seen_epoch.read();
         if !epochs::may_open(epoch, *seen, tenure(*seen)) {
             drop(seen);

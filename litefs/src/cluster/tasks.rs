@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
 use consensus::{Member, Options, Timing, View};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::dns::Resolver;
@@ -15,8 +14,6 @@ use super::election::Election;
 use super::endpoints::Cluster;
 use super::membership::{Joining, Members};
 use super::peers::Peers;
-use super::quorum::Quorum;
-use super::quorum_metrics::Measured;
 use super::roles::Roles;
 use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
@@ -121,32 +118,11 @@ impl Elected {
         if let Some(security) = ports.dialer.security() {
             tokio::spawn(follow_members(security.clone(), cluster.watch()));
         }
-        let quorum = Quorum::new(ports.node.clone(), cluster.clone());
-        replicas.set_listener(quorum.clone());
-        let waits = Measured::new(quorum.clone());
-        let _ = ports.node.hooks.gate.set(waits.clone());
+        let election = Election::new(cluster, me, is_witness, roles, peers, replicas, target);
+        let has_setup = wants_role(config) && config.exec.len() > 1;
+        election.is_in_setup.store(has_setup, Ordering::Release);
         Ok(Elected {
-            election: Arc::new(Election {
-                cluster,
-                me,
-                is_witness,
-                roles,
-                ports,
-                peers,
-                replicas,
-                quorum,
-                waits,
-                target,
-                given_up: AtomicU64::new(0),
-                unfenced: AtomicBool::new(false),
-                outsider: AtomicBool::new(false),
-                is_in_setup: AtomicBool::new(wants_role(config) && config.exec.len() > 1),
-                handing_over: tokio::sync::Mutex::new(()),
-                changing_voters: tokio::sync::Mutex::new(()),
-                last_failure: Mutex::new(None),
-                trying: Mutex::new(None),
-                doubtful: Mutex::default(),
-            }),
+            election,
             joining: Arc::new(Joining::new(&config.lease.election.peers)),
             config: config.clone(),
         })

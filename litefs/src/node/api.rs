@@ -188,7 +188,7 @@ impl NodeApi for Api {
     fn info(&self) -> NodeInfo {
         let is_primary = self.is_primary();
         NodeInfo {
-            cluster_id: self.ports.cluster_id.lock().clone(),
+            cluster_id: crate::replication::Sink::cluster_id(&*self.ports),
             is_primary,
             candidate: self.is_candidate,
             path: self.mount.display().to_string(),

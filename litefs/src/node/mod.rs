@@ -21,13 +21,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::api::{HttpDial, Server};
 use crate::base::chain;
 use crate::base::history::History;
 use crate::base::lag::Lag;
+use crate::cluster::fetch::Lent;
+use crate::cluster::ports::{Ports, STATIC_EPOCH};
+use crate::cluster::primary_programs::PrimaryPrograms;
+use crate::cluster::roles::Roles;
+use crate::cluster::tasks::Elected;
 use crate::config::{Passthrough, Resolved, Role};
 use crate::db::log::{LogOptions, ltx_meta};
 use crate::db::{MountState, NodeContext, NodeRole, Trust};
@@ -41,13 +45,8 @@ use crate::replication::send::{SendConfig, Sender};
 use crate::store::data_dir::DataDir;
 use crate::store::{Store, original};
 use crate::survivors::{self, MountRecord, Survivor};
-use api::Api;
-
-use crate::cluster::fetch::Lent;
-use crate::cluster::ports::{Ports, RoleNow};
-use crate::cluster::roles::Roles;
-use crate::cluster::tasks::Elected;
 use crate::write_forwarding::{Borrower, Lender, Tenure};
+use api::Api;
 
 /// How long programs have to end after they were asked to.
 const EXEC_GRACE: Duration = Duration::from_secs(30);
@@ -58,8 +57,6 @@ const GIVE_BACK: Duration = Duration::from_secs(3);
 /// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
 /// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.
 const LINGER: Duration = Duration::from_millis(500);
-/// Epoch of the only tenure there is under a static lease.
-const STATIC_EPOCH: u64 = 1;
 
 /// Runs a node until it is told to stop or its program ends; returns the exit code.
 ///
@@ -191,36 +188,14 @@ async fn run_node(
         tracing::info!(mount = %config.fuse.dir.display(), passthrough = mounted.passthrough(), "mounted");
     }
 
-    let cluster_id = data_dir.cluster_id()?;
-    let ports = Arc::new_cyclic(|this| Ports {
-        dialer: dialer.clone(),
-        this: this.clone(),
-        node: node.clone(),
-        store: store.clone(),
+    let ports = Ports::new(
+        node.clone(),
+        store.clone(),
+        data_dir.clone(),
         lag,
-        cluster_id: Mutex::new(cluster_id),
-        seen_epoch: RwLock::new(data_dir.epoch()),
-        followed_epoch: AtomicU64::new(0),
-        accepted_epoch: Arc::new(AtomicU64::new(data_dir.accepted_epoch())),
-        is_accepting: Arc::default(),
-        acceptance: watch::Sender::new(0),
-        data_dir: data_dir.clone(),
-        filter: config.lease.databases.clone(),
-        histories: Mutex::default(),
-        paused: Mutex::default(),
-        has_own: AtomicBool::new(false),
-        ready: watch::Sender::new(is_primary),
-        is_connected: AtomicBool::new(false),
-        role: watch::Sender::new(RoleNow {
-            is_primary,
-            followed: None,
-            epoch: match is_primary {
-                true => STATIC_EPOCH,
-                false => data_dir.epoch(),
-            },
-        }),
-        role_changes: AtomicU64::new(0),
-    });
+        dialer.clone(),
+        config.lease.databases.clone(),
+    )?;
     let (events, _) = broadcast::channel(1024);
     let replicas = Replicas::new(node.history.clone());
     let hostname = node.hostname.clone();
@@ -240,17 +215,11 @@ async fn run_node(
     ));
     let _ = node.hooks.on_position.set(api::tx_events(events.clone()));
     let (target, targets) = watch::channel(None);
-    let roles = Arc::new(Roles {
-        ports: ports.clone(),
-        data_dir: data_dir.clone(),
-        watcher: watcher.clone(),
-        programs: crate::cluster::primary_programs::PrimaryPrograms::new(&config.exec),
-        changing: Mutex::new(()),
-        turns: AtomicU64::new(0),
-        holders: Arc::default(),
-        closed: Mutex::default(),
-        loans: std::sync::OnceLock::new(),
-    });
+    let roles = Roles::new(
+        ports.clone(),
+        watcher.clone(),
+        PrimaryPrograms::new(&config.exec),
+    );
     let elected = match role.is_elected() {
         true => {
             let (roles, replicas, target) = (roles.clone(), replicas.clone(), target.clone());

@@ -146,7 +146,7 @@ impl ProxyNode for Proxied {
         let is_companion = ["-wal", "-shm", "-journal", "-pos"]
             .iter()
             .any(|suffix| db.as_str().ends_with(suffix));
-        !is_companion && (self.ports.node.is_primary() || self.ports.filter.matches(db))
+        !is_companion && (self.ports.node.is_primary() || self.ports.follows(db))
     }
 
     fn is_captured(&self, name: &DbName) -> bool {

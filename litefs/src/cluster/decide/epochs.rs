@@ -42,3 +42,19 @@ pub(crate) fn is_over(epoch: u64, lease: Option<u64>, seen: u64) -> bool {
     let is_ignored = mutated!(LeaseIgnored) || mutants::is_on(Mutant::EpochIgnored);
     (lease != Some(epoch) || seen > epoch) && !is_ignored
 }
+
+/// Returns whether the lease guard must revoke writes. `primary` is the epoch in which this node is
+/// the primary. `has_old_writers` says that the last try did not get all databases.
+pub(crate) fn must_step_down(
+    primary: Option<u64>,
+    is_over: impl FnOnce(u64) -> bool,
+    has_old_writers: bool,
+) -> bool {
+    primary.map_or(has_old_writers, is_over)
+}
+
+/// Returns whether a former primary must connect to the new one again. Its last writers may have
+/// committed since the stream began, and only a new stream reports the node's positions.
+pub(crate) fn must_reconnect(had_old_writers: bool, has_old_writers: bool) -> bool {
+    had_old_writers && !has_old_writers && !mutated!(LateCommitsUntold)
+}

@@ -1,11 +1,31 @@
-//! Decides when a node may become a voter.
+//! Decides which nodes are a quorum, and when a node may become a voter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::{Checksum, Pos};
 
-use super::takeover::Report;
+use super::choice::Report;
+use super::mutation::mutated;
 use crate::base::DbName;
+
+/// Returns whether these nodes are a majority of each set. There are two sets while voters change.
+pub(crate) fn is_quorum(sets: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
+    !sets.is_empty() && sets.iter().all(|set| is_majority(set, nodes))
+}
+
+/// Returns whether a commit on these nodes is safe, also with the `coming` voters (INV-QUORUM-4).
+pub(crate) fn is_commit_quorum(
+    sets: &[BTreeSet<u64>],
+    coming: Option<&BTreeSet<u64>>,
+    nodes: &BTreeSet<u64>,
+) -> bool {
+    is_quorum(sets, nodes)
+        && coming.is_none_or(|set| is_majority(set, nodes) || mutated!(NoBarrier))
+}
+
+fn is_majority(set: &BTreeSet<u64>, nodes: &BTreeSet<u64>) -> bool {
+    set.intersection(nodes).count() > set.len() / 2
+}
 
 /// Returns whether a node has on disk what the primary of an epoch had at some moment.
 ///
@@ -24,7 +44,7 @@ pub(crate) fn is_level(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::decide::takeover::Standing;
+    use crate::cluster::decide::choice::Standing;
     use ltx::Txid;
 
     #[test]

@@ -7,10 +7,13 @@
 pub(crate) mod acks;
 pub(crate) mod backlog;
 pub(crate) mod beginning;
+pub(crate) mod choice;
 pub(crate) mod doubts;
 pub(crate) mod epochs;
+pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod members;
 mod mutation;
 pub(crate) mod takeover;
+pub(crate) mod timing;
 pub(crate) mod witness;

@@ -1,237 +1,397 @@
-//! Decides which node's copy of each database a new primary starts from, without I/O.
+//! The takeover: the steps from a won election to open writes, as a state machine.
 //!
-//! A node has *accepted* an epoch once it has on disk everything that the epoch's primary began
-//! with.
+//! ```text
+//! Idle ─▶ Fencing ─▶ Preparing ─▶ Fetching ─▶ Accepting ─▶ Opening ─▶ Idle
+//!            └───────────┴─── failure ─┴──────────┴───────────┴─▶ (Resigning) ─▶ Resting ─▶ Idle
+//! ```
+//! Events go in and actions come out. `cluster::takeover` performs the actions on a node, and
+//! `cluster::sim::takeover` in the simulation. Both drop the events of an earlier attempt.
 //!
-//! Invariants:
-//! - INV-TAKEOVER-1: a node that accepted the newest epoch wins over one that did not, whatever
-//!   their TXIDs. Only such nodes hold the commits that a quorum acknowledged in that epoch.
-//! - INV-TAKEOVER-2: among those nodes the most advanced copy wins: first by the epoch of its last
-//!   transaction, then by TXID. A snapshot carries the epoch that sent it, which began with at
-//!   least that state. A compacted range that ends the sender's history carries the epoch that the
-//!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
-//!   has it.
-//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
+//! INV-ELECT-1: a primary grants writes only after a quorum of voters refuses all older epochs, and
+//! after it has the most advanced copies among them (`choice`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ltx::Pos;
 
+use super::choice::{Report, Round, Wanted};
+use super::members::is_quorum;
 use super::mutation::mutated;
+use super::timing::{FENCE_PATIENCE, RETRY, RETRY_BEHIND, STRAGGLERS, TAKEOVER_PATIENCE};
+use super::witness::{Floor, TooFarBehind};
 use crate::base::DbName;
+use crate::base::mutants::{self, Mutant};
 
-/// Where a database is on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
-    pub(crate) pos: Pos,
-    /// Tenure of its last transaction, or a later one which had it when it began.
-    pub(crate) epoch: u64,
-}
+/// The positions that the winner fetches from one node.
+pub(crate) type Positions = BTreeMap<DbName, Pos>;
+/// A voter's report, with its note if it is a witness; or the reason why there is none.
+pub(crate) type Answer = Result<(Report, Option<Floor>), String>;
 
-impl Standing {
-    fn rank(&self) -> (u64, u64, u64) {
-        let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
-        // Two branches that are as long: any order does, as long as all nodes have the same.
-        let checksum = self.pos.post_apply_checksum.get();
-        (epoch, self.pos.txid.0, checksum)
-    }
-}
-
-/// What a node said when it was fenced.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Report {
-    pub(crate) node: u64,
-    pub(crate) accepted_epoch: u64,
-    pub(crate) databases: BTreeMap<DbName, Standing>,
-    /// There are others, which it cannot read: what a quorum acknowledged may be on a node that has not answered yet.
-    pub(crate) is_damaged: bool,
-}
-
-/// A database to be fetched before writes are opened.
+/// Work for the driver, to be started in the given order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    pub(crate) db: DbName,
-    pub(crate) from: u64,
-    pub(crate) pos: Pos,
+pub(crate) enum Action {
+    /// End the stream from the former primary.
+    Unfollow,
+    /// Fence another voter, and send [`Event::Answered`] within `patience`.
+    Fence { node: u64, patience: Duration },
+    /// Fence this node (`decide::fence`), and send [`Event::FencedHere`].
+    FenceHere,
+    /// Cancel the open fences, inspect these databases here, and send [`Event::Prepared`].
+    Prepare(Vec<Wanted>),
+    /// Stream from a node until [`fetch_outcome`] has a result, and send [`Event::Fetched`].
+    Fetch { node: u64, wanted: Positions },
+    /// Sync all databases, record the epoch as accepted, and send [`Event::Accepted`].
+    Accept,
+    /// Grant writes if `epochs::may_open` agrees, and send [`Event::Opened`].
+    Open,
+    /// Tell the other nodes that writes are open.
+    Announce,
+    /// Log why the attempt failed.
+    Warn(String),
+    /// Give Raft's lead away, and send [`Event::Resigned`] whatever the result.
+    Resign,
 }
 
-/// One try of a winner to have a quorum take nothing older than its epoch (INV-ELECT-1).
-#[derive(Debug)]
-pub(crate) struct Round {
-    own: Report,
-    granted: BTreeSet<u64>,
-    reports: Vec<Report>,
+/// The result of an action, or the passing of time.
+#[derive(Debug, Clone)]
+pub(crate) enum Event {
+    Answered {
+        node: u64,
+        answer: Answer,
+    },
+    FencedHere(Report),
+    Prepared {
+        /// The databases that need a fetch. A removed one that this node never had needs none.
+        wanted: Vec<Wanted>,
+        /// One of them that a program here can still write.
+        writable: Option<DbName>,
+    },
+    Fetched {
+        node: u64,
+        result: Result<(), String>,
+    },
+    Accepted,
+    Opened {
+        is_open: bool,
+    },
+    Resigned,
+    /// `FenceHere`, `Prepare`, `Accept` or `Open` failed.
+    Failed(String),
+    /// [`Takeover::deadline`] may have passed.
+    Timer,
 }
 
-impl Round {
-    /// Begins with what the winner itself has, which takes nothing older any more.
-    pub(crate) fn new(own: Report) -> Round {
-        Round {
-            granted: BTreeSet::from([own.node]),
-            own,
-            reports: Vec::new(),
-        }
-    }
-
-    /// Takes in what another node said when it was fenced.
-    pub(crate) fn heard(&mut self, report: Report) {
-        if self.granted.insert(report.node) {
-            self.reports.push(report);
-        }
-    }
-
-    /// Returns whether one of those who answered cannot read all that it has.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.reports.iter().chain([&self.own]).any(|r| r.is_damaged)
-    }
-
-    /// Returns all reports, the winner's own too.
-    pub(crate) fn reports(&self) -> Vec<&Report> {
-        self.reports.iter().chain([&self.own]).collect()
-    }
-
-    /// Returns who takes nothing older.
-    pub(crate) fn granted(&self) -> &BTreeSet<u64> {
-        &self.granted
-    }
-
-    /// Returns what the winner has to fetch before it opens writes.
-    pub(crate) fn plan(&self) -> Vec<Wanted> {
-        plan(&self.own, &self.reports)
-    }
+/// An election that this node has won.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Won {
+    pub(crate) node: u64,
+    pub(crate) epoch: u64,
+    /// Two sets while the voters change, otherwise one.
+    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
 }
 
-/// Whether a database that is being fetched is where it should be.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Arrival {
-    NotYet,
-    There,
-    /// The other node does not have it, or has gone on: it was not on disk when it said so, or a program went on writing.
-    Elsewhere,
-}
+impl Won {
+    fn voters(&self) -> BTreeSet<u64> {
+        self.voter_sets.iter().flatten().copied().collect()
+    }
 
-/// Says how far the fetch of a database is that is at `have`; `is_all` if the other node has no more than that.
-pub(crate) fn arrived(have: Pos, wanted: Pos, is_all: bool) -> Arrival {
-    match () {
-        () if have == wanted => Arrival::There,
-        () if is_all && !mutated!(WaitsForever) => Arrival::Elsewhere,
-        () => Arrival::NotYet,
+    fn is_fenced(&self, round: &Round) -> bool {
+        is_quorum(&self.voter_sets, round.granted()) || skips_fence() || mutated!(MinorityFenced)
     }
 }
 
-/// Returns what `own` has to fetch, and from whom.
-fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
-    let all = || others.iter().chain([own]);
-    let newest = all().map(|r| r.accepted_epoch).max().unwrap_or(0);
-    let mut best: BTreeMap<&DbName, (Standing, u64)> = BTreeMap::new();
-    let has_say = |r: &&Report| r.accepted_epoch == newest || mutated!(TxidOnly);
-    for report in all().filter(has_say) {
-        for (db, standing) in &report.databases {
-            let entry = best.entry(db).or_insert((*standing, report.node));
-            // Ours first among equals: nothing to fetch.
-            let is_better = standing.rank() > entry.0.rank()
-                || standing.rank() == entry.0.rank() && report.node == own.node;
-            if is_better && !mutated!(FirstReport) {
-                *entry = (*standing, report.node);
+fn skips_fence() -> bool {
+    mutated!(FenceSkipped) || mutants::is_on(Mutant::FenceSkipped)
+}
+
+/// A node's attempts to take over, one at a time. Times count from any fixed moment.
+#[derive(Debug, Default)]
+pub(crate) struct Takeover {
+    won: Won,
+    began: Duration,
+    state: State,
+    /// An epoch, and the start of its first failed attempt.
+    failing_since: Option<(u64, Duration)>,
+    last_warning: Option<String>,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Idle,
+    Fencing(Fencing),
+    Preparing,
+    Fetching {
+        pending: BTreeSet<u64>,
+        failures: BTreeMap<u64, String>,
+    },
+    Accepting,
+    Opening,
+    Resigning,
+    Resting {
+        until: Duration,
+    },
+}
+
+#[derive(Debug, Default)]
+struct Fencing {
+    /// Voters that have not answered yet.
+    pending: BTreeSet<u64>,
+    /// Answers that came before this node's own report.
+    early: Vec<Answer>,
+    /// Begins with this node's own report.
+    round: Option<Round>,
+    floors: Vec<Floor>,
+    failures: Vec<String>,
+    /// Set once a majority has answered.
+    stragglers_until: Option<Duration>,
+}
+
+impl Fencing {
+    fn add(&mut self, answer: Answer, won: &Won, now: Duration) {
+        match (&mut self.round, answer) {
+            (None, answer) => self.early.push(answer),
+            (Some(_), Err(why)) => self.failures.push(why),
+            (Some(round), Ok((report, floor))) => {
+                round.heard(report);
+                self.floors.extend(floor);
+                self.note_majority(won, now);
             }
         }
     }
-    best.into_iter()
-        .filter(|(db, (standing, from))| {
-            *from != own.node && own.databases.get(*db).map(|s| s.pos) != Some(standing.pos)
-        })
-        .map(|(db, (standing, from))| Wanted {
-            db: db.clone(),
-            from,
-            pos: standing.pos,
-        })
-        .collect()
+
+    fn add_own(&mut self, report: Report, won: &Won, now: Duration) {
+        self.round = Some(Round::new(report));
+        self.note_majority(won, now);
+        for answer in std::mem::take(&mut self.early) {
+            self.add(answer, won, now);
+        }
+    }
+
+    fn note_majority(&mut self, won: &Won, now: Duration) {
+        if let Some(round) = &self.round
+            && self.stragglers_until.is_none()
+            && won.is_fenced(round)
+        {
+            let needs_more = round.is_damaged() || self.check_floors(round).is_err();
+            let patience = if needs_more {
+                FENCE_PATIENCE
+            } else {
+                STRAGGLERS
+            };
+            self.stragglers_until = Some(now + patience);
+        }
+    }
+
+    fn check_floors(&self, round: &Round) -> Result<(), TooFarBehind> {
+        self.floors
+            .iter()
+            .try_for_each(|f| f.check(&round.reports()))
+    }
+}
+
+impl Takeover {
+    /// Returns whether no attempt is under way, so that the next one may begin.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle)
+    }
+
+    /// Returns the epoch of the latest attempt.
+    #[cfg(test)]
+    pub(crate) fn epoch(&self) -> u64 {
+        self.won.epoch
+    }
+
+    /// Returns when the driver must send [`Event::Timer`].
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        match &self.state {
+            State::Fencing(fencing) => fencing.stragglers_until,
+            State::Resting { until } => Some(*until),
+            _ => None,
+        }
+    }
+
+    /// Begins an attempt. All voters write the epoch to disk at the same time.
+    pub(crate) fn begin(&mut self, won: Won, now: Duration) -> Vec<Action> {
+        debug_assert!(self.is_idle(), "{:?}", self.state);
+        let mut pending = won.voters();
+        pending.retain(|node| *node != won.node && !skips_fence());
+        let patience = FENCE_PATIENCE;
+        let mut actions = vec![Action::Unfollow];
+        actions.extend(pending.iter().map(|&node| Action::Fence { node, patience }));
+        actions.push(Action::FenceHere);
+        (self.won, self.began) = (won, now);
+        self.state = State::Fencing(Fencing {
+            pending,
+            ..Fencing::default()
+        });
+        actions
+    }
+
+    /// Takes an event. `leased` is the epoch in which the node may act as the primary now.
+    pub(crate) fn handle(
+        &mut self,
+        event: Event,
+        now: Duration,
+        leased: Option<u64>,
+    ) -> Vec<Action> {
+        let is_due = self.deadline().is_some_and(|at| at <= now);
+        match (&mut self.state, event) {
+            (State::Fencing(fencing), Event::Answered { node, answer }) => {
+                if fencing.pending.remove(&node) {
+                    fencing.add(answer, &self.won, now);
+                }
+                self.choose(now)
+            }
+            (State::Fencing(fencing), Event::FencedHere(report)) => {
+                fencing.add_own(report, &self.won, now);
+                self.choose(now)
+            }
+            (State::Fencing(fencing), Event::Timer) if is_due => {
+                fencing.pending.clear();
+                self.choose(now)
+            }
+            (State::Preparing, Event::Prepared { wanted, writable }) => match writable {
+                None => self.fetch(wanted, leased),
+                Some(db) => {
+                    let why = format!(
+                        "{db}: another node is ahead, and a program here is still in a write \
+                         transaction of an earlier epoch"
+                    );
+                    self.fail(why, now)
+                }
+            },
+            (State::Fetching { pending, failures }, Event::Fetched { node, result }) => {
+                pending.remove(&node);
+                failures.extend(result.err().map(|why| (node, why)));
+                if !pending.is_empty() {
+                    return Vec::new();
+                }
+                match failures.pop_first() {
+                    Some((_, why)) => self.fail(why, now),
+                    None => self.accept(leased),
+                }
+            }
+            (State::Accepting, Event::Accepted) => self.enter(State::Opening, [Action::Open]),
+            (State::Opening, Event::Opened { is_open: true }) => {
+                self.last_warning = None;
+                self.enter(State::Idle, [Action::Announce])
+            }
+            (State::Opening, Event::Opened { is_open: false }) => self.enter(State::Idle, []),
+            (State::Resigning, Event::Resigned) => {
+                self.enter(State::Resting { until: now + RETRY }, [])
+            }
+            (State::Resting { .. }, Event::Timer) if is_due => self.enter(State::Idle, []),
+            (_, Event::Failed(why)) => self.fail(why, now),
+            // A late answer, or an early timer.
+            _ => Vec::new(),
+        }
+    }
+
+    fn enter(&mut self, state: State, actions: impl IntoIterator<Item = Action>) -> Vec<Action> {
+        self.state = state;
+        actions.into_iter().collect()
+    }
+
+    /// Chooses the copies to start from, once no more reports are awaited.
+    fn choose(&mut self, now: Duration) -> Vec<Action> {
+        let State::Fencing(fencing) = &self.state else {
+            return Vec::new();
+        };
+        let (Some(round), true) = (&fencing.round, fencing.pending.is_empty()) else {
+            return Vec::new();
+        };
+        let (answered, all) = (round.granted().len(), self.won.voters().len());
+        if !self.won.is_fenced(round) {
+            let why = fencing.failures.join("; ");
+            return self.fail(format!("{answered} of {all} voters answered; {why}"), now);
+        }
+        // INV-WITNESS-1. No other node that answers could do better, so this one keeps the lead.
+        if answered < all
+            && let Err(behind) = fencing.check_floors(round)
+        {
+            let (until, warning) = (now + RETRY_BEHIND, self.warn_once(behind.to_string()));
+            return self.enter(State::Resting { until }, warning);
+        }
+        self.enter(State::Preparing, [Action::Prepare(round.plan())])
+    }
+
+    fn fetch(&mut self, wanted: Vec<Wanted>, leased: Option<u64>) -> Vec<Action> {
+        if wanted.is_empty() || mutated!(OpensBeforeFetch) {
+            return self.accept(leased);
+        }
+        let mut by_node: BTreeMap<u64, Positions> = BTreeMap::new();
+        for Wanted { db, from, pos } in wanted {
+            by_node.entry(from).or_default().insert(db, pos);
+        }
+        let state = State::Fetching {
+            pending: by_node.keys().copied().collect(),
+            failures: BTreeMap::new(),
+        };
+        let fetch = |(node, wanted)| Action::Fetch { node, wanted };
+        self.enter(state, by_node.into_iter().map(fetch))
+    }
+
+    fn accept(&mut self, leased: Option<u64>) -> Vec<Action> {
+        match leased == Some(self.won.epoch) {
+            true => self.enter(State::Accepting, [Action::Accept]),
+            false => self.enter(State::Idle, []),
+        }
+    }
+
+    fn fail(&mut self, why: String, now: Duration) -> Vec<Action> {
+        let warning = self.warn_once(why);
+        let since = match self.failing_since {
+            Some((epoch, since)) if epoch == self.won.epoch => since,
+            _ => self.failing_since.insert((self.won.epoch, self.began)).1,
+        };
+        if now > since + TAKEOVER_PATIENCE && self.won.voters().len() > 1 {
+            return self.enter(
+                State::Resigning,
+                warning.into_iter().chain([Action::Resign]),
+            );
+        }
+        self.enter(State::Resting { until: now + RETRY }, warning)
+    }
+
+    fn warn_once(&mut self, why: String) -> Option<Action> {
+        let last = self.last_warning.replace(why.clone());
+        (last.as_ref() != Some(&why)).then_some(Action::Warn(why))
+    }
+}
+
+/// The state of the stream that a fetch reads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Stream {
+    Sending,
+    /// The winner has received everything that the other node has.
+    CaughtUp,
+    /// It has ended, for this reason.
+    Ended(String),
+}
+
+/// Returns the result of a fetch from the node called `source`, or `None` while it goes on.
+pub(crate) fn fetch_outcome(
+    source: &str,
+    stream: Stream,
+    has_lease: bool,
+    wanted: &Positions,
+    pos_of: impl Fn(&DbName) -> Pos,
+) -> Option<Result<(), String>> {
+    if wanted.iter().all(|(db, pos)| pos_of(db) == *pos) {
+        return Some(Ok(()));
+    }
+    Some(Err(match stream {
+        Stream::Ended(why) => format!("fetch from {source}: {why}"),
+        _ if !has_lease => "the lease ended while databases were fetched".to_owned(),
+        // A power cut took the position from that node, or a program there went on writing.
+        Stream::CaughtUp if !mutated!(WaitsForever) => {
+            format!("{source} no longer has the position that it reported")
+        }
+        Stream::CaughtUp | Stream::Sending => return None,
+    }))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use ltx::{Checksum, Txid};
-
-    fn standing(epoch: u64, txid: u64) -> Standing {
-        Standing {
-            pos: Pos {
-                txid: Txid(txid),
-                post_apply_checksum: Checksum::new(epoch << 32 | txid),
-            },
-            epoch,
-        }
-    }
-
-    fn report(node: u64, accepted_epoch: u64, databases: &[(&str, u64, u64)]) -> Report {
-        let of = |(name, epoch, txid): &(&str, u64, u64)| {
-            (name.parse().unwrap(), standing(*epoch, *txid))
-        };
-        Report {
-            node,
-            accepted_epoch,
-            databases: databases.iter().map(of).collect(),
-            is_damaged: false,
-        }
-    }
-
-    #[test]
-    fn one_damaged_report_marks_the_round_as_damaged() {
-        let mut round = Round::new(report(1, 3, &[]));
-        assert!(!round.is_damaged());
-        round.heard(Report {
-            is_damaged: true,
-            ..report(2, 3, &[])
-        });
-        assert!(round.is_damaged());
-    }
-
-    fn fetched(own: &Report, others: &[Report]) -> Vec<(String, u64, u64)> {
-        plan(own, others)
-            .iter()
-            .map(|w| (w.db.to_string(), w.from, w.pos.txid.0))
-            .collect()
-    }
-
-    #[test]
-    fn the_most_advanced_copy_wins_for_each_database() {
-        let own = report(1, 3, &[("a", 3, 10), ("b", 3, 7)]);
-        let other = report(2, 3, &[("a", 3, 9), ("b", 3, 8), ("c", 3, 1)]);
-        assert_eq!(
-            fetched(&own, &[other]),
-            [("b".into(), 2, 8), ("c".into(), 2, 1)]
-        );
-    }
-
-    #[test]
-    fn a_later_tenure_is_right_over_a_longer_history() {
-        let own = report(1, 3, &[("a", 3, 100)]);
-        assert_eq!(
-            fetched(&own, &[report(2, 3, &[("a", 4, 95)])]),
-            [("a".into(), 2, 95)],
-            "followed a later tenure"
-        );
-        assert_eq!(
-            fetched(&own, &[report(2, 5, &[("a", 3, 90)])]),
-            [("a".into(), 2, 90)],
-            "accepted one in which nothing was written yet"
-        );
-    }
-
-    #[test]
-    fn a_node_that_did_not_accept_the_newest_epoch_is_ignored() {
-        let own = report(1, 5, &[("a", 5, 10)]);
-        let stale = report(2, 4, &[("a", 4, 900), ("own", 4, 3)]);
-        assert_eq!(fetched(&own, &[stale]), []);
-    }
-
-    #[test]
-    fn nothing_is_fetched_that_is_here() {
-        let own = report(2, 5, &[("a", 5, 10)]);
-        let same = report(1, 5, &[("a", 5, 10)]);
-        assert_eq!(fetched(&own, std::slice::from_ref(&same)), []);
-        // Behind in what it accepted, but with the same copy.
-        let own = report(2, 4, &[("a", 5, 10), ("mine", 4, 1)]);
-        assert_eq!(fetched(&own, &[same]), []);
-    }
-}
+mod tests;

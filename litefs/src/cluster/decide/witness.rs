@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use ltx::{Checksum, Pos};
 
-use super::takeover::Report;
+use super::choice::Report;
 use crate::base::DbName;
 
 /// Positions that the primary of an epoch had some seconds before a witness last saw it.
@@ -79,7 +79,7 @@ pub(crate) fn is_useful_beside(voter_count: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::decide::takeover::Standing;
+    use crate::cluster::decide::choice::Standing;
     use ltx::Txid;
 
     #[test]

@@ -8,16 +8,13 @@ use ltx::{Pos, Txid};
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
-use super::raft::{Durability, is_quorum};
+use super::raft::Durability;
 use super::store::{Disk, Tx};
-use super::world::{Id, MS, Us, What, World};
+use super::world::{Id, MS, Us, What, World, us};
 use crate::base::DbName;
 use crate::cluster::decide::epochs;
-
-/// How long a program waits for a quorum.
-const PATIENCE: Us = 5_000 * MS;
-/// How often it looks whether its node is still the primary.
-const LOOK: Us = 20 * MS;
+use crate::cluster::decide::members::is_commit_quorum;
+use crate::cluster::decide::timing::{COMMIT_PATIENCE, COMMIT_POLL};
 
 /// A commit of which a program was told that it took place.
 #[derive(Debug, Clone)]
@@ -224,7 +221,7 @@ impl World {
             epoch,
             is_here: is_on(Mutant::OwnLogNotSynced) || bound.is_some(),
             bound,
-            until: self.now + PATIENCE,
+            until: self.now + us(COMMIT_PATIENCE),
         };
         let no = self.no();
         self.client.waiting.insert(no, waiting);
@@ -291,7 +288,7 @@ impl World {
             return;
         }
         // Acknowledgements wake it too.
-        self.after(id, 500..LOOK / 4, What::Waits { no });
+        self.after(id, 500..us(COMMIT_POLL) / 4, What::Waits { no });
     }
 
     /// Whether what a majority lacks is within a bound.
@@ -370,12 +367,8 @@ impl World {
             .process(id)
             .acks
             .holders(epoch, db, txid, is_ours, here);
-        let mut sets = self.nodes[&id].raft.sets();
-        if let Some(change) = &self.nodes[&id].process.change
-            && !is_on(Mutant::NoBarrier)
-        {
-            sets.push(change.goal.clone());
-        }
-        is_quorum(&sets, &holders)
+        let node = &self.nodes[&id];
+        let coming = node.process.change.as_ref().map(|change| &change.goal);
+        is_commit_quorum(&node.raft.sets(), coming, &holders)
     }
 }

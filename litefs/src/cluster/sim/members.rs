@@ -9,10 +9,10 @@ use ltx::Pos;
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
-use super::raft::is_quorum;
 use super::world::{Id, MACHINE, World};
 use crate::base::DbName;
 use crate::cluster::decide::members;
+use crate::cluster::decide::witness::may_change_voters;
 
 /// A change of the voters on its way.
 #[derive(Debug, Clone)]
@@ -103,7 +103,7 @@ impl World {
             }
         }
         let goal = change.goal.clone();
-        if is_quorum(&vec![goal.clone()], &level) || is_on(Mutant::NoBarrier) {
+        if may_change_voters(level.len(), 0, goal.len()) || is_on(Mutant::NoBarrier) {
             let is_begun = self.raft_change(id, goal);
             self.moment(id, Moment::ChangesVoters);
             self.process(id).change = is_begun.then_some(Change { is_begun, ..change });

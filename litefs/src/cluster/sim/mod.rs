@@ -6,8 +6,8 @@
 //!                   │         └─▶ store, syncs: logs with a synced part
 //!                   └─▶ invariants, after each step
 //! ```
-//! The shipped code in [`decide`](super::decide) makes the decisions. The tasks, threads, files and
-//! HTTP around it are modelled as steps, in the order of `election`, `roles`, `ports` and `quorum`.
+//! The shipped code in [`decide`](super::decide) makes the decisions, and orders the steps of a
+//! takeover and of a fence. Streams, commits, handoffs, files and HTTP are modelled as steps.
 //! Between any two steps a node can stop, lose its network, or die.
 //!
 //! [`raft`] models what `consensus` promises. The simulation of that crate runs openraft itself,
@@ -18,6 +18,7 @@
 
 pub(crate) mod chaos;
 pub(crate) mod client;
+mod fence;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod mutants;

@@ -5,11 +5,9 @@
 use super::client::Promise;
 use super::mutants::{Mutant, is_on};
 use super::store::{Copy, Lock};
-use super::world::{Id, MS, Us, World};
+use super::world::{Id, World, us};
 use crate::base::DbName;
-
-/// How long a program may keep a lock that the daemon wants.
-const PATIENCE: Us = 1_000 * MS;
+use crate::cluster::decide::timing::HOLDER_PATIENCE;
 
 impl World {
     /// Returns a database that a program can begin to write now.
@@ -40,7 +38,7 @@ impl World {
                 _ if node.process.is_primary && !copy.is_in_doubt => Lock::Kept,
                 Lock::Kept => Lock::Wanted { since: now },
                 Lock::Wanted { since }
-                    if now - since >= PATIENCE && !is_on(Mutant::HolderStays) =>
+                    if now - since >= us(HOLDER_PATIENCE) && !is_on(Mutant::HolderStays) =>
                 {
                     cut_count += 1;
                     Lock::Released

@@ -5,16 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::plots::Moment;
-use super::world::{Id, Us, World};
-use crate::base::DbName;
+use consensus::Timing;
 
-const HEARTBEAT: Us = 100_000;
-const LEASE: Us = 540_000;
-/// How long a voter keeps to a leader it heard.
-const PROMISE: Us = 570_000;
-/// What the fastest and the slowest campaign after a promise.
-const PATIENCE: std::ops::Range<Us> = 110_000..570_000;
+use super::plots::Moment;
+use super::world::{Id, Us, World, us};
+use crate::base::DbName;
+use crate::cluster::decide::members::is_quorum;
 
 /// Voters: two sets while they change.
 pub(crate) type Sets = Vec<BTreeSet<Id>>;
@@ -75,14 +71,6 @@ pub(crate) struct Raft {
     bound_until: Us,
 }
 
-/// Says whether these nodes are a majority of each set.
-pub(crate) fn is_quorum(sets: &Sets, nodes: &BTreeSet<Id>) -> bool {
-    !sets.is_empty()
-        && sets
-            .iter()
-            .all(|set| set.intersection(nodes).count() > set.len() / 2)
-}
-
 impl Raft {
     pub(crate) fn sets(&self) -> Sets {
         self.log
@@ -103,7 +91,7 @@ impl Raft {
             committed: self.applied,
             applied: self.applied,
             settings: std::mem::take(&mut self.settings),
-            bound_until: clock + PROMISE,
+            bound_until: clock + us(Timing::default().election_max),
             ..Raft::default()
         };
     }
@@ -151,13 +139,20 @@ impl Raft {
 }
 
 impl World {
+    /// Draws how long a node waits to campaign after its promise to a leader has ended.
+    pub(crate) fn election_timeout(&mut self) -> Us {
+        let timing = Timing::default();
+        self.random(us(timing.election_min)..us(timing.election_max))
+    }
+
     /// Returns the epoch in which a node holds a lease, by its own clock.
     pub(crate) fn raft_lease(&self, id: Id) -> Option<u64> {
         let node = &self.nodes[&id];
         let raft = &node.raft;
         let leads = node.is_up && raft.leader == Some(id) && raft.is_ready;
         let from = raft.lease_from?;
-        let is_current = self.clock(id) < from + LEASE && raft.surrendered < raft.term;
+        let is_current =
+            self.clock(id) < from + us(Timing::default().lease) && raft.surrendered < raft.term;
         (leads && is_current).then_some(raft.term)
     }
 
@@ -183,13 +178,13 @@ impl World {
         if self.nodes[&id].raft.leader == Some(id) {
             if clock >= self.nodes[&id].raft_due {
                 self.heartbeat(id);
-                self.node(id).raft_due = clock + HEARTBEAT;
+                self.node(id).raft_due = clock + us(Timing::default().heartbeat);
             }
             return;
         }
         let due = self.nodes[&id].raft.bound_until + self.nodes[&id].raft_patience;
         if clock >= due {
-            self.node(id).raft_patience = self.random(PATIENCE);
+            self.node(id).raft_patience = self.election_timeout();
             self.node(id).raft.bound_until = clock.max(self.nodes[&id].raft.bound_until);
             self.campaign(id, false);
         }
@@ -220,7 +215,9 @@ impl World {
                 raft.term = term;
                 raft.leader = Some(id);
                 if !is_silent {
-                    raft.bound_until = raft.bound_until.max(clock + PROMISE);
+                    raft.bound_until = raft
+                        .bound_until
+                        .max(clock + us(Timing::default().election_max));
                 }
                 raft.log.clone_from(&log);
                 raft.apply(committed);

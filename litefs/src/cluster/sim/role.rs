@@ -3,18 +3,14 @@
 
 use ltx::Pos;
 
+use super::fence::Answering;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::Transfer;
-use super::takeover::Answer;
-use super::world::{Id, MS, Us, What, World};
+use super::world::{Id, MS, Us, What, World, us};
 use crate::base::DbName;
+use crate::cluster::decide::timing::{DRAIN, GUARD_GRACE, HANDOFF_PATIENCE, RETRY, REVOKE_ALL};
 use crate::cluster::decide::{doubts, epochs};
-
-/// How long programs have to end their transactions for a handoff.
-const HANDOFF_PATIENCE: Us = 1_000 * MS;
-/// How long a handoff may take to bring the other node level.
-const DRAIN: Us = 5_000 * MS;
 
 /// Programs are losing the right to write.
 #[derive(Debug)]
@@ -28,7 +24,7 @@ pub(crate) struct Demotion {
 pub(crate) enum Then {
     Nothing,
     /// A node was fenced, and says what it has.
-    Answer(Answer),
+    Answer(Answering),
 }
 
 /// The role is being given to another node.
@@ -36,8 +32,9 @@ pub(crate) enum Then {
 pub(crate) struct Handoff {
     to: Id,
     epoch: u64,
-    fence_until: Us,
-    drain_until: Us,
+    revoke_until: Us,
+    /// Set once all writes are revoked.
+    drain_until: Option<Us>,
 }
 
 impl World {
@@ -79,15 +76,14 @@ impl World {
         let process = self.process(id);
         let then = process.demotions.remove(&no).map(|d| d.then);
         let had_left = std::mem::replace(&mut process.unfenced, is_left);
-        if had_left && !is_left && !is_on(Mutant::LateCommitsUntold) {
-            // Programs may have committed since the stream began. A new one says where the node is.
+        if epochs::must_reconnect(had_left, is_left) {
             self.unfollow(id);
         }
         if is_left {
             self.count("a program writes on after a tenure");
         }
         if let Some(Then::Answer(answer)) = then {
-            self.answer_fence(id, answer);
+            self.fence_step_done(id, answer);
         }
     }
 
@@ -131,11 +127,11 @@ impl World {
         if !process.demotions.is_empty() {
             return;
         }
-        let (is_primary, epoch) = (process.is_primary, process.epoch);
-        let is_over = epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
-        if is_primary && is_over || process.unfenced && !is_primary {
-            self.demote(id, 100 * MS, Then::Nothing);
-        } else if is_primary && process.has_doubts {
+        let is_over =
+            |epoch| epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
+        if epochs::must_step_down(self.primary_epoch(id), is_over, process.unfenced) {
+            self.demote(id, us(GUARD_GRACE), Then::Nothing);
+        } else if process.is_primary && process.has_doubts {
             self.settle_doubts(id);
         }
     }
@@ -182,7 +178,7 @@ impl World {
 
     /// Gives a database back to its writers in a tenure that goes on.
     pub(crate) fn reopen(&mut self, id: Id, db: &DbName, epoch: u64, doubt: Option<Pos>) {
-        let primary = self.reopens_in(id);
+        let primary = self.primary_epoch(id);
         if epochs::may_reopen(epoch, primary, self.tenure(id)) {
             if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
                 copy.is_primary = true;
@@ -200,12 +196,12 @@ impl World {
                 process.has_doubts = true;
             }
             // It begins anew if it does.
-            None => self.demote(id, 100 * MS, Then::Nothing),
+            None => self.demote(id, 0, Then::Nothing),
         }
     }
 
-    /// Returns the tenure that goes on, with the lock of a change of the role held.
-    fn reopens_in(&self, id: Id) -> Option<u64> {
+    /// Returns the epoch in which a node is the primary, if it is.
+    pub(crate) fn primary_epoch(&self, id: Id) -> Option<u64> {
         let process = &self.nodes[&id].process;
         process.is_primary.then_some(process.epoch)
     }
@@ -224,8 +220,8 @@ impl World {
         let handoff = Handoff {
             to,
             epoch: process.epoch,
-            fence_until: self.now + HANDOFF_PATIENCE,
-            drain_until: self.now + DRAIN,
+            revoke_until: self.now + us(REVOKE_ALL),
+            drain_until: None,
         };
         self.note(|| format!("{id} hands over to {to}"));
         self.process(id).handoff = Some(handoff);
@@ -242,7 +238,7 @@ impl World {
             return;
         }
         if self.fence_all(id) {
-            if self.now > handoff.fence_until {
+            if self.now > handoff.revoke_until {
                 self.take_back(id, epoch);
             }
             return;
@@ -252,7 +248,12 @@ impl World {
             copy.log.is_empty() || node.process.replicas.get(&(to, db.clone())) == Some(&copy.pos())
         });
         if !is_level {
-            if self.now > handoff.drain_until {
+            let drain_until = handoff.drain_until.unwrap_or(self.now + us(DRAIN));
+            self.process(id).handoff = Some(Handoff {
+                drain_until: Some(drain_until),
+                ..handoff
+            });
+            if self.now > drain_until {
                 self.take_back(id, epoch);
             }
             return;
@@ -262,7 +263,7 @@ impl World {
                 self.count("handoffs");
                 self.moment(id, Moment::HandedOver);
                 self.process(id).handoff = None;
-                self.demote(id, HANDOFF_PATIENCE, Then::Nothing);
+                self.demote(id, us(HANDOFF_PATIENCE), Then::Nothing);
             }
             Transfer::NotBegun | Transfer::Failed => self.take_back(id, epoch),
         }
@@ -359,7 +360,7 @@ impl World {
             return;
         }
         let run = self.nodes[&id].run;
-        self.process(id).tell_at = self.now + 50 * MS;
+        self.process(id).tell_at = self.now + us(RETRY);
         let node = id;
         let message = super::world::Message::Accepted { epoch, node, run };
         self.send(id, leader, message);

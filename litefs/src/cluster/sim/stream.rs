@@ -240,7 +240,7 @@ impl World {
     pub(crate) fn follow(&mut self, id: Id) {
         let node = &self.nodes[&id];
         let process = &node.process;
-        if process.is_primary || process.taking_over.is_some() || !process.demotions.is_empty() {
+        if process.is_primary || !process.takeover.is_idle() || !process.demotions.is_empty() {
             return;
         }
         if self.tenure(id).is_some() {

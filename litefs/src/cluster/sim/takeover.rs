@@ -1,415 +1,181 @@
-//! The winner of an election fences a majority, fetches newer transactions, and opens writes. The
-//! steps follow `election`.
+//! Performs the actions of `decide::takeover` on a simulated node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ltx::Pos;
 
-use super::mutants::{Mutant, is_on};
+use super::fence::Fence;
 use super::plots::Moment;
-use super::raft::is_quorum;
-use super::role::Then;
-use super::world::{Id, MS, Message, Us, What, World};
+use super::world::{Id, MS, Message, Us, What, World, us};
 use crate::base::DbName;
 use crate::cluster::decide::epochs;
-use crate::cluster::decide::takeover::{Arrival, Report, Round, Standing, arrived};
+use crate::cluster::decide::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome};
 
-/// How long a node may take to answer the winner.
-const FENCE_PATIENCE: Us = 2_000 * MS;
-/// How long, after a quorum, the winner waits for the other voters.
-const STRAGGLERS: Us = 150 * MS;
-/// How long a winner tries to open writes before it lets another try.
-const TAKEOVER_PATIENCE: Us = 5_000 * MS;
-/// How long until what failed is tried again.
-const RETRY: Us = 50 * MS;
-/// How long a fence waits to hear of the election.
-const ELECTED: Us = 500 * MS;
+/// The syncs of `Roles::begin_promotion`: the logs, the accepted epoch, and the session. The model
+/// has no database files and no unconfirmed commits, which need more.
+const ACCEPT_SYNCS: u64 = 3;
 
-/// How many syncs `Roles::promote` waits for: the logs, the accepted epoch, and the session.
-/// The model has no database files, and no unconfirmed commits, which need more.
-const OPENING_SYNCS: u64 = 3;
-
-/// Whom a fenced node tells what it has.
+/// An action that takes time. The attempt cannot end before it does.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
-    winner: Id,
-    round: u64,
-    epoch: u64,
-}
-
-/// One try to take over.
-#[derive(Debug)]
-pub(crate) struct TakeOver {
-    no: u64,
-    epoch: u64,
-    began: Us,
-    voters: BTreeSet<Id>,
-    sets: Vec<BTreeSet<Id>>,
-    stage: Stage,
-}
-
-#[derive(Debug)]
-enum Stage {
-    /// Ends its own older tenure.
-    Own,
-    Fencing {
-        round: Round,
-        until: Us,
-        stragglers_until: Option<Us>,
+pub(crate) enum Work {
+    Fetch {
+        node: Id,
+        conn: u64,
+        wanted: Positions,
     },
-    Fetching(BTreeMap<DbName, Fetching>),
-    /// Writes down that the epoch begins here.
-    Noted {
-        written_at: Us,
-    },
-}
-
-#[derive(Debug)]
-struct Fetching {
-    conn: u64,
-    wanted: Pos,
+    Accept,
+    Open,
 }
 
 impl World {
-    /// Begins to take over if this node was elected, or goes on with it.
-    pub(crate) fn drive(&mut self, id: Id) {
-        let Some(epoch) = self.tenure(id) else {
-            return;
-        };
-        let process = &self.nodes[&id].process;
-        if self.is_primary_in(id, epoch)
-            || process.taking_over.is_some()
-            || self.now < process.retry_at
-        {
+    /// Begins an attempt if this node has the lease and is not the primary yet.
+    pub(crate) fn take_over(&mut self, id: Id) {
+        let Some(epoch) = self.tenure(id) else { return };
+        if self.is_primary_in(id, epoch) || !self.nodes[&id].process.takeover.is_idle() {
             return;
         }
-        self.unfollow(id);
-        let no = self.no();
-        let (sets, voters) = (self.nodes[&id].raft.sets(), self.nodes[&id].raft.voters());
-        let began = self.now;
-        self.process(id).taking_over = Some(TakeOver {
-            no,
+        let won = Won {
+            node: id,
             epoch,
-            began,
-            voters,
-            sets,
-            stage: Stage::Own,
-        });
-        let answer = Answer {
-            winner: id,
-            round: no,
-            epoch,
+            voter_sets: self.nodes[&id].raft.sets(),
         };
-        self.fence_here(id, answer);
+        let now = Duration::from_micros(self.clock(id));
+        self.process(id).attempt = self.no();
+        for action in self.process(id).takeover.begin(won, now) {
+            self.perform(id, action);
+        }
     }
 
-    /// Ends older tenures here, and says what this node has.
-    fn fence_here(&mut self, id: Id, answer: Answer) {
-        if !self.observe_epoch(id, answer.epoch) {
+    pub(crate) fn takeover_event(&mut self, id: Id, attempt: u64, event: Event) {
+        let (now, leased) = (Duration::from_micros(self.clock(id)), self.tenure(id));
+        let process = self.process(id);
+        if process.attempt != attempt {
             return;
         }
-        // The winner writes the epoch down while the others do.
-        match self.syncs_take(id, u64::from(answer.winner != id)) {
-            0 => self.end_older_role(id, answer),
-            time => self.at(self.now + time, id, What::FenceWritten(answer)),
+        let actions = process.takeover.handle(event, now, leased);
+        if let Some(deadline) = process.takeover.deadline() {
+            self.event_after(id, us(deadline.saturating_sub(now)), Event::Timer);
+        }
+        for action in actions {
+            self.perform(id, action);
         }
     }
 
-    /// Goes on with a fence once its epoch is on disk.
-    pub(crate) fn end_older_role(&mut self, id: Id, answer: Answer) {
-        let process = &self.nodes[&id].process;
-        if process.is_primary && process.epoch < answer.epoch {
-            self.demote(id, FENCE_PATIENCE / 2, Then::Answer(answer));
-        } else {
-            self.answer_fence(id, answer);
-        }
-    }
-
-    /// Takes in that there is an epoch; says whether there is none newer.
-    pub(crate) fn observe_epoch(&mut self, id: Id, epoch: u64) -> bool {
-        let disk = &mut self.node(id).disk;
-        if !epochs::may_take(epoch, disk.seen) {
-            return false;
-        }
-        disk.seen = epoch.max(disk.seen);
-        true
-    }
-
-    pub(crate) fn asked_to_fence(&mut self, id: Id, round: u64, epoch: u64, winner: Id) {
-        if self.nodes[&id].raft.term < epoch && self.nodes[&id].disk.seen < epoch {
-            // It may hear of the election in a moment.
-            if self.random(0..ELECTED / (20 * MS)) > 0 {
-                let message = Message::Fence {
-                    round,
-                    epoch,
-                    winner,
-                };
-                self.after(id, 19 * MS..20 * MS, What::Message(message));
-            }
-            return;
-        }
-        self.fence_here(
+    /// Delivers an event as a step of its own, so that any fault can come before it.
+    fn event_after(&mut self, id: Id, wait: Us, event: Event) {
+        let (attempt, event) = (self.nodes[&id].process.attempt, Box::new(event));
+        self.after(
             id,
-            Answer {
-                winner,
-                round,
-                epoch,
-            },
+            wait + 10..wait + 200,
+            What::Message(Message::Takeover { attempt, event }),
         );
     }
 
-    pub(crate) fn report(&self, id: Id) -> Report {
-        let disk = &self.nodes[&id].disk;
-        let of = |(db, copy): (&DbName, &super::store::Copy)| {
-            let standing = Standing {
-                pos: copy.pos(),
-                epoch: copy.label,
-            };
-            (!copy.log.is_empty()).then(|| (db.clone(), standing))
+    fn perform(&mut self, id: Id, action: Action) {
+        let process = &self.nodes[&id].process;
+        let epoch = process.takeover.epoch();
+        let fence = Fence {
+            winner: id,
+            attempt: process.attempt,
+            epoch,
         };
-        Report {
-            node: id,
-            accepted_epoch: disk.accepted,
-            databases: disk.dbs.iter().filter_map(of).collect(),
-            is_damaged: false,
-        }
-    }
-
-    pub(crate) fn answer_fence(&mut self, id: Id, answer: Answer) {
-        let report = self.report(id);
-        if answer.winner == id {
-            self.begin_fencing(id, answer.round, report);
-        } else {
-            let round = answer.round;
-            self.send(id, answer.winner, Message::Fenced { round, report });
-            self.moment(id, Moment::Fenced);
-        }
-    }
-
-    fn begin_fencing(&mut self, id: Id, no: u64, own: Report) {
-        let now = self.now;
-        let Some(task) = self.process(id).taking_over.as_mut().filter(|t| t.no == no) else {
-            return;
-        };
-        task.stage = Stage::Fencing {
-            round: Round::new(own),
-            until: now + FENCE_PATIENCE,
-            stragglers_until: None,
-        };
-        let (epoch, voters) = (task.epoch, task.voters.clone());
-        for voter in voters {
-            if voter != id && !is_on(Mutant::FenceSkipped) {
-                let (round, winner) = (no, id);
-                let message = Message::Fence {
-                    round,
-                    epoch,
-                    winner,
-                };
-                self.send(id, voter, message);
+        match action {
+            Action::Unfollow => self.unfollow(id),
+            Action::Fence { node, patience } => {
+                self.send(id, node, Message::Fence(fence));
+                let answer = Err(format!("{node} is silent"));
+                self.event_after(id, us(patience), Event::Answered { node, answer });
             }
-        }
-        self.take_over_step(id, no);
-    }
-
-    pub(crate) fn heard_fenced(&mut self, id: Id, no: u64, report: Report) {
-        if let Some(task) = self.process(id).taking_over.as_mut()
-            && task.no == no
-            && let Stage::Fencing { round, .. } = &mut task.stage
-        {
-            round.heard(report);
-            self.take_over_step(id, no);
-        }
-    }
-
-    fn failed(&mut self, id: Id, why: &str) {
-        let now = self.now;
-        let process = self.process(id);
-        let Some(task) = process.taking_over.take() else {
-            return;
-        };
-        process.retry_at = now + RETRY;
-        let since = match process.trying {
-            Some((of, since)) if of == task.epoch => since,
-            _ => process.trying.insert((task.epoch, task.began)).1,
-        };
-        if now - since > TAKEOVER_PATIENCE && task.voters.len() > 1 {
-            let to = task.voters.iter().copied().find(|v| *v != id);
-            self.count("a winner gives up");
-            if let Some(to) = to {
-                self.give_up(id, task.epoch, to);
+            Action::FenceHere => self.fence_here(id, fence),
+            Action::Prepare(wanted) => {
+                let dbs = &self.nodes[&id].disk.dbs;
+                let mut names = wanted.iter().map(|w| w.db.clone());
+                let writable = names.find(|db| dbs.get(db).is_some_and(|copy| copy.is_primary));
+                self.event_after(id, 0, Event::Prepared { wanted, writable });
             }
-        }
-        if let Stage::Fetching(fetches) = task.stage {
-            for fetch in fetches.into_values() {
-                self.break_conn(fetch.conn);
-            }
-        }
-        self.note(|| format!("{id} cannot open {}: {why}", task.epoch));
-    }
-
-    pub(crate) fn take_over_step(&mut self, id: Id, no: u64) {
-        let now = self.now;
-        let Some(task) = self.process(id).taking_over.as_mut().filter(|t| t.no == no) else {
-            return;
-        };
-        match &mut task.stage {
-            Stage::Own => {}
-            Stage::Fencing {
-                round,
-                until,
-                stragglers_until,
-            } => {
-                let has_all = round.granted().len() == task.voters.len();
-                let is_enough = is_quorum(&task.sets, round.granted())
-                    || is_on(Mutant::FenceSkipped)
-                    || is_on(Mutant::MinorityFenced);
-                if is_enough && stragglers_until.is_none() {
-                    *stragglers_until = Some(now + STRAGGLERS);
+            Action::Fetch { node, wanted } => {
+                self.count("fetched from another node");
+                self.moment(id, Moment::Fetching);
+                for (db, pos) in &wanted {
+                    self.note(|| format!("{id} fetches {db} at {} from {node}", pos.txid.0));
                 }
-                let is_patient = stragglers_until.unwrap_or(*until) > now;
-                if has_all || !is_patient {
-                    match is_enough {
-                        true => self.begin_fetch(id, no),
-                        false => self.failed(id, "no quorum answers"),
-                    }
-                    return;
+                let conn = self.connect(id, node, Some(wanted.keys().cloned().collect()));
+                self.work(id, Work::Fetch { node, conn, wanted });
+            }
+            Action::Accept => {
+                let disk = &mut self.node(id).disk;
+                disk.was_primary = true;
+                disk.sync_all();
+                let time = self.syncs_take(id, ACCEPT_SYNCS);
+                self.after(id, time + 100..time + 10 * MS, What::Work(Work::Accept));
+            }
+            Action::Open => self.work(id, Work::Open),
+            // Replicas of the model find the primary by themselves.
+            Action::Announce => {}
+            Action::Warn(why) => self.note(|| format!("{id} cannot open {epoch}: {why}")),
+            Action::Resign => {
+                self.count("a winner gives up");
+                if let Some(to) = self.nodes[&id].raft.voters().into_iter().find(|v| *v != id) {
+                    self.give_up(id, epoch, to);
                 }
-            }
-            Stage::Fetching(_) => {
-                self.look_at_fetches(id, no);
-                return;
-            }
-            Stage::Noted { written_at } if now < *written_at => {}
-            Stage::Noted { .. } => {
-                self.open(id, no);
-                return;
+                self.event_after(id, 0, Event::Resigned);
             }
         }
-        self.after(id, 4 * MS..5 * MS, What::TakeOverStep { no });
     }
 
-    fn begin_fetch(&mut self, id: Id, no: u64) {
-        let Some(task) = &self.nodes[&id].process.taking_over else {
-            return;
+    /// Finishes an action, or looks at it again later.
+    pub(crate) fn work(&mut self, id: Id, work: Work) {
+        let process = &self.nodes[&id].process;
+        let epoch = process.takeover.epoch();
+        let event = match &work {
+            Work::Fetch { node, conn, wanted } => self.fetched(id, epoch, *node, *conn, wanted),
+            // A demotion holds `Roles::changing`.
+            Work::Accept | Work::Open if !process.demotions.is_empty() => None,
+            Work::Accept => {
+                let disk = &mut self.node(id).disk;
+                if epochs::may_accept(epoch, disk.seen) {
+                    disk.accepted = disk.accepted.max(epoch);
+                }
+                Some(Event::Accepted)
+            }
+            Work::Open => Some(Event::Opened {
+                is_open: self.open(id, epoch),
+            }),
         };
-        let Stage::Fencing { round, .. } = &task.stage else {
-            return;
+        match event {
+            Some(event) => self.event_after(id, 0, event),
+            None => self.after(id, 2 * MS..4 * MS, What::Work(work)),
+        }
+    }
+
+    fn fetched(
+        &mut self,
+        id: Id,
+        epoch: u64,
+        node: Id,
+        conn: u64,
+        wanted: &Positions,
+    ) -> Option<Event> {
+        let stream = match self.conns.get(&conn) {
+            None => Stream::Ended("the stream broke".into()),
+            Some(conn) if conn.is_all => Stream::CaughtUp,
+            Some(_) => Stream::Sending,
         };
-        let wanted = round.plan();
         let dbs = &self.nodes[&id].disk.dbs;
-        if wanted
-            .iter()
-            .any(|w| dbs.get(&w.db).is_some_and(|copy| copy.is_primary))
-        {
-            self.failed(id, "a program writes what another node has more of");
-            return;
+        let pos_of = |db: &DbName| dbs.get(db).map_or(Pos::ZERO, super::store::Copy::pos);
+        let has_lease = self.tenure(id) == Some(epoch);
+        let result = fetch_outcome(&node.to_string(), stream, has_lease, wanted, pos_of)?;
+        if result.is_err() {
+            self.count("a fetch fails");
         }
-        if !wanted.is_empty() {
-            self.count("fetched from another node");
-            self.moment(id, Moment::Fetching);
-        }
-        let mut by_node: BTreeMap<Id, BTreeSet<DbName>> = BTreeMap::new();
-        for w in &wanted {
-            by_node.entry(w.from).or_default().insert(w.db.clone());
-        }
-        let conns: BTreeMap<Id, u64> = by_node
-            .into_iter()
-            .map(|(from, dbs)| (from, self.connect(id, from, Some(dbs))))
-            .collect();
-        let mut fetches = BTreeMap::new();
-        for w in wanted {
-            self.note(|| format!("{id} fetches {} at {} from {}", w.db, w.pos.txid, w.from));
-            let fetch = Fetching {
-                conn: conns[&w.from],
-                wanted: w.pos,
-            };
-            fetches.insert(w.db, fetch);
-        }
-        if let Some(task) = &mut self.process(id).taking_over {
-            task.stage = Stage::Fetching(fetches);
-        }
-        self.look_at_fetches(id, no);
+        self.break_conn(conn);
+        Some(Event::Fetched { node, result })
     }
 
-    fn look_at_fetches(&mut self, id: Id, no: u64) {
-        let Some(task) = &self.nodes[&id].process.taking_over else {
-            return;
-        };
-        let (epoch, dbs) = (task.epoch, &self.nodes[&id].disk.dbs);
-        let Stage::Fetching(fetches) = &task.stage else {
-            return;
-        };
-        let arrivals: Vec<Arrival> = fetches
-            .iter()
-            .map(|(db, f)| {
-                let have = dbs.get(db).map_or(Pos::ZERO, super::store::Copy::pos);
-                let is_all = self.conns.get(&f.conn).is_some_and(|conn| conn.is_all);
-                arrived(have, f.wanted, is_all)
-            })
-            .collect();
-        let is_level = arrivals.iter().all(|a| *a == Arrival::There);
-        let is_broken = fetches.values().any(|f| !self.conns.contains_key(&f.conn));
-        let lease = self.tenure(id);
-        if is_level || is_on(Mutant::OpensBeforeFetch) {
-            self.end_fetches(id);
-            if lease != Some(epoch) {
-                self.process(id).taking_over = None;
-                return;
-            }
-            self.begin_open(id, no);
-        } else if lease != Some(epoch) {
-            self.failed(id, "the lease ended");
-        } else if arrivals.contains(&Arrival::Elsewhere) {
-            self.count("the other node does not have what it said");
-            self.failed(id, "the other node does not have what it said");
-        } else if is_broken {
-            self.failed(id, "the stream ended");
-        } else {
-            self.after(id, 2 * MS..4 * MS, What::TakeOverStep { no });
-        }
-    }
-
-    fn end_fetches(&mut self, id: Id) {
-        if let Some(task) = &self.nodes[&id].process.taking_over
-            && let Stage::Fetching(fetches) = &task.stage
-        {
-            let conns: Vec<u64> = fetches.values().map(|f| f.conn).collect();
-            for conn in conns {
-                self.break_conn(conn);
-            }
-        }
-    }
-
-    /// Notes on disk that the tenure begins here.
-    fn begin_open(&mut self, id: Id, no: u64) {
-        let disk = &mut self.node(id).disk;
-        disk.was_primary = true;
-        disk.sync_all();
-        let written_at = self.now + self.syncs_take(id, OPENING_SYNCS);
-        if let Some(task) = &mut self.process(id).taking_over {
-            task.stage = Stage::Noted { written_at };
-        }
-        self.after(id, 100..10 * MS, What::TakeOverStep { no });
-    }
-
-    fn open(&mut self, id: Id, no: u64) {
-        let Some(task) = self.process(id).taking_over.take() else {
-            return;
-        };
-        let epoch = task.epoch;
-        // A demotion that is under way holds the lock of the roles.
-        if !self.nodes[&id].process.demotions.is_empty() {
-            self.process(id).taking_over = Some(task);
-            self.after(id, 2 * MS..4 * MS, What::TakeOverStep { no });
-            return;
-        }
-        let disk = &mut self.node(id).disk;
-        if epochs::may_accept(epoch, disk.seen) {
-            disk.accepted = disk.accepted.max(epoch);
-        }
+    fn open(&mut self, id: Id, epoch: u64) -> bool {
         let seen = self.nodes[&id].disk.seen;
         if !epochs::may_open(epoch, seen, self.tenure(id)) {
-            return;
+            return false;
         }
         let process = self.process(id);
         process.epoch = epoch;
@@ -420,6 +186,7 @@ impl World {
         self.moment(id, Moment::Opened);
         let positions = self.positions(id);
         self.note(|| format!("{id} opens writes in {epoch}: {positions}"));
+        true
     }
 
     pub(crate) fn positions(&self, id: Id) -> String {

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::client::Client;
+use super::fence::{Answering, Fence};
 use super::invariants::{self, Invariant};
 use super::members::Change;
 use super::plots::{Moment, Plot, Relief};
@@ -15,11 +16,11 @@ use super::raft::Raft;
 use super::role::{Demotion, Handoff};
 use super::store::Disk;
 use super::stream::{Conn, Frame};
-use super::takeover::{Answer, TakeOver};
+use super::takeover::Work;
 use crate::base::DbName;
 use crate::cluster::decide::acks::Acks;
 use crate::cluster::decide::backlog::Backlog;
-use crate::cluster::decide::takeover::Report;
+use crate::cluster::decide::takeover::{self, Takeover};
 
 /// A node: machine 3 is node 3, and node 103 once it has an empty disk.
 pub(crate) type Id = u64;
@@ -29,6 +30,10 @@ pub(crate) type Us = u64;
 pub(crate) const MS: Us = 1_000;
 /// Ids of one machine are so far apart.
 pub(crate) const MACHINE: u64 = 100;
+
+pub(crate) fn us(time: std::time::Duration) -> Us {
+    Us::try_from(time.as_micros()).expect("a short time")
+}
 
 /// What a process knows and loses when it dies.
 #[derive(Debug, Default)]
@@ -40,10 +45,9 @@ pub(crate) struct Process {
     pub(crate) acks: Acks,
     /// Of databases with a bound, in one tenure.
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
-    pub(crate) taking_over: Option<TakeOver>,
-    /// Since when it tries to open writes, and in which epoch.
-    pub(crate) trying: Option<(u64, Us)>,
-    pub(crate) retry_at: Us,
+    pub(crate) takeover: Takeover,
+    /// Tells the events of the current attempt from those of earlier ones.
+    pub(crate) attempt: u64,
     pub(crate) demotions: BTreeMap<u64, Demotion>,
     pub(crate) handoff: Option<Handoff>,
     pub(crate) doubtful: Vec<(DbName, Pos)>,
@@ -102,10 +106,20 @@ pub(crate) struct Node {
 /// A request to another node, or its answer.
 #[derive(Debug, Clone)]
 pub(crate) enum Message {
-    Fence { round: u64, epoch: u64, winner: Id },
-    Fenced { round: u64, report: Report },
-    Accepted { epoch: u64, node: Id, run: u64 },
-    AcceptedHeard { epoch: u64, run: u64 },
+    Fence(Fence),
+    Takeover {
+        attempt: u64,
+        event: Box<takeover::Event>,
+    },
+    Accepted {
+        epoch: u64,
+        node: Id,
+        run: u64,
+    },
+    AcceptedHeard {
+        epoch: u64,
+        run: u64,
+    },
 }
 
 /// Something that happens on a node.
@@ -130,9 +144,7 @@ pub(crate) enum What {
     Demoting {
         no: u64,
     },
-    TakeOverStep {
-        no: u64,
-    },
+    Work(Work),
     Reopen {
         db: DbName,
         epoch: u64,
@@ -149,7 +161,7 @@ pub(crate) enum What {
         db: DbName,
         pos: Pos,
     },
-    FenceWritten(Answer),
+    FenceStepDone(Answering),
     Capture {
         db: DbName,
     },
@@ -184,9 +196,9 @@ impl What {
             What::Tick => Some(Thread::Loop),
             What::Guard => Some(Thread::Guard),
             What::Message(_)
-            | What::FenceWritten(_)
+            | What::FenceStepDone(_)
             | What::Demoting { .. }
-            | What::TakeOverStep { .. }
+            | What::Work(_)
             | What::Reopen { .. } => Some(Thread::Roles),
             What::Held { .. } | What::Waits { .. } | What::Capture { .. } => Some(Thread::Commits),
             What::AcceptSynced { .. } | What::AcceptWritten { .. } => Some(Thread::Accept),
@@ -368,7 +380,7 @@ impl World {
             sync_time: None,
             raft: Raft::default(),
             raft_due: 0,
-            raft_patience: self.random(110_000..570_000),
+            raft_patience: self.election_timeout(),
             is_changing_members: false,
             stalled: BTreeMap::new(),
             slow_disk: 0,
@@ -623,12 +635,12 @@ impl World {
             } => self.arrived(id, conn, to_server, seq, *frame),
             What::Broken { conn } => self.broken(id, conn),
             What::Demoting { no } => self.demote_step(id, no),
-            What::TakeOverStep { no } => self.take_over_step(id, no),
+            What::Work(work) => self.work(id, work),
             What::Reopen { db, epoch, doubt } => self.reopen(id, &db, epoch, doubt),
             What::AcceptSynced { epoch } => self.accept_synced(id, epoch),
             What::AcceptWritten { epoch } => self.accept_written(id, epoch),
             What::Synced { conn, db, pos } => self.synced(id, conn, &db, pos),
-            What::FenceWritten(answer) => self.end_older_role(id, answer),
+            What::FenceStepDone(answering) => self.fence_step_done(id, answering),
             What::Capture { db } => self.capture(id, &db),
             What::WriteEnds { db, writer } => self.write_ends(id, &db, writer),
             What::Held { db, writer } => self.hold(id, &db, writer),
@@ -638,12 +650,8 @@ impl World {
 
     fn take_message(&mut self, id: Id, message: Message) {
         match message {
-            Message::Fence {
-                round,
-                epoch,
-                winner,
-            } => self.asked_to_fence(id, round, epoch, winner),
-            Message::Fenced { round, report } => self.heard_fenced(id, round, report),
+            Message::Fence(fence) => self.asked_to_fence(id, fence),
+            Message::Takeover { attempt, event } => self.takeover_event(id, attempt, *event),
             Message::Accepted { epoch, node, run } => {
                 self.process(id).acks.accepted(node, epoch);
                 self.send(id, node, Message::AcceptedHeard { epoch, run });
@@ -660,7 +668,7 @@ impl World {
     /// What the loop of a node looks at again and again.
     fn tick(&mut self, id: Id) {
         self.raft_tick(id);
-        self.drive(id);
+        self.take_over(id);
         self.tell_accepted(id);
         self.follow(id);
         self.take_in(id);

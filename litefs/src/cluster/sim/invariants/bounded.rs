@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::Invariant;
 use crate::base::DbName;
+use crate::cluster::decide::members::is_quorum;
 use crate::cluster::sim::client::{Committed, News, Opened, Promise};
-use crate::cluster::sim::raft::is_quorum;
 use crate::cluster::sim::world::{MS, Us, World};
 
 #[derive(Default)]

@@ -1,0 +1,219 @@
+//! Decides which node's copy of each database a new primary starts from, without I/O.
+//!
+//! A node has *accepted* an epoch once it has on disk everything that the epoch's primary began
+//! with.
+//!
+//! Invariants:
+//! - INV-TAKEOVER-1: a node that accepted the newest epoch wins over one that did not, whatever
+//!   their TXIDs. Only such nodes hold the commits that a quorum acknowledged in that epoch.
+//! - INV-TAKEOVER-2: among those nodes the most advanced copy wins: first by the epoch of its last
+//!   transaction, then by TXID. A snapshot carries the epoch that sent it, which began with at
+//!   least that state. A compacted range that ends the sender's history carries the epoch that the
+//!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
+//!   has it.
+//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ltx::Pos;
+
+use super::mutation::mutated;
+use crate::base::DbName;
+
+/// Where a database is on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) pos: Pos,
+    /// Tenure of its last transaction, or a later one which had it when it began.
+    pub(crate) epoch: u64,
+}
+
+impl Standing {
+    fn rank(&self) -> (u64, u64, u64) {
+        let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
+        // Two branches that are as long: any order does, as long as all nodes have the same.
+        let checksum = self.pos.post_apply_checksum.get();
+        (epoch, self.pos.txid.0, checksum)
+    }
+}
+
+/// What a node said when it was fenced.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) node: u64,
+    pub(crate) accepted_epoch: u64,
+    pub(crate) databases: BTreeMap<DbName, Standing>,
+    /// There are others, which it cannot read: what a quorum acknowledged may be on a node that has not answered yet.
+    pub(crate) is_damaged: bool,
+}
+
+/// A database to be fetched before writes are opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub(crate) db: DbName,
+    pub(crate) from: u64,
+    pub(crate) pos: Pos,
+}
+
+/// One try of a winner to have a quorum take nothing older than its epoch (INV-ELECT-1).
+#[derive(Debug)]
+pub(crate) struct Round {
+    own: Report,
+    granted: BTreeSet<u64>,
+    reports: Vec<Report>,
+}
+
+impl Round {
+    /// Begins with what the winner itself has, which takes nothing older any more.
+    pub(crate) fn new(own: Report) -> Round {
+        Round {
+            granted: BTreeSet::from([own.node]),
+            own,
+            reports: Vec::new(),
+        }
+    }
+
+    /// Takes in what another node said when it was fenced.
+    pub(crate) fn heard(&mut self, report: Report) {
+        if self.granted.insert(report.node) {
+            self.reports.push(report);
+        }
+    }
+
+    /// Returns whether one of those who answered cannot read all that it has.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.reports.iter().chain([&self.own]).any(|r| r.is_damaged)
+    }
+
+    /// Returns all reports, the winner's own too.
+    pub(crate) fn reports(&self) -> Vec<&Report> {
+        self.reports.iter().chain([&self.own]).collect()
+    }
+
+    /// Returns who takes nothing older.
+    pub(crate) fn granted(&self) -> &BTreeSet<u64> {
+        &self.granted
+    }
+
+    /// Returns what the winner has to fetch before it opens writes.
+    pub(crate) fn plan(&self) -> Vec<Wanted> {
+        plan(&self.own, &self.reports)
+    }
+}
+
+/// Returns what `own` has to fetch, and from whom.
+fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
+    let all = || others.iter().chain([own]);
+    let newest = all().map(|r| r.accepted_epoch).max().unwrap_or(0);
+    let mut best: BTreeMap<&DbName, (Standing, u64)> = BTreeMap::new();
+    let has_say = |r: &&Report| r.accepted_epoch == newest || mutated!(TxidOnly);
+    for report in all().filter(has_say) {
+        for (db, standing) in &report.databases {
+            let entry = best.entry(db).or_insert((*standing, report.node));
+            // Ours first among equals: nothing to fetch.
+            let is_better = standing.rank() > entry.0.rank()
+                || standing.rank() == entry.0.rank() && report.node == own.node;
+            if is_better && !mutated!(FirstReport) {
+                *entry = (*standing, report.node);
+            }
+        }
+    }
+    best.into_iter()
+        .filter(|(db, (standing, from))| {
+            *from != own.node && own.databases.get(*db).map(|s| s.pos) != Some(standing.pos)
+        })
+        .map(|(db, (standing, from))| Wanted {
+            db: db.clone(),
+            from,
+            pos: standing.pos,
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ltx::{Checksum, Txid};
+
+    fn standing(epoch: u64, txid: u64) -> Standing {
+        Standing {
+            pos: Pos {
+                txid: Txid(txid),
+                post_apply_checksum: Checksum::new(epoch << 32 | txid),
+            },
+            epoch,
+        }
+    }
+
+    fn report(node: u64, accepted_epoch: u64, databases: &[(&str, u64, u64)]) -> Report {
+        let of = |(name, epoch, txid): &(&str, u64, u64)| {
+            (name.parse().unwrap(), standing(*epoch, *txid))
+        };
+        Report {
+            node,
+            accepted_epoch,
+            databases: databases.iter().map(of).collect(),
+            is_damaged: false,
+        }
+    }
+
+    #[test]
+    fn one_damaged_report_marks_the_round_as_damaged() {
+        let mut round = Round::new(report(1, 3, &[]));
+        assert!(!round.is_damaged());
+        round.heard(Report {
+            is_damaged: true,
+            ..report(2, 3, &[])
+        });
+        assert!(round.is_damaged());
+    }
+
+    fn fetched(own: &Report, others: &[Report]) -> Vec<(String, u64, u64)> {
+        plan(own, others)
+            .iter()
+            .map(|w| (w.db.to_string(), w.from, w.pos.txid.0))
+            .collect()
+    }
+
+    #[test]
+    fn the_most_advanced_copy_wins_for_each_database() {
+        let own = report(1, 3, &[("a", 3, 10), ("b", 3, 7)]);
+        let other = report(2, 3, &[("a", 3, 9), ("b", 3, 8), ("c", 3, 1)]);
+        assert_eq!(
+            fetched(&own, &[other]),
+            [("b".into(), 2, 8), ("c".into(), 2, 1)]
+        );
+    }
+
+    #[test]
+    fn a_later_tenure_is_right_over_a_longer_history() {
+        let own = report(1, 3, &[("a", 3, 100)]);
+        assert_eq!(
+            fetched(&own, &[report(2, 3, &[("a", 4, 95)])]),
+            [("a".into(), 2, 95)],
+            "followed a later tenure"
+        );
+        assert_eq!(
+            fetched(&own, &[report(2, 5, &[("a", 3, 90)])]),
+            [("a".into(), 2, 90)],
+            "accepted one in which nothing was written yet"
+        );
+    }
+
+    #[test]
+    fn a_node_that_did_not_accept_the_newest_epoch_is_ignored() {
+        let own = report(1, 5, &[("a", 5, 10)]);
+        let stale = report(2, 4, &[("a", 4, 900), ("own", 4, 3)]);
+        assert_eq!(fetched(&own, &[stale]), []);
+    }
+
+    #[test]
+    fn nothing_is_fetched_that_is_here() {
+        let own = report(2, 5, &[("a", 5, 10)]);
+        let same = report(1, 5, &[("a", 5, 10)]);
+        assert_eq!(fetched(&own, std::slice::from_ref(&same)), []);
+        // Behind in what it accepted, but with the same copy.
+        let own = report(2, 4, &[("a", 5, 10), ("mine", 4, 1)]);
+        assert_eq!(fetched(&own, &[same]), []);
+    }
+}

@@ -1,0 +1,129 @@
+//! Answers a fence: this node refuses older epochs, and reports its positions. `decide::fence` has
+//! the order of the steps.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use anyhow::Context;
+use consensus::NodeId;
+use futures_util::StreamExt;
+
+use super::decide::choice::{Report, Standing};
+use super::decide::fence::Step;
+use super::election::Election;
+use crate::api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
+use crate::base::DbName;
+use crate::replication::Sink;
+
+impl Election {
+    /// Ends older epochs on this node, and reports its positions. Blocks.
+    pub(super) fn fence_here(&self, epoch: u64) -> anyhow::Result<Report> {
+        let (ports, roles) = (&self.ports, &self.roles);
+        let (mut next, mut turn, mut report) = (Some(Step::FIRST), roles.turn(), None);
+        while let Some(step) = next {
+            match step {
+                Step::FinishLogged => self.finish_logged(),
+                Step::ReportAndSync => {
+                    report = Some(self.report());
+                    crate::base::parallel::try_each(&ports.store.all(), |db| db.sync_log())?;
+                }
+                Step::RecordEpoch => ports.observe_epoch(epoch)?,
+                Step::StepDown(patience) => {
+                    let left = roles.demote(turn, patience);
+                    roles
+                        .has_old_writers
+                        .store(!left.is_empty(), Ordering::Release);
+                }
+                Step::EndBorrowing(patience) => {
+                    if let Some(loans) = roles.loans.get() {
+                        loans.end_borrowing(patience);
+                    }
+                }
+                Step::Report => report = Some(self.report()),
+            }
+            turn = roles.turn(); // before the role is read (INV-ROLE-8)
+            next = step.next(epoch, || *ports.seen_epoch.read(), ports.primary_epoch());
+        }
+        report.context("the fence ended without a report")
+    }
+
+    fn finish_logged(&self) {
+        let seen = self.ports.newest_epoch();
+        for db in self.ports.store.all() {
+            if let Err(error) = db.finish_logged(seen) {
+                tracing::warn!(db = %db.name(), error = crate::base::chain(&error), "the files are behind the log");
+            }
+        }
+    }
+
+    fn report(&self) -> Report {
+        let mut is_damaged = self.ports.store.has_broken();
+        let accepted = self.ports.accepted_epoch.load(Ordering::Acquire);
+        let databases = self.ports.store.all().into_iter().filter_map(|db| {
+            let pos = db.sound_pos();
+            is_damaged |= pos.is_none();
+            let epoch = db
+                .log()
+                .end()
+                .map_or(0, |end| match pos == Some(end.pos()) {
+                    true => end.epoch,
+                    // The log is of a copy that the files do not have.
+                    false => end.epoch.min(accepted),
+                });
+            let standing = Standing { pos: pos?, epoch };
+            (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
+        });
+        let mut databases: BTreeMap<DbName, Standing> = databases.collect();
+        for (name, ended) in self.ports.store.all_ended() {
+            let (pos, epoch) = (ended.pos, ended.epoch);
+            databases.entry(name).or_insert(Standing { pos, epoch });
+        }
+        Report {
+            node: self.node_id(),
+            accepted_epoch: accepted,
+            databases,
+            is_damaged,
+        }
+    }
+}
+
+pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Report> {
+    let node = parse_id(&reply.node)?;
+    anyhow::ensure!(
+        node == id,
+        "node {} answered for node {}",
+        reply.node,
+        show_id(id)
+    );
+    let databases = reply.databases.iter().map(|db| {
+        let standing = Standing {
+            pos: db.pos.parse()?,
+            epoch: db.epoch,
+        };
+        Ok((db.name.parse()?, standing))
+    });
+    Ok(Report {
+        node,
+        accepted_epoch: reply.accepted_epoch,
+        databases: databases.collect::<anyhow::Result<_>>()?,
+        is_damaged: reply.is_damaged,
+    })
+}
+
+pub(crate) fn write_reply(report: &Report) -> FenceReply {
+    FenceReply {
+        node: show_id(report.node),
+        accepted_epoch: report.accepted_epoch,
+        databases: report
+            .databases
+            .iter()
+            .map(|(name, standing)| StandingText {
+                name: name.to_string(),
+                pos: standing.pos.to_string(),
+                epoch: standing.epoch,
+            })
+            .collect(),
+        is_damaged: report.is_damaged,
+        witnessed: None,
+    }
+}

@@ -1,0 +1,199 @@
+//! Connects the store to replication: the source on a primary, and the sink on a replica.
+
+mod sink;
+mod source;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use ltx::Pos;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+use super::decide::epochs;
+use crate::base::files::with_suffix;
+use crate::base::lag::Lag;
+use crate::base::{DatabaseFilter, DbName};
+use crate::db::{Db, IncomingSnapshot, NodeContext};
+use crate::replication::{Milestone, Sink, Source};
+use crate::store::Store;
+use crate::store::data_dir::DataDir;
+
+/// The only epoch under a static lease.
+pub(crate) const STATIC_EPOCH: u64 = 1;
+
+/// The store of this node behind both ports.
+pub(crate) struct Ports {
+    this: Weak<Ports>,
+    pub(crate) dialer: crate::net::Dialer,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) lag: Arc<Lag>,
+    pub(crate) data_dir: DataDir,
+    cluster_id: Mutex<Option<String>>,
+    /// Highest epoch seen. Whoever takes something from a primary holds it for reading until that is done, so that nothing
+    /// of an older tenure comes in once a higher one is seen.
+    pub(crate) seen_epoch: RwLock<u64>,
+    /// Tenure of the primary that is followed.
+    pub(crate) followed_epoch: AtomicU64,
+    /// Newest tenure of which this node has, on disk, all that its primary began with.
+    pub(crate) accepted_epoch: Arc<AtomicU64>,
+    is_accepting: Arc<AtomicBool>,
+    /// Tells of each tenure that is accepted.
+    acceptance: watch::Sender<u64>,
+    /// Databases to follow.
+    filter: DatabaseFilter,
+    /// Where the primary's histories have been, as it said before the page copies that are to come.
+    histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
+    /// Page copies that were broken off.
+    paused: Mutex<HashMap<DbName, IncomingSnapshot>>,
+    /// There is a database that the primary has not heard of.
+    has_own: AtomicBool,
+    /// Whether the node has had everything its primary had, once.
+    pub(crate) ready: watch::Sender<bool>,
+    pub(crate) is_connected: AtomicBool,
+    /// Who is primary, for those who want to be told.
+    pub(crate) role: watch::Sender<RoleNow>,
+    /// How often this node became primary, or ceased to be.
+    pub(crate) role_changes: AtomicU64,
+}
+
+/// Who is primary, as this node knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RoleNow {
+    pub(crate) is_primary: bool,
+    /// Host name of another node that is followed.
+    pub(crate) followed: Option<String>,
+    /// Newest tenure heard of.
+    pub(crate) epoch: u64,
+}
+
+impl Ports {
+    /// Reads the cluster id and the epochs from the data directory.
+    pub(crate) fn new(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        data_dir: DataDir,
+        lag: Arc<Lag>,
+        dialer: crate::net::Dialer,
+        filter: DatabaseFilter,
+    ) -> anyhow::Result<Arc<Ports>> {
+        let cluster_id = data_dir.cluster_id()?;
+        // Only a static primary starts with the role.
+        let is_primary = node.is_primary();
+        Ok(Arc::new_cyclic(|this| Ports {
+            dialer,
+            this: this.clone(),
+            node,
+            store,
+            lag,
+            cluster_id: Mutex::new(cluster_id),
+            seen_epoch: RwLock::new(data_dir.epoch()),
+            followed_epoch: AtomicU64::new(0),
+            accepted_epoch: Arc::new(AtomicU64::new(data_dir.accepted_epoch())),
+            is_accepting: Arc::default(),
+            acceptance: watch::Sender::new(0),
+            data_dir: data_dir.clone(),
+            filter,
+            histories: Mutex::default(),
+            paused: Mutex::default(),
+            has_own: AtomicBool::new(false),
+            ready: watch::Sender::new(is_primary),
+            is_connected: AtomicBool::new(false),
+            role: watch::Sender::new(RoleNow {
+                is_primary,
+                followed: None,
+                epoch: match is_primary {
+                    true => STATIC_EPOCH,
+                    false => data_dir.epoch(),
+                },
+            }),
+            role_changes: AtomicU64::new(0),
+        }))
+    }
+
+    /// Returns whether `lease.databases` lets this node follow a database.
+    pub(crate) fn follows(&self, db: &DbName) -> bool {
+        self.filter.matches(db)
+    }
+
+    /// Returns the epoch in which this node is the primary, if it is.
+    pub(crate) fn primary_epoch(&self) -> Option<u64> {
+        self.node
+            .is_primary()
+            .then(|| self.node.role.epoch.load(Ordering::Acquire))
+    }
+
+    /// Returns a channel that announces each epoch that this node accepts as a replica.
+    pub(crate) fn watch_accepted(&self) -> watch::Receiver<u64> {
+        self.acceptance.subscribe()
+    }
+
+    /// Tells of a change.
+    pub(crate) fn change_role(&self, change: impl FnOnce(&mut RoleNow)) {
+        self.role.send_if_modified(|role| {
+            let before = role.clone();
+            change(role);
+            if before.is_primary != role.is_primary {
+                self.role_changes.fetch_add(1, Ordering::Relaxed);
+            }
+            before != *role
+        });
+    }
+
+    /// Returns the databases whose commits should wait and do not: programs opened their WALs before that was decided, and
+    /// have kept them open since.
+    pub(crate) fn unheld(&self) -> Vec<String> {
+        let is_unheld = |db: &Arc<Db>| {
+            let wal = with_suffix(std::path::Path::new(db.name().as_str()), "-wal");
+            self.node.gate_of(db.name()).is_some() && self.node.is_passed_through(&wal)
+        };
+        let unheld = self.store.all().into_iter().filter(is_unheld);
+        unheld.map(|db| db.name().to_string()).collect()
+    }
+
+    /// Says so in the log.
+    pub(crate) fn warn_of_unheld(&self) {
+        let unheld = self.unheld();
+        if !unheld.is_empty() {
+            tracing::warn!(
+                databases = unheld.join(", "),
+                "commits of programs that already had these databases open do not wait for other \
+                 nodes: restart all of these programs, or have them all reopen the databases"
+            );
+        }
+    }
+
+    /// Returns where a database is, with what readers do not see yet; one that was removed long ago
+    /// is where it ended.
+    pub(crate) fn logged_pos(&self, name: &DbName) -> Pos {
+        match self.store.get(name.as_str()) {
+            Some(db) => db.logged_pos(),
+            None => self.store.ended(name).map_or(Pos::ZERO, |ended| ended.pos),
+        }
+    }
+
+    /// Returns the newest epoch that this node has seen. It waits for nobody: while a copy is put in place, who is about to note a
+    /// newer one waits for that, and everybody who asks in turn for him.
+    pub(crate) fn newest_epoch(&self) -> u64 {
+        *self.seen_epoch.read_recursive()
+    }
+
+    /// Notes on disk that this node has all that the primary of a tenure began with, unless it has seen a newer one.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(crate) fn accept_epoch(&self, epoch: u64) -> anyhow::Result<bool> {
+        crate::base::parallel::try_each(&self.store.all(), |db| db.sync_log())?;
+        // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
+        // that it accepted, and the answer must stay true.
+        let seen = self.seen_epoch.read();
+        if !epochs::may_accept(epoch, *seen) {
+            return Ok(false);
+        }
+        self.data_dir.set_accepted_epoch(epoch)?;
+        self.accepted_epoch.fetch_max(epoch, Ordering::AcqRel);
+        Ok(true)
+    }
+}

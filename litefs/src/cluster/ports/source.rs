@@ -1,0 +1,328 @@
+//! The primary's side: reads ranges and snapshots from the store for a stream.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ltx::{Pgno, Pos};
+
+use super::Ports;
+use crate::base::{Changes, DbName, chain};
+use crate::cluster::decide::history::{self, Lead};
+use crate::db::log::ReadAfter;
+use crate::db::range::{LtxRange, Wants};
+use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot, record_from_log};
+use crate::replication::{
+    Fetch, Milestone, Sink, SnapshotReader, SnapshotRequest, SnapshotWriter, Source, SourceError,
+};
+
+fn source_error(db: &DbName, error: DbError) -> SourceError {
+    match error {
+        DbError::Io { what, path, source } => SourceError::Io {
+            what: format!("{db}: {what} {}", path.display()),
+            source,
+        },
+        other => SourceError::Corrupt(format!("{db}: {}", chain(&other))),
+    }
+}
+
+impl Source for Ports {
+    fn cluster_id(&self) -> String {
+        self.cluster_id.lock().clone().unwrap_or_default()
+    }
+
+    fn node_id(&self) -> u64 {
+        self.node.node_id
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        self.primary_epoch()
+    }
+
+    fn databases(&self) -> Vec<(DbName, Pos)> {
+        let all = self.store.all();
+        let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
+        all.filter(|(_, pos)| pos.txid.0 > 0).collect()
+    }
+
+    fn changes(&self) -> Changes {
+        self.node.hub.subscribe()
+    }
+
+    fn read_after(
+        &self,
+        name: &DbName,
+        after: Pos,
+        max_bytes: usize,
+    ) -> Result<Fetch, SourceError> {
+        let Some(db) = self.store.get(name.as_str()) else {
+            return Ok(match self.store.ended(name) {
+                Some(ended) if ended.pos == after => Fetch::UpToDate,
+                Some(ended) => Fetch::Dropped { at: ended.pos },
+                None => Fetch::Unknown,
+            });
+        };
+        let end = db.log().end_pos();
+        if end.txid.0 == 0 {
+            return Ok(Fetch::Unknown);
+        }
+        let lead = history::lead(after, end);
+        if lead == Lead::Level {
+            return Ok(Fetch::UpToDate);
+        }
+        if db.published().page_count == 0 && db.pos() == end {
+            return Ok(Fetch::Dropped { at: end });
+        }
+        let snapshot = |why: String| Ok(Fetch::NeedSnapshot { why });
+        if lead == Lead::Copy {
+            return snapshot(format!(
+                "replica is at {after}, which is not in the history that ends at {end}"
+            ));
+        }
+        let read = db.log().read_after(after.txid, max_bytes);
+        match read.map_err(|e| SourceError::Corrupt(format!("{name}: {}", chain(&e))))? {
+            ReadAfter::Records(records) => {
+                let Some(first) = records.first() else {
+                    return Ok(Fetch::UpToDate);
+                };
+                if !history::joins(after, first.meta.pre_apply_pos()) {
+                    return snapshot(format!(
+                        "replica is at {after}, which is not in this history"
+                    ));
+                }
+                // A compacted range does not say of which tenure it is; that of the last is known all the same.
+                let last = db.log().end().filter(|last| last.max_txid == end.txid);
+                let records = records
+                    .into_iter()
+                    .map(|mut r| {
+                        if let Some(last) = last.filter(|last| last.max_txid == r.meta.max_txid) {
+                            r.meta.epoch = r.meta.epoch.max(last.epoch);
+                        }
+                        LtxRange {
+                            meta: record_from_log(&r.meta),
+                            ltx: r.ltx,
+                        }
+                    })
+                    .collect();
+                Ok(Fetch::Records(records))
+            }
+            ReadAfter::CaughtUp => Ok(Fetch::UpToDate),
+            ReadAfter::NotAvailable { base } => {
+                snapshot(format!("replica is at {after}, the log begins at {base}"))
+            }
+        }
+    }
+
+    fn open_snapshot(
+        &self,
+        name: &DbName,
+        request: SnapshotRequest,
+    ) -> Result<Box<dyn SnapshotReader>, SourceError> {
+        let db = self
+            .store
+            .get(name.as_str())
+            .ok_or_else(|| SourceError::NotFound(name.clone()))?;
+        if db.unconfirmed_pos() == Some(request.replica_at) {
+            // Nobody shows what no majority has; and the copy must not take the replica back (INV-HIDE-4).
+            let shown = db.decided(request.replica_at, true, None);
+            shown.map_err(|e| source_error(name, e))?;
+        }
+        let have = request.have.unwrap_or_default();
+        let reader =
+            OutgoingSnapshot::open(db.clone(), have, request.resume_at, request.replica_at)
+                .map_err(|e| source_error(name, e))?;
+        Ok(Box::new(Reader {
+            name: name.clone(),
+            node: self.node.clone(),
+            db,
+            reader,
+            first_pass: true,
+        }))
+    }
+
+    fn wants(&self, db: &DbName) -> Wants {
+        let gate = self.node.gate_of(db);
+        Wants {
+            // A commit in doubt is synced also if the durability has changed since.
+            sync: gate.is_some() || self.node.role.has_doubts.load(Ordering::Acquire),
+            hides_last: gate.is_some_and(|gate| gate.hides(db)),
+        }
+    }
+
+    fn decided(&self, name: &DbName, hidden: Pos) -> Option<bool> {
+        let db = self.store.get(name.as_str())?;
+        let end = db.log().end_pos();
+        match self.node.gate_of(name) {
+            _ if hidden.txid < end.txid => None, // what follows says so
+            // While a log that could not be synced is opened again, it may lack its end for a moment.
+            _ if hidden != end => (end == db.logged_pos()).then_some(false),
+            Some(gate) => gate.has(&db, end).then_some(true),
+            None => Some(true),
+        }
+    }
+
+    fn now_ms(&self) -> i64 {
+        crate::base::clock::wall_ms()
+    }
+}
+
+/// How long the end of a page copy waits until a majority has it: who takes the copy shows it at once, and may be one of those who are
+/// missing.
+const DECIDED_WAIT: Duration = Duration::from_millis(100);
+
+struct Reader {
+    name: DbName,
+    node: Arc<NodeContext>,
+    db: Arc<Db>,
+    reader: OutgoingSnapshot,
+    first_pass: bool,
+}
+
+impl SnapshotReader for Reader {
+    fn start(&self) -> Pos {
+        self.reader.start()
+    }
+
+    fn page_size(&self) -> u32 {
+        self.reader.page_size().get()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.reader.page_count()
+    }
+
+    fn history(&self) -> Vec<Milestone> {
+        self.reader.history().to_vec()
+    }
+
+    fn seek(&mut self, next: Pgno) {
+        self.reader.seek(next);
+    }
+
+    fn next_pages(&mut self, max_bytes: usize) -> Result<Vec<(Pgno, Bytes)>, SourceError> {
+        if self.first_pass {
+            let pages = self
+                .reader
+                .next_pages(max_bytes)
+                .map_err(|e| source_error(&self.name, e))?;
+            if !pages.is_empty() {
+                return Ok(pages);
+            }
+            self.first_pass = false;
+        }
+        self.reader
+            .corrections()
+            .map_err(|e| source_error(&self.name, e))
+    }
+
+    fn finish(&mut self) -> Result<Pos, SourceError> {
+        let end = (self.reader.end()).map_err(|e| source_error(&self.name, e))?;
+        let until = Instant::now() + DECIDED_WAIT;
+        let is_undecided = || {
+            let gate = self.node.gate_of(&self.name);
+            let gate = gate.filter(|gate| self.node.is_primary() && gate.hides(&self.name));
+            // What follows it says that it is.
+            gate.is_some_and(|gate| self.db.log().end_pos() == end && !gate.has(&self.db, end))
+        };
+        while is_undecided() && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::DatabaseFilter;
+    use crate::db::Trust;
+    use crate::db::range::RangeMeta;
+    use crate::store::Store;
+    use crate::store::data_dir::DataDir;
+    use ltx::PageSize;
+    use ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};
+
+    fn ports(root: &std::path::Path) -> Arc<Ports> {
+        let data_dir = DataDir::open(root).unwrap();
+        let node = NodeContext::new(data_dir.files(), data_dir.metas(), root.join("mnt"));
+        let node = Arc::new(node);
+        let store = Arc::new(Store::open(node.clone(), Trust::CleanEnd).unwrap());
+        let (dialer, filter) = (crate::net::Dialer::Plain, DatabaseFilter::default());
+        Ports::new(node, store, data_dir, Arc::default(), dialer, filter).unwrap()
+    }
+
+    /// A transaction that leaves a database of one page, which it writes.
+    fn record(before: Pos, page: &[u8]) -> LtxRange {
+        let page_size = PageSize::new(u32::try_from(page.len()).unwrap()).unwrap();
+        let pgno = Pgno::new(1).unwrap();
+        let post = page_checksum(pgno, page);
+        let txid = Txid(before.txid.0 + 1);
+        let pre = before.post_apply_checksum;
+        let header = Header {
+            flags: HeaderFlags::TRACKED,
+            page_size,
+            commit: 1,
+            min_txid: txid,
+            max_txid: txid,
+            timestamp_ms: 0,
+            pre_apply_checksum: (txid.0 > 1).then_some(pre),
+            wal_offset: 0,
+            wal_size: 0,
+            wal_salt1: 0,
+            wal_salt2: 0,
+            node_id: 0,
+        };
+        let mut encoder = Encoder::new(header, Vec::new()).unwrap();
+        encoder.page(pgno, page).unwrap();
+        let meta = RangeMeta {
+            epoch: 1,
+            min_txid: txid,
+            max_txid: txid,
+            pre,
+            post,
+            timestamp_ms: 0,
+            commit: 1,
+            page_size: page_size.get(),
+        };
+        let ltx = encoder.finish(Some(post)).unwrap().into();
+        LtxRange { meta, ltx }
+    }
+
+    /// The replica was told that a majority has the commit; the node that it follows now was not.
+    #[test]
+    fn a_page_copy_has_the_hidden_commit_that_its_receiver_has_shown() {
+        let tmp = tempfile::tempdir().unwrap();
+        let ports = ports(tmp.path());
+        let name: DbName = "a.db".parse().unwrap();
+        let db = ports.store.get_or_create(&name).unwrap();
+        let mut made = rusqlite::Connection::open_in_memory().unwrap();
+        let mut page = |user_version: u32| {
+            let set = format!("PRAGMA page_size=4096; PRAGMA user_version={user_version}");
+            made.execute_batch(&set).unwrap();
+            made.serialize("main").unwrap().to_vec()
+        };
+        let first = record(Pos::ZERO, &page(1));
+        let shown = first.meta.post_pos();
+        let second = record(shown, &page(2));
+        let hidden = second.meta.post_pos();
+        let wants = |hides_last| Wants {
+            sync: false,
+            hides_last,
+        };
+        db.apply(&[first], 1, wants(false)).unwrap();
+        db.apply(&[second], 1, wants(true)).unwrap();
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (shown, Some(hidden)));
+
+        let copy_for = |replica_at| {
+            let request = SnapshotRequest {
+                replica_at,
+                ..SnapshotRequest::default()
+            };
+            ports.open_snapshot(&name, request).unwrap().start()
+        };
+        assert_eq!(copy_for(shown), shown, "nobody needs it shown yet");
+        assert_eq!(copy_for(hidden), hidden);
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (hidden, None));
+    }
+}

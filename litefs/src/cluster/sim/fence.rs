@@ -1,0 +1,130 @@
+//! Performs the steps of `decide::fence` on a simulated node.
+
+use super::plots::Moment;
+use super::role::Then;
+use super::world::{Id, MS, Message, What, World, us};
+use crate::base::DbName;
+use crate::cluster::decide::choice::{Report, Standing};
+use crate::cluster::decide::epochs;
+use crate::cluster::decide::fence::Step;
+use crate::cluster::decide::takeover::Event;
+use crate::cluster::decide::timing::ELECTION_NEWS;
+
+/// A winner's request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Fence {
+    pub(crate) winner: Id,
+    pub(crate) attempt: u64,
+    pub(crate) epoch: u64,
+}
+
+/// A request that a node is working on.
+#[derive(Debug, Clone)]
+pub(crate) struct Answering {
+    fence: Fence,
+    step: Step,
+    report: Option<Report>,
+}
+
+impl World {
+    pub(crate) fn asked_to_fence(&mut self, id: Id, fence: Fence) {
+        let node = &self.nodes[&id];
+        if node.raft.term >= fence.epoch || node.disk.seen >= fence.epoch {
+            self.fence_here(id, fence);
+        } else if self.one_in(us(ELECTION_NEWS) / (20 * MS)) {
+            self.answer_fence(id, fence, Err("no such election is known".into()));
+        } else {
+            self.after(id, 19 * MS..20 * MS, What::Message(Message::Fence(fence)));
+        }
+    }
+
+    pub(crate) fn fence_here(&mut self, id: Id, fence: Fence) {
+        self.fence_step(
+            id,
+            Answering {
+                fence,
+                step: Step::FIRST,
+                report: None,
+            },
+        );
+    }
+
+    fn fence_step(&mut self, id: Id, mut answering: Answering) {
+        let fence = answering.fence;
+        let sync_count = match answering.step {
+            // The model has no database files and no loans.
+            Step::FinishLogged | Step::EndBorrowing(_) => 0,
+            Step::RecordEpoch if self.observe_epoch(id, fence.epoch) => 1,
+            Step::RecordEpoch => {
+                return self.answer_fence(id, fence, Err("a newer epoch is known".into()));
+            }
+            Step::StepDown(patience) => {
+                return self.demote(id, us(patience), Then::Answer(answering));
+            }
+            Step::Report => {
+                answering.report = Some(self.report(id));
+                0
+            }
+            Step::ReportAndSync => {
+                answering.report = Some(self.report(id));
+                self.node(id).disk.sync_all();
+                1
+            }
+        };
+        match self.syncs_take(id, sync_count) {
+            0 => self.fence_step_done(id, answering),
+            time => self.at(self.now + time, id, What::FenceStepDone(answering)),
+        }
+    }
+
+    pub(crate) fn fence_step_done(&mut self, id: Id, answering: Answering) {
+        let (fence, seen) = (answering.fence, || self.nodes[&id].disk.seen);
+        match answering
+            .step
+            .next(fence.epoch, seen, self.primary_epoch(id))
+        {
+            Some(step) => self.fence_step(id, Answering { step, ..answering }),
+            None => self.answer_fence(id, fence, Ok(answering.report.expect("a report"))),
+        }
+    }
+
+    fn answer_fence(&mut self, id: Id, fence: Fence, report: Result<Report, String>) {
+        if fence.winner == id {
+            let event = report.map_or_else(Event::Failed, Event::FencedHere);
+            return self.takeover_event(id, fence.attempt, event);
+        }
+        if report.is_ok() {
+            self.moment(id, Moment::Fenced);
+        }
+        let (attempt, answer) = (fence.attempt, report.map(|report| (report, None)));
+        let event = Box::new(Event::Answered { node: id, answer });
+        self.send(id, fence.winner, Message::Takeover { attempt, event });
+    }
+
+    /// Takes in that there is an epoch; says whether there is none newer.
+    pub(crate) fn observe_epoch(&mut self, id: Id, epoch: u64) -> bool {
+        let disk = &mut self.node(id).disk;
+        if !epochs::may_take(epoch, disk.seen) {
+            return false;
+        }
+        disk.seen = epoch.max(disk.seen);
+        true
+    }
+
+    pub(crate) fn report(&self, id: Id) -> Report {
+        let disk = &self.nodes[&id].disk;
+        let of = |(db, copy): (&DbName, &super::store::Copy)| {
+            let standing = Standing {
+                pos: copy.pos(),
+                epoch: copy.label,
+            };
+            (!copy.log.is_empty()).then(|| (db.clone(), standing))
+        };
+        Report {
+            node: id,
+            accepted_epoch: disk.accepted,
+            databases: disk.dbs.iter().filter_map(of).collect(),
+            is_damaged: false,
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Performs the actions of a takeover on a node. `decide::takeover` decides them, and their order.
+//!
+//! An attempt runs on a blocking thread, because it waits for the disk and keeps `Roles::changing`
+//! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use consensus::{NodeId, View};
+use futures_util::StreamExt;
+use ltx::{Checksum, Pos};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::decide::choice::Wanted;
+use super::decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
+use super::election::{Election, LOOK};
+use super::fence::read_reply;
+use super::fetch::Borrowing;
+use super::roles::Promotion;
+use super::witness;
+use crate::api::HttpDial;
+use crate::api::cluster::show_id;
+use crate::base::{DbName, chain};
+use crate::db::Ended;
+use crate::replication::Sink;
+use crate::replication::receive::{ReceiveConfig, Receiver};
+
+/// The queue of one attempt. Each action adds at most one event. `None` cancels the attempt.
+type Events = mpsc::Sender<Option<Event>>;
+
+/// Cancels an attempt when the runtime stops, because its requests never finish then.
+struct CancelOnDrop(Events);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.send(None);
+    }
+}
+
+struct Attempt<'a> {
+    election: &'a Arc<Election>,
+    epoch: u64,
+    view: View,
+    began: Instant,
+    events: Events,
+    requests: JoinSet<()>,
+    promotion: Option<Promotion<'a>>,
+}
+
+impl Attempt<'_> {
+    fn run(
+        mut self,
+        takeover: &mut Takeover,
+        clock: Instant,
+        queue: &mpsc::Receiver<Option<Event>>,
+    ) {
+        let won = Won {
+            node: self.election.node_id(),
+            epoch: self.epoch,
+            voter_sets: self.view.voter_sets.clone(),
+        };
+        let mut actions = takeover.begin(won, clock.elapsed());
+        loop {
+            for action in actions {
+                // A panic counts as a failure too, so that another node gets its chance.
+                match catch_unwind(AssertUnwindSafe(|| self.perform(action))) {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) => self.send(Event::Failed(format!("{error:#}"))),
+                    Err(_) => self.send(Event::Failed("a step of the takeover panicked".into())),
+                }
+            }
+            if takeover.is_idle() {
+                return;
+            }
+            let deadline = takeover.deadline().unwrap_or(Duration::MAX);
+            let event = match queue.recv_timeout(deadline.saturating_sub(clock.elapsed())) {
+                Ok(Some(event)) => event,
+                Ok(None) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
+                Err(mpsc::RecvTimeoutError::Timeout) => Event::Timer,
+            };
+            let leased = self.election.lease().map(|lease| lease.epoch);
+            actions = takeover.handle(event, clock.elapsed(), leased);
+        }
+    }
+
+    fn perform(&mut self, action: Action) -> anyhow::Result<()> {
+        let (election, epoch) = (self.election.clone(), self.epoch);
+        match action {
+            Action::Unfollow => drop(election.target.send_replace(None)),
+            Action::Fence { node, patience } => {
+                let url = self.url_of(node);
+                self.spawn(async move {
+                    let reply = election
+                        .peers
+                        .fence(&url, &election.request(epoch), patience)
+                        .await;
+                    let answer =
+                        reply.and_then(|r| Ok((read_reply(node, &r)?, witness::floor_in(&r)?)));
+                    let answer = answer.map_err(|error| format!("{error:#}"));
+                    Event::Answered { node, answer }
+                });
+            }
+            Action::FenceHere => self.send(Event::FencedHere(election.fence_here(epoch)?)),
+            Action::Prepare(wanted) => {
+                self.requests.abort_all();
+                let wanted = election.note_removed(epoch, wanted)?;
+                let mut dbs = wanted
+                    .iter()
+                    .filter_map(|w| election.ports.store.get(w.db.as_str()));
+                let writable = dbs.find(|db| db.is_writable()).map(|db| db.name().clone());
+                self.send(Event::Prepared { wanted, writable });
+            }
+            Action::Fetch { node, wanted } => {
+                for (db, pos) in &wanted {
+                    tracing::info!(%db, from = show_id(node), %pos, epoch, "fetching newer transactions from another node");
+                }
+                let url = self.url_of(node);
+                self.spawn(async move {
+                    let result = election.fetch(epoch, &url, wanted).await;
+                    Event::Fetched { node, result }
+                });
+            }
+            Action::Accept => {
+                self.promotion = Some(self.election.roles.begin_promotion(epoch)?);
+                self.send(Event::Accepted);
+            }
+            Action::Open => {
+                let promotion = self.promotion.take().context("the epoch is not accepted")?;
+                let is_open = election
+                    .roles
+                    .open_writes(promotion, |seen| election.tenure(seen))?;
+                self.send(Event::Opened { is_open });
+            }
+            Action::Announce => {
+                let elapsed_ms = self.began.elapsed().as_millis();
+                tracing::info!(epoch, elapsed_ms, "writes are open");
+                election.ports.warn_of_unheld();
+                election.announce(epoch, &self.view);
+            }
+            Action::Warn(error) => {
+                tracing::warn!(epoch, error, "elected, but writes cannot be opened yet");
+            }
+            Action::Resign => self.spawn(async move {
+                tracing::error!(epoch, "stepping down, so that another node can take over");
+                if let Err(error) = election.give_up(epoch, election.cluster.step_down()).await {
+                    tracing::warn!(error = chain(&error), "cannot give the role up");
+                }
+                Event::Resigned
+            }),
+        }
+        Ok(())
+    }
+
+    /// Returns a voter's address. A request to an empty address fails like any other.
+    fn url_of(&self, node: NodeId) -> String {
+        let member = self.view.voters.get(&node);
+        member.map(|member| member.url.clone()).unwrap_or_default()
+    }
+
+    fn send(&self, event: Event) {
+        // The queue outlives the attempt.
+        let _ = self.events.send(Some(event));
+    }
+
+    fn spawn(&mut self, request: impl Future<Output = Event> + Send + 'static) {
+        let events = self.events.clone();
+        self.requests.spawn(async move {
+            // The attempt may have ended without this answer.
+            let _ = events.send(Some(request.await));
+        });
+    }
+}
+
+impl Election {
+    /// Makes one attempt to become the primary of an epoch. Times count from `clock`.
+    pub(super) async fn take_over(
+        self: &Arc<Self>,
+        mut takeover: Takeover,
+        clock: Instant,
+        epoch: u64,
+        view: View,
+    ) -> Takeover {
+        let (events, queue) = mpsc::channel();
+        let _cancel = CancelOnDrop(events.clone());
+        let this = self.clone();
+        let running = tokio::task::spawn_blocking(move || {
+            let attempt = Attempt {
+                election: &this,
+                epoch,
+                view,
+                began: Instant::now(),
+                events,
+                requests: JoinSet::new(),
+                promotion: None,
+            };
+            attempt.run(&mut takeover, clock, &queue);
+            takeover
+        });
+        running.await.unwrap_or_default()
+    }
+
+    /// Takes note of databases that were removed before this node could hear of them: there is
+    /// nothing to fetch. Their names go on after the positions that they had.
+    fn note_removed(&self, epoch: u64, wanted: Vec<Wanted>) -> anyhow::Result<Vec<Wanted>> {
+        let is_removed = |w: &Wanted| {
+            let is_new_here = self.ports.logged_pos(&w.db) == Pos::ZERO;
+            is_new_here && w.pos.post_apply_checksum == Checksum::EMPTY
+        };
+        let (removed, wanted): (Vec<Wanted>, Vec<Wanted>) =
+            wanted.into_iter().partition(is_removed);
+        let when_ms = crate::base::clock::wall_ms();
+        let removed: Vec<(DbName, Ended)> = removed
+            .into_iter()
+            .map(|w| {
+                (
+                    w.db,
+                    Ended {
+                        pos: w.pos,
+                        epoch,
+                        when_ms,
+                    },
+                )
+            })
+            .collect();
+        self.ports.store.note_ended(&removed)?;
+        Ok(wanted)
+    }
+
+    /// Brings databases to the positions that another node has reported.
+    async fn fetch(&self, epoch: u64, url: &str, wanted: Positions) -> Result<(), String> {
+        let mut changes = self.ports.node.hub.subscribe();
+        let sink = Arc::new(Borrowing {
+            ports: self.ports.clone(),
+            wanted: wanted.clone(),
+            stream: watch::Sender::new(Stream::Sending),
+        });
+        let mut stream = sink.stream.subscribe();
+        let config = ReceiveConfig {
+            hostname: self.me.hostname.clone(),
+            ..ReceiveConfig::default()
+        };
+        let dial = HttpDial {
+            dialer: self.ports.dialer.clone(),
+            is_takeover: true,
+            ..HttpDial::default()
+        };
+        let receiver = Receiver::new(sink, Arc::new(dial), config);
+        let mut following = std::pin::pin!(receiver.follow(url));
+        let mut ended = None;
+        loop {
+            let state = ended
+                .take()
+                .unwrap_or_else(|| stream.borrow_and_update().clone());
+            let has_lease = self.lease().is_some_and(|lease| lease.epoch == epoch);
+            let pos_of = |db: &DbName| self.ports.logged_pos(db);
+            if let Some(result) = fetch_outcome(url, state, has_lease, &wanted, pos_of) {
+                return result;
+            }
+            tokio::select! {
+                result = &mut following => {
+                    let why = result.map_or_else(|e| chain(&e), |()| "the stream ended".into());
+                    ended = Some(Stream::Ended(why));
+                }
+                _ = stream.changed() => {}
+                _ = changes.recv() => {}
+                () = tokio::time::sleep(LOOK) => {}
+            }
+        }
+    }
+
+    /// Tells everybody, so that nobody has to ask.
+    fn announce(&self, epoch: u64, view: &View) {
+        let request = self.request(epoch);
+        let all = view.voters.iter().chain(&view.learners);
+        for (id, member) in all.filter(|(id, _)| **id != self.node_id()) {
+            let (peers, request, url, id) =
+                (self.peers.clone(), request.clone(), member.url.clone(), *id);
+            tokio::spawn(async move {
+                if let Err(error) = peers.opened(&url, &request).await {
+                    tracing::debug!(
+                        node = show_id(id),
+                        error = format!("{error:#}"),
+                        "cannot announce the new primary"
+                    );
+                }
+            });
+        }
+    }
+}
