@@ -219,11 +219,72 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
     let newest = newest.unwrap_or(&own);
     let primary_id = primary.map(|p| p.node.id.clone());
 
+    let mut found = members_of(&heard, newest, primary_id.as_ref(), &answers);
+    for replica in heard.iter().flat_map(|s| &s.replicas) {
+        let databases = || {
+            replica
+                .databases
+                .iter()
+                .map(|db| (db.name.clone(), db.clone()))
+        };
+        match found.get_mut(&replica.id) {
+            // Reached by others, if not from here.
+            Some(known) if known.databases.is_empty() && replica.is_connected => {
+                known.databases = databases().collect();
+            }
+            Some(_) => {}
+            None => {
+                let entry = unlisted(replica, databases().collect());
+                found.insert(replica.id.clone(), entry);
+            }
+        }
+    }
+    let mut rows: Vec<Found> = found.into_values().collect();
+    rows.sort_by(|a, b| {
+        let key = |f: &Found| {
+            (
+                f.row.role,
+                f.row.node.hostname.clone(),
+                f.row.node.id.clone(),
+            )
+        };
+        key(a).cmp(&key(b))
+    });
+    let databases = databases_of(&rows, newest, primary_id.as_deref());
+    let mut nodes: Vec<NodeRow> = rows.into_iter().map(|f| f.row).collect();
+    for (url, answer) in &answers {
+        // Members have rows of their own; a list of peers that is out of date does no harm.
+        if answer.is_ok() || newest.voters.is_empty() {
+            nodes.extend(outsider(url, answer, &own, &nodes));
+        }
+    }
+    Status {
+        lease: own.lease,
+        cluster_id: newest.cluster_id.clone().or_else(|| own.cluster_id.clone()),
+        epoch: heard.iter().map(|s| s.epoch).max().unwrap_or(0),
+        durability: newest.durability.clone(),
+        preferred_region: newest.preferred_region.clone(),
+        is_changing: newest.is_changing,
+        unheld: newest.unheld.clone(),
+        asked: own.node.id.clone(),
+        primary: primary_id,
+        nodes,
+        databases,
+    }
+}
+
+/// Returns the nodes that answered and the members that did not, by id.
+fn members_of(
+    heard: &[&NodeStatus],
+    newest: &NodeStatus,
+    primary_id: Option<&String>,
+    answers: &[(String, Result<NodeStatus, String>)],
+) -> BTreeMap<String, Found> {
     let mut found: BTreeMap<String, Found> = BTreeMap::new();
-    for status in &heard {
+    for status in heard {
         let is_voter = newest.voters.iter().any(|v| v.id == status.node.id);
         let role = match () {
-            () if Some(&status.node.id) == primary_id.as_ref() => NodeRole::Primary,
+            () if Some(&status.node.id) == primary_id => NodeRole::Primary,
             () if is_voter => NodeRole::Voter,
             () => NodeRole::Follower,
         };
@@ -280,57 +341,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
             databases: BTreeMap::new(),
         });
     }
-    for replica in heard.iter().flat_map(|s| &s.replicas) {
-        let databases = || {
-            replica
-                .databases
-                .iter()
-                .map(|db| (db.name.clone(), db.clone()))
-        };
-        match found.get_mut(&replica.id) {
-            // Reached by others, if not from here.
-            Some(known) if known.databases.is_empty() && replica.is_connected => {
-                known.databases = databases().collect();
-            }
-            Some(_) => {}
-            None => {
-                let entry = unlisted(replica, databases().collect());
-                found.insert(replica.id.clone(), entry);
-            }
-        }
-    }
-    let mut rows: Vec<Found> = found.into_values().collect();
-    rows.sort_by(|a, b| {
-        let key = |f: &Found| {
-            (
-                f.row.role,
-                f.row.node.hostname.clone(),
-                f.row.node.id.clone(),
-            )
-        };
-        key(a).cmp(&key(b))
-    });
-    let databases = databases_of(&rows, newest, primary_id.as_deref());
-    let mut nodes: Vec<NodeRow> = rows.into_iter().map(|f| f.row).collect();
-    for (url, answer) in &answers {
-        // Members have rows of their own; a list of peers that is out of date does no harm.
-        if answer.is_ok() || newest.voters.is_empty() {
-            nodes.extend(outsider(url, answer, &own, &nodes));
-        }
-    }
-    Status {
-        lease: own.lease,
-        cluster_id: newest.cluster_id.clone().or_else(|| own.cluster_id.clone()),
-        epoch: heard.iter().map(|s| s.epoch).max().unwrap_or(0),
-        durability: newest.durability.clone(),
-        preferred_region: newest.preferred_region.clone(),
-        is_changing: newest.is_changing,
-        unheld: newest.unheld.clone(),
-        asked: own.node.id.clone(),
-        primary: primary_id,
-        nodes,
-        databases,
-    }
+    found
 }
 
 /// A replica that is no member and that nobody has an address of.

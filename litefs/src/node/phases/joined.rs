@@ -1,0 +1,191 @@
+//! The fourth phase: the node has a role in its cluster, with the threads and tasks that keep it.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use tokio::sync::{broadcast, watch};
+
+use super::{Mounted, Opened};
+use crate::api::{Event, HttpDial};
+use crate::cluster::election::Election;
+use crate::cluster::ports::Ports;
+use crate::cluster::primary_programs::PrimaryPrograms;
+use crate::cluster::roles::Roles;
+use crate::cluster::tasks::{Elected, Guard};
+use crate::config::{Resolved, Role};
+use crate::node::{api, bare_dir, diverged, upkeep};
+use crate::replication::receive::{ReceiveConfig, Receiver};
+use crate::replication::replicas::Replicas;
+use crate::write_forwarding::{Borrower, Lender, Tenure};
+
+/// How long a node that elects its primary waits at first before it connects to it again.
+const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
+
+/// How long programs have, when the node stops, to end their transactions in databases that it has on loan.
+const GIVE_BACK: Duration = Duration::from_secs(3);
+
+pub(crate) struct Joined {
+    pub(crate) roles: Arc<Roles>,
+    /// `None` under a static lease.
+    pub(crate) elected: Option<Elected>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) events: broadcast::Sender<Event>,
+    /// The address of the node that the receiver follows.
+    pub(super) target: watch::Sender<Option<String>>,
+    pub(super) tenure: Tenure,
+    pub(super) lender: Arc<Lender>,
+    borrower: Arc<Borrower>,
+    receiving: Option<tokio::task::JoinHandle<()>>,
+    lease_guard: Option<Guard>,
+    /// The thread ends when the sender is dropped.
+    upkeep: Option<(mpsc::Sender<()>, std::thread::JoinHandle<()>)>,
+}
+
+impl Joined {
+    /// Connects the parts, and opens Raft's files. The role does not change before [`Joined::run`].
+    pub(crate) async fn start(
+        config: &Resolved,
+        opened: &Opened,
+        mounted: &Mounted,
+    ) -> anyhow::Result<Joined> {
+        let Opened {
+            node,
+            store,
+            data_dir,
+            dialer,
+        } = opened;
+        let ports = Ports::new(
+            node.clone(),
+            store.clone(),
+            data_dir.clone(),
+            mounted.lag.clone(),
+            dialer.clone(),
+            config.lease.databases.clone(),
+        )?;
+        let (events, _) = broadcast::channel(1024);
+        let replicas = Replicas::new(node.history.clone());
+        let _ = node.hooks.on_diverged.set(diverged::teller(events.clone()));
+        tokio::spawn(api::publish_roles(
+            ports.clone(),
+            events.clone(),
+            node.hostname.clone(),
+        ));
+        let _ = node.hooks.on_position.set(api::tx_events(events.clone()));
+        let target = watch::Sender::new(None);
+        let roles = Roles::new(
+            ports.clone(),
+            mounted.watcher.clone(),
+            PrimaryPrograms::new(&config.exec),
+        );
+        let elected = match config.lease.role.is_elected() {
+            true => {
+                let (roles, replicas, target) = (roles.clone(), replicas.clone(), target.clone());
+                Some(Elected::start(config, data_dir, roles, replicas, target).await?)
+            }
+            false => None,
+        };
+        let tenure: Tenure = match elected.as_ref().map(Elected::election) {
+            Some(election) => Arc::new(move |seen| election.open_tenure(seen)),
+            None => Arc::new(move |_| ports.primary_epoch()),
+        };
+        let lender = Lender::new(roles.clone(), tenure.clone());
+        let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
+        let _ = roles.loans.set(borrower.clone());
+        let _ = node.hooks.loans.set(borrower.clone());
+        Ok(Joined {
+            roles,
+            elected,
+            replicas,
+            events,
+            target,
+            tenure,
+            lender,
+            borrower,
+            receiving: None,
+            lease_guard: None,
+            upkeep: None,
+        })
+    }
+
+    pub(super) fn election(&self) -> Option<Arc<Election>> {
+        self.elected.as_ref().map(Elected::election)
+    }
+
+    /// Starts to follow, to act on elections, and to maintain the databases. The API must be served.
+    pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
+        let (ports, role) = (&self.roles.ports, config.lease.role);
+        if !matches!(role, Role::Primary | Role::Witness) {
+            let receiver = Receiver::new(
+                ports.clone(),
+                Arc::new(HttpDial {
+                    dialer: ports.dialer.clone(),
+                    ..HttpDial::default()
+                }),
+                ReceiveConfig {
+                    hostname: ports.node.hostname.clone(),
+                    reconnect_delay: match role.is_elected() {
+                        true => config.lease.reconnect_delay.min(ELECTED_RECONNECT),
+                        false => config.lease.reconnect_delay,
+                    },
+                    ..ReceiveConfig::default()
+                },
+            );
+            self.receiving = Some(tokio::spawn(receiver.run(self.target.subscribe())));
+            if role == Role::Replica {
+                self.target
+                    .send_replace(Some(config.lease.advertise_url.to_string()));
+            }
+        }
+        self.lease_guard = self.elected.as_ref().map(Elected::run).transpose()?;
+        let (stop, stopped) = mpsc::channel();
+        let (store, pace) = (ports.store.clone(), config.data.retention_monitor_interval);
+        let attendance = upkeep::Attendance {
+            node: ports.node.clone(),
+            data_dir: ports.data_dir.clone(),
+            replicas: self.replicas.clone(),
+            written_ms: i64::MIN,
+        };
+        let below = bare_dir::Below::new(ports.node.clone());
+        let thread = std::thread::Builder::new()
+            .name("upkeep".into())
+            .spawn(move || upkeep::run(&store, pace, attendance, below, &stopped))?;
+        self.upkeep = Some((stop, thread));
+        Ok(())
+    }
+
+    /// Returns all borrowed databases to the primary.
+    pub(super) async fn return_loans(&self) {
+        let borrower = self.borrower.clone();
+        let given_back = tokio::task::spawn_blocking(move || borrower.stop());
+        if tokio::time::timeout(GIVE_BACK, given_back).await.is_err() {
+            tracing::warn!("programs are still in transactions on borrowed databases");
+        }
+    }
+
+    /// Ends Raft, the stream and the threads. Returns whether the node ends as the primary.
+    pub(crate) async fn stop(self) -> anyhow::Result<bool> {
+        if let Some(guard) = self.lease_guard {
+            guard.stop();
+        }
+        let is_primary = self.roles.ports.node.is_primary();
+        if let Some(elected) = &self.elected {
+            elected.shutdown().await;
+        }
+        if let Some(receiving) = self.receiving {
+            receiving.abort();
+        }
+        self.borrower.stopped.cancel();
+        let upkeep = self.upkeep.map(|(stop, thread)| {
+            drop(stop);
+            thread
+        });
+        let ending = tokio::task::spawn_blocking(move || {
+            self.lender.stop();
+            if upkeep.is_some_and(|thread| thread.join().is_err()) {
+                tracing::error!("the upkeep thread panicked");
+            }
+        });
+        ending.await?;
+        Ok(is_primary)
+    }
+}

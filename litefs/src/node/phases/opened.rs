@@ -1,0 +1,197 @@
+//! The second phase: the databases are recovered and open, and the session is on disk.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::{Claimed, Listeners};
+use crate::base::chain;
+use crate::base::history::History;
+use crate::cluster::ports::STATIC_EPOCH;
+use crate::config::{Passthrough, Resolved, Role};
+use crate::db::log::{LogOptions, ltx_meta};
+use crate::db::{MountState, NodeContext, NodeRole, Trust};
+use crate::net::{Dialer, LocalClients, listen};
+use crate::node::{encryption, security};
+use crate::store::Store;
+use crate::store::data_dir::DataDir;
+
+pub(crate) struct Opened {
+    pub(crate) node: Arc<NodeContext>,
+    pub(super) store: Arc<Store>,
+    pub(super) data_dir: DataDir,
+    pub(super) dialer: Dialer,
+}
+
+impl Opened {
+    /// Also binds the node's port, so that a port in use is reported before a long recovery.
+    pub(crate) async fn start(
+        config: &Resolved,
+        secrets: Option<crate::security::Files>,
+        claimed: &Claimed,
+    ) -> anyhow::Result<(Opened, Listeners)> {
+        let (data_dir, outlived) = (claimed.data_dir.clone(), &claimed.outlived);
+        let role = config.lease.role;
+        let key = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
+        let listener = listen(&config.http.addr, "http.addr").await?;
+        tracing::info!(addr = %listener.local_addr()?, "http api");
+
+        let last_session = data_dir.last_session();
+        // Who is to be elected first finds what its last tenure left behind.
+        let opens_as_primary = match role {
+            Role::Primary => true,
+            Role::Replica | Role::Witness => false,
+            Role::Candidate | Role::Follower => !last_session.is_replica,
+        };
+        let was_replica = opens_as_primary && last_session.is_dead_replica;
+        let node = make_context(config, &data_dir, opens_as_primary, was_replica, key)?;
+        let dialer = security::start(secrets, config, &node)?;
+        let local = LocalClients::beside(&listener, &dialer)?;
+        node.mount
+            .survivors
+            .remember(&outlived.mounts, &outlived.programs);
+        let trust = match node.role.was_replica.load(Ordering::Acquire) {
+            true => Trust::Nothing,
+            false => last_session.trust,
+        };
+        let started = std::time::Instant::now();
+        let store = {
+            let node = node.clone();
+            let opened = tokio::task::spawn_blocking(move || Store::open(node, trust)).await?;
+            Arc::new(opened.context("open databases")?)
+        };
+        let is_primary = role == Role::Primary;
+        if opens_as_primary && !is_primary {
+            store.settle_as_replicas();
+            node.role.is_primary.store(false, Ordering::Release);
+        }
+        data_dir.begin_session(is_primary, !store.has_broken())?;
+        node.role.was_replica.store(false, Ordering::Release);
+        tracing::info!(
+            databases = store.all().len(),
+            elapsed_ms = started.elapsed().as_millis(),
+            ?trust,
+            "databases are open"
+        );
+
+        if !is_primary {
+            let store = store.clone();
+            tokio::task::spawn_blocking(move || store.look_for_local(std::path::Path::new("")));
+        }
+
+        Ok((
+            Opened {
+                node,
+                store,
+                data_dir,
+                dialer,
+            },
+            Listeners {
+                port: listener,
+                local,
+            },
+        ))
+    }
+
+    /// Syncs every database, and records a clean end. Blocks.
+    ///
+    /// Call it only after `Mounted::stop` has closed the databases. Without it, the next start recovers as after a crash.
+    pub(crate) fn stop(self, is_primary: bool) -> anyhow::Result<()> {
+        let Opened {
+            node,
+            store,
+            data_dir,
+            ..
+        } = self;
+        let mut is_clean = true;
+        for db in store.all() {
+            if let Err(error) = db.persist(true) {
+                is_clean = false;
+                tracing::error!(db = %db.name(), error = chain(&error), "cannot write down the state");
+            }
+        }
+        if store.has_broken() {
+            data_dir.begin_session(is_primary, false)?;
+        } else if is_clean {
+            data_dir.end_session(is_primary)?;
+        }
+        drop(node.mount.guard.lock().take());
+        Ok(())
+    }
+}
+
+fn make_context(
+    config: &Resolved,
+    data_dir: &DataDir,
+    is_primary: bool,
+    was_replica: bool,
+    key: Option<crate::encryption::Key>,
+) -> anyhow::Result<Arc<NodeContext>> {
+    let role = config.lease.role;
+    if role == Role::Primary {
+        data_dir.set_was_primary(true)?;
+        if data_dir.cluster_id()?.is_none() {
+            data_dir.set_cluster_id(&format!("LFSC{:016X}", rand::random::<u64>()))?;
+        }
+        if data_dir.epoch() == 0 {
+            data_dir.set_epoch(STATIC_EPOCH)?;
+        }
+    }
+    let mut log_options = LogOptions::new(ltx_meta);
+    log_options.key = key;
+    log_options.segment_bytes = config.data.segment_size_bytes;
+    log_options.retention_age = config.data.retention.unwrap_or(Duration::MAX);
+    log_options.retention_bytes = config.data.retention_size_bytes.unwrap_or(u64::MAX);
+    let mount = &config.fuse.dir;
+    let real_mount = mount.canonicalize().or_else(|_| {
+        // That of a killed daemon answers nothing.
+        let dir = mount.parent().unwrap_or(mount).canonicalize()?;
+        Ok::<_, std::io::Error>(dir.join(mount.file_name().unwrap_or_default()))
+    });
+    let mut plain = NodeContext::new(data_dir.files(), data_dir.metas(), mount.clone());
+    if let Ok(real_mount) = real_mount {
+        plain.dirs.real_mount = real_mount;
+    }
+    Ok(Arc::new(NodeContext {
+        role: NodeRole {
+            is_primary: AtomicBool::new(is_primary),
+            is_candidate: role == Role::Candidate,
+            forwards_writes: config.forwards_writes,
+            was_primary: AtomicBool::new(data_dir.was_primary()),
+            was_replica: AtomicBool::new(was_replica),
+            epoch: AtomicU64::new(data_dir.epoch()),
+            ..NodeRole::default()
+        },
+        mount: MountState {
+            passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
+            replica_wal: config.fuse.replica_wal,
+            ..MountState::default()
+        },
+        node_id: match role.is_elected() {
+            true => data_dir.node_id()?,
+            false => rand::random(),
+        },
+        history: Arc::new(History::new(
+            config
+                .data
+                .retention
+                .filter(|_| !config.data.retain_without_replicas),
+            data_dir.replicas_seen_ms(),
+        )),
+        log_options,
+        hostname: match role {
+            Role::Replica => os_hostname(),
+            _ => config.lease.hostname.clone(),
+        },
+        ..plain
+    }))
+}
+
+fn os_hostname() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}

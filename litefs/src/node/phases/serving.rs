@@ -1,0 +1,143 @@
+//! The last phase: the node answers on its port, and its proxy can start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Joined;
+use crate::api::Server;
+use crate::cluster::fetch::Lent;
+use crate::config::{Resolved, Role};
+use crate::net::LocalClients;
+use crate::node::api::Api;
+use crate::node::{diverged, proxied, status};
+use crate::replication::replicas::Replicas;
+use crate::replication::send::{SendConfig, Sender};
+
+/// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
+/// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// The node's sockets, bound but not served yet.
+pub(crate) struct Listeners {
+    pub(super) port: tokio::net::TcpListener,
+    pub(super) local: Option<LocalClients>,
+}
+
+pub(crate) struct Serving {
+    pub(crate) front: Arc<crate::proxy::Front>,
+    sender: Arc<Sender>,
+    stop_http: oneshot::Sender<()>,
+    http: tokio::task::JoinHandle<()>,
+}
+
+impl Serving {
+    pub(crate) fn start(config: &Resolved, joined: &Joined, listeners: Listeners) -> Serving {
+        let Joined {
+            roles,
+            elected,
+            replicas,
+            target,
+            lender,
+            ..
+        } = joined;
+        let ports = &roles.ports;
+        let (dialer, hostname) = (&ports.dialer, &ports.node.hostname);
+        let send_config = || SendConfig {
+            hostname: hostname.clone(),
+            ..SendConfig::default()
+        };
+        let sender = Sender::new(ports.clone(), replicas.clone(), send_config());
+        let for_winner = elected.as_ref().map(|_| {
+            let readers = Replicas::new(ports.node.history.clone());
+            Sender::new(Arc::new(Lent(ports.clone())), readers, send_config())
+        });
+        let api = Arc::new(Api {
+            ports: ports.clone(),
+            hostname: hostname.clone(),
+            is_candidate: config.is_candidate(),
+            mount: config.fuse.dir.clone(),
+            replicas: replicas.clone(),
+            events: joined.events.clone(),
+            election: joined.election(),
+            tenure: joined.tenure.clone(),
+            target: target.subscribe(),
+        });
+        let desk = status::Desk::new(
+            config,
+            hostname.clone(),
+            ports.clone(),
+            replicas.clone(),
+            joined.election(),
+        );
+        let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
+        let front = crate::proxy::Front::new(
+            Arc::new(proxied::Proxied {
+                programs: roles.programs.clone(),
+                ports: ports.clone(),
+                election: joined.election(),
+                target: target.subscribe(),
+            }),
+            config.proxy.as_ref(),
+            dialer,
+        );
+        let server = Server::new(api, sender.clone(), for_winner)
+            .with_forwarded(front.clone())
+            .with_net(dialer.clone(), listeners.local);
+        let (stop_http, http_stopped) = oneshot::channel::<()>();
+        let http = {
+            let lost = crate::api::lost::router(Arc::new(diverged::Lost(ports.clone())));
+            let desk = crate::api::status::router(Arc::new(desk));
+            let mut router = server
+                .router()
+                .merge(desk)
+                .merge(lost)
+                .merge(crate::api::loans::router(lender.clone()))
+                .merge(front.router());
+            if let Some(elected) = elected {
+                router = router.merge(crate::api::cluster::router(elected.api(), dialer.clone()));
+            } else {
+                router = router.merge(crate::api::cluster::static_router(fixed_primary));
+            }
+            tokio::spawn(async move {
+                server
+                    .serve(listeners.port, router, async { drop(http_stopped.await) })
+                    .await
+            })
+        };
+        Serving {
+            front,
+            sender,
+            stop_http,
+            http,
+        }
+    }
+
+    /// Returns loans and hands the role over while other nodes can reach this one, then closes the port.
+    pub(crate) async fn stop(self, config: &Resolved, joined: &Joined) {
+        let Serving {
+            front,
+            sender,
+            stop_http,
+            http,
+        } = self;
+        let node = &joined.roles.ports.node;
+        joined.return_loans().await;
+        let clients = tokio::spawn(front.stop());
+        if let Some(elected) = &joined.elected {
+            let was_primary = node.is_primary();
+            elected.leave().await;
+            if was_primary && !node.is_primary() && config.proxy.is_some() {
+                tokio::time::sleep(LINGER).await;
+            }
+        }
+        sender.close();
+        let _ = stop_http.send(());
+        // Those that were cut off are in the log.
+        let _ = clients.await;
+        if let Err(error) = http.await {
+            tracing::warn!(%error, "http server");
+        }
+    }
+}
