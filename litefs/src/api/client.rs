@@ -1,20 +1,21 @@
 //! A small HTTP/1.1 client for a node's API: one connection per request, bodies streamed.
 
-use crate::config::NodeUrl;
-use crate::net::{Dialer, Stream};
+use std::error::Error;
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, Empty, Limited, StreamBody};
 use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, EXPECT, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use std::error::Error;
-use std::future::ready;
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Notify;
+
+use crate::config::NodeUrl;
+use crate::net::{Dialer, Stream, send_once};
 
 /// How long a connection may take to be made.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -278,16 +279,11 @@ impl Client {
         let (method, path) = (request.method().clone(), request.uri().to_string());
         let broken = |error| self.exchange::<hyper::Error>(method.clone(), &path, error);
         let connected = self.connect(request.headers_mut()).await;
-        let io = TokioIo::new(connected.map_err(|source| ClientError::Connect {
+        let stream = connected.map_err(|source| ClientError::Connect {
             url: self.url.clone(),
             source,
-        })?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(io)
-            .await
-            .map_err(broken)?;
-        // Ends with the body of the answer, or when that is dropped.
-        tokio::spawn(connection);
-        let response = sender.send_request(request).await.map_err(broken)?;
+        })?;
+        let response = send_once(stream, request).await.map_err(broken)?;
         if response.status().is_success() {
             return Ok(response);
         }

@@ -14,11 +14,10 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use super::error::NodeError;
-use crate::net::{Dialer, Stream};
+use crate::net::{Dialer, Stream, send_once};
 use crate::replication::conn::Conn;
 use crate::replication::message::PROTOCOL;
 use crate::replication::receive::{Dial, DialError, Dialing};
@@ -130,11 +129,6 @@ async fn upgrade(
         target: target.to_owned(),
         source: io::Error::other(e),
     };
-    let (mut send, http) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
-    // Ends with the upgrade, or with the connection.
-    tokio::spawn(http.with_upgrades());
     let mut request = Request::new(Empty::<Bytes>::new());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static("/stream");
@@ -154,7 +148,7 @@ async fn upgrade(
         let yes = HeaderValue::from_static("1");
         request.headers_mut().insert(TAKEOVER, yes);
     }
-    let response = send.send_request(request).await.map_err(failed)?;
+    let response = send_once(stream, request).await.map_err(failed)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status().as_u16();
         let body = Limited::new(response.into_body(), MAX_ERROR_BODY);

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use consensus::{Cluster, Lease, Member, NodeId, View};
-use futures_util::StreamExt;
 use ltx::Pos;
 use tokio::sync::watch;
 
@@ -34,7 +33,6 @@ use super::witness;
 use crate::api::cluster::{FenceRequest, Peer, show_id};
 use crate::api::{MetricKind, MetricsText};
 use crate::base::DbName;
-use crate::db::CommitGate;
 use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
 

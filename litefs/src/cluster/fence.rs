@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 use consensus::NodeId;
-use futures_util::StreamExt;
 
 use super::decide::choice::{Report, Standing};
 use super::decide::fence::Step;

@@ -7,13 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use futures_util::StreamExt;
-
 use super::decide::timing::GUARD_GRACE;
 use super::decide::{doubts, epochs};
 use super::election::{Election, LOOK, POLL};
 use crate::db::{CommitGate, DbError};
-use crate::replication::Sink;
 
 impl Election {
     /// Ends the tenure when the lease ends, whatever else this process is doing. Runs until `stop` is dropped.

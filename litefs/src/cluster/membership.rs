@@ -23,7 +23,7 @@ use super::dns::Resolver;
 use super::election::{Election, peer};
 use crate::api::NodeError;
 use crate::api::cluster::{
-    Invitation, JoinReply, JoinRequest, NamedPeer, Overview, parse_id, show_id,
+    Invitation, JoinReply, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id,
 };
 use crate::api::status::Protection;
 use crate::config::NodeUrl;
@@ -151,52 +151,67 @@ impl Members {
         if let Some(primary) = newest.and_then(|o| o.primary.as_ref())
             && primary.id != show_id(election.node_id())
         {
-            let own_word = others
-                .iter()
-                .find(|o| o.is_primary && o.node.id == primary.id);
-            let is_listed = own_word.is_some_and(|o| lists(o, &show_id(election.node_id())));
-            let is_removed = own_word.is_some() && !is_listed && has_had_a_vote(&view);
-            election.outsider.store(is_removed, Ordering::Release);
-            if view.leader.is_none() || is_removed {
-                election.follow_url(&primary.url);
-            }
-            let is_voter = own_word.is_some_and(|o| {
-                let me = show_id(election.node_id());
-                o.voters.iter().any(|p| p.id == me)
-            });
-            if is_voter && election.is_witness {
-                // No stream tells a witness that its primary is there.
-                self.followed_at = Instant::now();
-                election
-                    .ports
-                    .lag
-                    .set_primary(Some(primary.hostname.clone()));
-            }
-            let wants_vote = self.is_candidate || election.is_witness;
-            if is_voter || !wants_vote {
-                self.settled();
-            }
-            if wants_vote && is_removed && invitation.is_none() {
-                let fate = match Protection::of(&election.ports.dialer) {
-                    Protection::Tls => format!("{} sends it nothing", primary.hostname),
-                    _ => format!("it follows {} without a vote", primary.hostname),
-                };
-                anyhow::bail!(
-                    "this node was removed from cluster {}: {fate}; stop it, or add it again \
-                     (litefs cluster add {})",
-                    ours.unwrap_or_default(),
-                    election.me.url
-                );
-            }
-            if wants_vote {
-                self.ask_to_join(&primary.url).await?;
-            }
-            return Ok(());
+            return self
+                .follow(primary, &others, &view, ours, invitation.is_some())
+                .await;
         }
         if !self.is_candidate || election.cluster.is_initialized() {
             return Ok(());
         }
         self.begin(overviews).await
+    }
+
+    /// Follows the primary that the other nodes name, and asks it for a vote. `ours` is the cluster id.
+    async fn follow(
+        &mut self,
+        primary: &Peer,
+        others: &[&Overview],
+        view: &View,
+        ours: Option<String>,
+        is_invited: bool,
+    ) -> anyhow::Result<()> {
+        let election = &self.election;
+        let own_word = others
+            .iter()
+            .find(|o| o.is_primary && o.node.id == primary.id);
+        let is_listed = own_word.is_some_and(|o| lists(o, &show_id(election.node_id())));
+        let is_removed = own_word.is_some() && !is_listed && has_had_a_vote(view);
+        election.outsider.store(is_removed, Ordering::Release);
+        if view.leader.is_none() || is_removed {
+            election.follow_url(&primary.url);
+        }
+        let is_voter = own_word.is_some_and(|o| {
+            let me = show_id(election.node_id());
+            o.voters.iter().any(|p| p.id == me)
+        });
+        if is_voter && election.is_witness {
+            // No stream tells a witness that its primary is there.
+            self.followed_at = Instant::now();
+            election
+                .ports
+                .lag
+                .set_primary(Some(primary.hostname.clone()));
+        }
+        let wants_vote = self.is_candidate || election.is_witness;
+        if is_voter || !wants_vote {
+            self.settled();
+        }
+        if wants_vote && is_removed && !is_invited {
+            let fate = match Protection::of(&election.ports.dialer) {
+                Protection::Tls => format!("{} sends it nothing", primary.hostname),
+                _ => format!("it follows {} without a vote", primary.hostname),
+            };
+            anyhow::bail!(
+                "this node was removed from cluster {}: {fate}; stop it, or add it again \
+                     (litefs cluster add {})",
+                ours.unwrap_or_default(),
+                election.me.url
+            );
+        }
+        if wants_vote {
+            self.ask_to_join(&primary.url).await?;
+        }
+        Ok(())
     }
 
     /// What an invitation was for is done.

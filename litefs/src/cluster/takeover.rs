@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use consensus::{NodeId, View};
-use futures_util::StreamExt;
 use ltx::{Checksum, Pos};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +24,6 @@ use crate::api::HttpDial;
 use crate::api::cluster::show_id;
 use crate::base::{DbName, chain};
 use crate::db::Ended;
-use crate::replication::Sink;
 use crate::replication::receive::{ReceiveConfig, Receiver};
 
 /// The queue of one attempt. Each action adds at most one event. `None` cancels the attempt.

@@ -37,7 +37,7 @@ pub use env::{Env, expand};
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Support};
 pub use path_pattern::PathPattern;
-pub use proxy::{Proxy, ProxyTarget, Redirect};
+pub use proxy::{Proxy, ProxyRouting, ProxyTarget, ProxyTimeouts, Redirect};
 pub use replica_wal::WalPolicy;
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,

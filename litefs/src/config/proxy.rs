@@ -42,6 +42,22 @@ pub struct Proxy {
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
     pub debug: bool,
+    /// Whether the program runs on the primary only (`exec.if-primary`).
+    pub is_primary_only: bool,
+    /// What a read promises that does not say.
+    pub consistency: Consistency,
+    /// How a write comes to the primary.
+    pub redirect: Redirect,
+    /// Exceptions to where a request goes.
+    pub routing: ProxyRouting,
+    /// How long the proxy waits.
+    pub timeouts: ProxyTimeouts,
+}
+
+/// The keys of `proxy` that send a request elsewhere than its method does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProxyRouting {
     /// Paths that are handed to the program as they are.
     pub passthrough: Vec<PathPattern>,
     /// Paths whose reads go to the primary, too.
@@ -50,24 +66,24 @@ pub struct Proxy {
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
     pub retry_on_primary: Vec<u16>,
-    /// Whether the program runs on the primary only (`exec.if-primary`).
-    pub is_primary_only: bool,
+}
+
+/// The keys `proxy.*-timeout`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProxyTimeouts {
     /// How long a request waits for a primary.
-    pub primary_redirect_timeout: Duration,
+    pub primary_redirect: Duration,
     /// How long a request may take to arrive; `None` for any time.
-    pub read_timeout: Option<Duration>,
+    pub read: Option<Duration>,
     /// How long an answer may take from the request's headers to its end.
-    pub write_timeout: Option<Duration>,
+    pub write: Option<Duration>,
     /// How long the headers of a request may take to arrive.
-    pub read_header_timeout: Option<Duration>,
+    pub read_header: Option<Duration>,
     /// How long a connection may wait for its next request.
-    pub idle_timeout: Option<Duration>,
-    /// What a read promises that does not say.
-    pub consistency: Consistency,
+    pub idle: Option<Duration>,
     /// How long a read waits for this node to come level, before it goes to the primary.
-    pub wait_timeout: Duration,
-    /// How a write comes to the primary.
-    pub redirect: Redirect,
+    pub wait: Duration,
 }
 
 /// `proxy.redirect`.
@@ -167,19 +183,23 @@ impl Proxy {
             only,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
-            passthrough,
-            always_forward,
-            session_cookies,
-            retry_on_primary,
+            routing: ProxyRouting {
+                passthrough,
+                always_forward,
+                session_cookies,
+                retry_on_primary,
+            },
             is_primary_only,
-            primary_redirect_timeout: or(file.primary_redirect_timeout, redirect_timeout)
-                .unwrap_or_default(),
-            read_timeout: file.read_timeout.and_then(|value| value.positive()),
-            write_timeout: file.write_timeout.and_then(|value| value.positive()),
-            read_header_timeout: or(file.read_header_timeout, DEFAULT_READ_HEADER_TIMEOUT),
-            idle_timeout: or(file.idle_timeout, DEFAULT_IDLE_TIMEOUT),
             consistency,
-            wait_timeout: or(file.wait_timeout, DEFAULT_WAIT_TIMEOUT).unwrap_or_default(),
+            timeouts: ProxyTimeouts {
+                primary_redirect: or(file.primary_redirect_timeout, redirect_timeout)
+                    .unwrap_or_default(),
+                read: file.read_timeout.and_then(|value| value.positive()),
+                write: file.write_timeout.and_then(|value| value.positive()),
+                read_header: or(file.read_header_timeout, DEFAULT_READ_HEADER_TIMEOUT),
+                idle: or(file.idle_timeout, DEFAULT_IDLE_TIMEOUT),
+                wait: or(file.wait_timeout, DEFAULT_WAIT_TIMEOUT).unwrap_or_default(),
+            },
             redirect,
         }))
     }
@@ -305,14 +325,14 @@ mod tests {
         assert_eq!(proxy.target.to_string(), "localhost:3000");
         assert_eq!(proxy.only.as_ref().map(DbName::as_str), Some("app.db"));
         assert_eq!(proxy.max_lag, Some(Duration::from_secs(10)));
-        assert_eq!(proxy.primary_redirect_timeout, Duration::from_secs(5));
-        assert_eq!((proxy.read_timeout, proxy.write_timeout), (None, None));
-        assert_eq!(proxy.read_header_timeout, Some(Duration::from_secs(10)));
-        assert_eq!(proxy.idle_timeout, Some(Duration::from_secs(75)));
+        assert_eq!(proxy.timeouts.primary_redirect, Duration::from_secs(5));
+        assert_eq!((proxy.timeouts.read, proxy.timeouts.write), (None, None));
+        assert_eq!(proxy.timeouts.read_header, Some(Duration::from_secs(10)));
+        assert_eq!(proxy.timeouts.idle, Some(Duration::from_secs(75)));
         assert_eq!(proxy.consistency, Consistency::Session);
-        assert_eq!(proxy.wait_timeout, Duration::from_secs(5));
+        assert_eq!(proxy.timeouts.wait, Duration::from_secs(5));
         assert_eq!(proxy.redirect, Redirect::Forward);
-        assert!(!proxy.debug && proxy.passthrough.is_empty());
+        assert!(!proxy.debug && proxy.routing.passthrough.is_empty());
     }
 
     #[test]

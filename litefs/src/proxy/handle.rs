@@ -152,7 +152,7 @@ impl Proxy {
         request: Request<Incoming>,
         client: IpAddr,
     ) -> Answer {
-        let inbound = Inbound::from_client(request, client, self.config.read_timeout);
+        let inbound = Inbound::from_client(request, client, self.config.timeouts.read);
         let mut inbound = match inbound {
             Ok(inbound) => inbound,
             Err(answer) => return as_last(*answer),
@@ -164,7 +164,7 @@ impl Proxy {
         );
         let passthrough = match self.config.is_primary_only {
             true => &[][..],
-            false => &self.config.passthrough,
+            false => &self.config.routing.passthrough,
         };
         let class = self.classify(&mut inbound, passthrough);
         let answer = match class {
@@ -187,7 +187,7 @@ impl Proxy {
 
     /// Answers a node, if this one is primary; forwards nothing.
     pub(super) async fn serve_for_node(&self, request: Request<Incoming>) -> Answer {
-        let (mut inbound, cluster) = match Inbound::from_node(request, self.config.read_timeout) {
+        let (mut inbound, cluster) = match Inbound::from_node(request, self.config.timeouts.read) {
             Ok(inbound) => inbound,
             Err(answer) => return as_last(*answer),
         };
@@ -199,7 +199,7 @@ impl Proxy {
             Err(answer) => return *answer,
         };
         let class = self.classify(&mut inbound, &[]);
-        let deadline = Instant::now() + self.config.wait_timeout;
+        let deadline = Instant::now() + self.config.timeouts.wait;
         let answer = self
             .answer_as_primary(&mut inbound, &token, class, level, deadline)
             .await
@@ -216,7 +216,7 @@ impl Proxy {
             method,
             path.path(),
             passthrough,
-            &self.config.always_forward,
+            &self.config.routing.always_forward,
         ) {
             Class::Read if sessions::is_paired(path, &inbound.headers) => Class::Write,
             class => class,
@@ -234,7 +234,7 @@ impl Proxy {
             answer = as_last(answer);
         }
         let started = inbound.started;
-        match self.config.write_timeout {
+        match self.config.timeouts.write {
             None => answer,
             Some(timeout) => answer.map(|body| body.until(Some((started + timeout).into()))),
         }
@@ -321,7 +321,7 @@ impl Proxy {
 
     /// Brings this node to where a read may be answered by it.
     async fn make_current(&self, started: Instant, token: &Token, level: Consistency) -> Current {
-        let deadline = started + self.config.wait_timeout;
+        let deadline = started + self.config.timeouts.wait;
         let wait = async {
             match level {
                 Consistency::Eventual => Current::Yes,
@@ -461,7 +461,8 @@ impl Proxy {
     }
 
     fn is_over(&self, inbound: &Inbound) -> bool {
-        inbound.started.elapsed() >= self.config.primary_redirect_timeout + self.config.wait_timeout
+        inbound.started.elapsed()
+            >= self.config.timeouts.primary_redirect + self.config.timeouts.wait
     }
 
     /// Has the primary answer, whoever that is.
@@ -473,7 +474,7 @@ impl Proxy {
         level: Consistency,
     ) -> Answer {
         let is_behind = class == Class::Read && !self.config.is_primary_only;
-        let deadline = Instant::now() + self.config.primary_redirect_timeout;
+        let deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
             let changed = self.node.primary_changed();
             match self.node.primary() {

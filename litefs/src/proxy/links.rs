@@ -8,10 +8,9 @@ use hyper::body::Incoming;
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::body::Lent;
-use crate::net::{Connector, Dialer, NODE_IDLE};
+use crate::net::{Connector, Dialer, NODE_IDLE, pool_builder};
 
 /// A program may close a connection that it was silent on at the very moment when a request is sent on it, and nobody knows
 /// then whether it was done. One that was used a moment ago is not closed yet.
@@ -92,9 +91,8 @@ impl Link {
 }
 
 fn builder() -> legacy::Builder {
-    let mut builder = legacy::Client::builder(TokioExecutor::new());
+    let mut builder = pool_builder();
     builder
-        .pool_timer(TokioTimer::new())
         .http1_preserve_header_case(true)
         .http1_title_case_headers(true)
         .http1_max_buf_size(MAX_HEAD_LEN)

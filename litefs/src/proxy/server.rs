@@ -127,9 +127,9 @@ async fn connection(
 ) {
     tune(&tcp);
     let limits = Limits {
-        head: proxy.config.read_header_timeout,
-        idle: proxy.config.idle_timeout,
-        answer: proxy.config.write_timeout.map(|limit| limit + STUCK),
+        head: proxy.config.timeouts.read_header,
+        idle: proxy.config.timeouts.idle,
+        answer: proxy.config.timeouts.write.map(|limit| limit + STUCK),
     };
     let beginning = begins_with_http2(&tcp);
     let is_http2 = tokio::select! {

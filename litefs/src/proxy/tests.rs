@@ -232,7 +232,7 @@ fn an_upload_that_is_refused_gets_the_answer() {
 fn a_client_that_does_not_read_its_answer_is_cut_off() {
     let (ended, has_ended) = mpsc::channel();
     let site = site(
-        |config| config.write_timeout = Some(Duration::from_millis(200)),
+        |config| config.timeouts.write = Some(Duration::from_millis(200)),
         move |_, mut tcp| {
             let _ = tcp.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
             while tcp.write_all(&[b'x'; 64 << 10]).is_ok() {}

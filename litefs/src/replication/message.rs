@@ -3,15 +3,19 @@
 //! Control payloads are one version byte, then the fields in `wincode` (bincode layout: little-endian, fixed
 //! width, 8-byte lengths). Bulk payloads have fixed headers of their own; docs/formats/stream.md has every byte.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+mod bulk;
+
+use bytes::{BufMut, Bytes, BytesMut};
 use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
 use wincode::config::DefaultConfig;
 use wincode::{SchemaRead, SchemaWrite};
 
 use super::Milestone;
-use super::frame::{Frame, FrameError, Kind, MAX_FRAME_LEN, WireBuf};
+use super::frame::{Frame, FrameError, Kind, WireBuf};
 use crate::base::{DbName, DbPattern};
 use crate::db::range::{Applied, MAX_MILESTONES, RangeMeta, SnapshotStart, Wants};
+pub use bulk::PagePacker;
+use bulk::{RECORD_HEAD_LEN, decode_bulk, put_pages, put_record_head, record_flags};
 
 /// Version of every control payload, and of the protocol.
 pub const VERSION: u8 = 1;
@@ -25,15 +29,6 @@ pub const MAX_RECORD_LEN: u32 = 1 << 30;
 pub const MAX_CHECKSUMS: u32 = 1 << 26;
 /// Positions, filter entries: most per frame.
 pub const ENTRIES_PER_FRAME: usize = 512;
-
-/// Most page data in one `Pages` frame, uncompressed.
-const MAX_PAGES_LEN: usize = MAX_FRAME_LEN / 2;
-const RECORD_HEAD_LEN: usize = 72;
-const PART_HEAD_LEN: usize = 8;
-const PAGES_HEAD_LEN: usize = 12;
-const FLAG_LZ4: u8 = 1;
-const FLAG_SYNC: u8 = 1;
-const FLAG_HIDE: u8 = 2;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -427,25 +422,7 @@ impl Message {
 
 fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
     Ok(match kind {
-        Kind::Hello => {
-            let (cluster_id, node_id, instance, hostname, epoch, position_count, filter_count) =
-                fields(b)?;
-            let streams = MAX_STREAMS as u64;
-            if u64::from(position_count) > streams || u64::from(filter_count) > streams {
-                return Err(format!(
-                    "{position_count} databases, filter of {filter_count}; at most {MAX_STREAMS}"
-                ));
-            }
-            Message::Hello(Hello {
-                cluster_id,
-                node_id,
-                instance,
-                hostname,
-                epoch,
-                position_count,
-                filter_count,
-            })
-        }
+        Kind::Hello => decode_hello(b)?,
         Kind::Positions => {
             let list: Vec<(String, WirePos)> = fields(b)?;
             let entry = |(db, pos): (String, WirePos)| Ok((name_in(&db)?, pos_in(pos)?));
@@ -517,23 +494,7 @@ fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
             }
         }
         Kind::Bye => Message::Bye { why: fields(b)? },
-        Kind::History => {
-            let (generation, list) = fields::<(u32, Vec<(WirePos, u64)>)>(b)?;
-            if list.len() > MAX_MILESTONES {
-                return Err(format!(
-                    "{} positions, at most {MAX_MILESTONES}",
-                    list.len()
-                ));
-            }
-            let entry = |(pos, epoch): (WirePos, u64)| {
-                let pos = pos_in(pos)?;
-                Ok(Milestone { pos, epoch })
-            };
-            Message::History {
-                generation,
-                milestones: list.into_iter().map(entry).collect::<Result<_, String>>()?,
-            }
-        }
+        Kind::History => decode_history(b)?,
         Kind::Decided => {
             let (generation, sender_epoch, hidden, took_place) =
                 fields::<(u32, u64, WirePos, bool)>(b)?;
@@ -547,6 +508,43 @@ fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
         Kind::Record | Kind::RecordPart | Kind::Pages | Kind::Checksums => {
             return Err("bulk where control was expected".to_owned());
         }
+    })
+}
+
+fn decode_hello(b: &[u8]) -> Result<Message, String> {
+    let (cluster_id, node_id, instance, hostname, epoch, position_count, filter_count) = fields(b)?;
+    let streams = MAX_STREAMS as u64;
+    if u64::from(position_count) > streams || u64::from(filter_count) > streams {
+        return Err(format!(
+            "{position_count} databases, filter of {filter_count}; at most {MAX_STREAMS}"
+        ));
+    }
+    Ok(Message::Hello(Hello {
+        cluster_id,
+        node_id,
+        instance,
+        hostname,
+        epoch,
+        position_count,
+        filter_count,
+    }))
+}
+
+fn decode_history(b: &[u8]) -> Result<Message, String> {
+    let (generation, list) = fields::<(u32, Vec<(WirePos, u64)>)>(b)?;
+    if list.len() > MAX_MILESTONES {
+        return Err(format!(
+            "{} positions, at most {MAX_MILESTONES}",
+            list.len()
+        ));
+    }
+    let entry = |(pos, epoch): (WirePos, u64)| {
+        let pos = pos_in(pos)?;
+        Ok(Milestone { pos, epoch })
+    };
+    Ok(Message::History {
+        generation,
+        milestones: list.into_iter().map(entry).collect::<Result<_, String>>()?,
     })
 }
 
@@ -585,176 +583,6 @@ fn decode_snapshot_begin(b: &[u8]) -> Result<Message, String> {
     })
 }
 
-fn record_flags(wants: Wants) -> u8 {
-    let flag = |is_on, flag| if is_on { flag } else { 0 };
-    flag(wants.sync, FLAG_SYNC) | flag(wants.hides_last, FLAG_HIDE)
-}
-
-fn put_record_head(head: &mut BytesMut, record: &RecordStart) {
-    let meta = &record.meta;
-    head.put_u32_le(record.generation);
-    head.put_u32_le(meta.page_size);
-    head.put_u64_le(record.sender_epoch);
-    head.put_u64_le(meta.epoch);
-    head.put_u64_le(meta.min_txid.0);
-    head.put_u64_le(meta.max_txid.0);
-    head.put_u64_le(meta.pre.get());
-    head.put_u64_le(meta.post.get());
-    head.put_i64_le(meta.timestamp_ms);
-    head.put_u32_le(meta.commit);
-    head.put_u32_le(record.ltx_len);
-    debug_assert_eq!(head.len(), RECORD_HEAD_LEN);
-}
-
-fn decode_bulk(frame: Frame) -> Result<Message, String> {
-    let mut b = frame.payload;
-    match frame.kind {
-        Kind::Record => {
-            let mut head = take(&mut b, RECORD_HEAD_LEN)?;
-            let generation = head.get_u32_le();
-            let page_size = page_size_in(head.get_u32_le())?.get();
-            let sender_epoch = head.get_u64_le();
-            let meta = RangeMeta {
-                page_size,
-                epoch: head.get_u64_le(),
-                min_txid: Txid(head.get_u64_le()),
-                max_txid: Txid(head.get_u64_le()),
-                pre: checksum_in(head.get_u64_le())?,
-                post: checksum_in(head.get_u64_le())?,
-                timestamp_ms: head.get_i64_le(),
-                commit: head.get_u32_le(),
-            };
-            let ltx_len = head.get_u32_le();
-            if meta.min_txid == Txid::ZERO || meta.min_txid > meta.max_txid {
-                return Err(format!("range {}-{}", meta.min_txid, meta.max_txid));
-            }
-            if ltx_len > MAX_RECORD_LEN || b.len() > ltx_len as usize {
-                return Err(format!(
-                    "record of {ltx_len} bytes with {} in its first part, at most {MAX_RECORD_LEN}",
-                    b.len()
-                ));
-            }
-            Ok(Message::Record(RecordStart {
-                generation,
-                sender_epoch,
-                wants: Wants {
-                    sync: frame.flags & FLAG_SYNC != 0,
-                    hides_last: frame.flags & FLAG_HIDE != 0,
-                },
-                meta,
-                ltx_len,
-                bytes: b,
-            }))
-        }
-        Kind::RecordPart => {
-            let mut head = take(&mut b, PART_HEAD_LEN)?;
-            Ok(Message::RecordPart {
-                generation: head.get_u32_le(),
-                offset: head.get_u32_le(),
-                bytes: b,
-            })
-        }
-        Kind::Pages => decode_pages(frame.flags, b).map(Message::Pages),
-        _ => {
-            if !b.len().is_multiple_of(8) {
-                return Err(format!("{} bytes are not whole checksums", b.len()));
-            }
-            let sums = b.chunks_exact(8).map(|mut sum| sum.get_u64_le());
-            Ok(Message::Checksums(sums.collect()))
-        }
-    }
-}
-
-/// Encodes pages as the payload of a `Pages` frame, compressed if that is worth it; returns the flags.
-fn put_pages(head: &mut BytesMut, batch: &PageBatch, try_lz4: bool) -> u8 {
-    let page_len = batch.page_size.len();
-    let data_len = batch.pages.len() * page_len;
-    assert!(data_len <= MAX_PAGES_LEN, "{data_len} bytes of pages");
-    let head_len = PAGES_HEAD_LEN + 4 * batch.pages.len();
-    head.reserve(head_len + data_len);
-    head.put_u32_le(batch.generation);
-    head.put_u32_le(u32::try_from(batch.pages.len()).unwrap_or(u32::MAX));
-    head.put_u32_le(batch.page_size.get());
-    for (pgno, page) in &batch.pages {
-        assert_eq!(page.len(), page_len, "page {pgno}");
-        head.put_u32_le(pgno.get());
-    }
-    for (_, page) in &batch.pages {
-        head.extend_from_slice(page);
-    }
-    if !try_lz4 {
-        return 0;
-    }
-    let packed = lz4_flex::block::compress(&head[head_len..]);
-    if packed.len() > data_len - data_len / 8 {
-        return 0;
-    }
-    head.truncate(head_len);
-    head.extend_from_slice(&packed);
-    FLAG_LZ4
-}
-
-fn decode_pages(flags: u8, mut b: Bytes) -> Result<PageBatch, String> {
-    let mut head = take(&mut b, PAGES_HEAD_LEN)?;
-    let generation = head.get_u32_le();
-    let count = head.get_u32_le() as usize;
-    let page_size = page_size_in(head.get_u32_le())?;
-    let data_len = count.saturating_mul(page_size.len());
-    if count == 0 || data_len > MAX_PAGES_LEN {
-        return Err(format!("{count} pages of {page_size} bytes"));
-    }
-    let mut numbers = take(&mut b, 4 * count)?;
-    let data = if flags & FLAG_LZ4 != 0 {
-        let mut plain = vec![0; data_len];
-        let got = lz4_flex::block::decompress_into(&b, &mut plain).map_err(|e| e.to_string())?;
-        plain.truncate(got);
-        Bytes::from(plain)
-    } else {
-        b
-    };
-    if data.len() != data_len {
-        return Err(format!(
-            "{} bytes of pages, expected {data_len}",
-            data.len()
-        ));
-    }
-    let mut pages: Vec<(Pgno, Bytes)> = Vec::with_capacity(count);
-    for i in 0..count {
-        let pgno = pgno_in(numbers.get_u32_le())?;
-        if let Some((before, _)) = pages.last().filter(|(before, _)| *before >= pgno) {
-            return Err(format!("page {pgno} after page {before}"));
-        }
-        let at = i * page_size.len();
-        pages.push((pgno, data.slice(at..at + page_size.len())));
-    }
-    Ok(PageBatch {
-        generation,
-        page_size,
-        pages,
-    })
-}
-
-/// Encodes pages, trying LZ4 as long as it pays: after a batch that did not shrink, the next few are sent as they are.
-#[derive(Debug, Default)]
-pub struct PagePacker {
-    skip: u8,
-}
-
-impl PagePacker {
-    /// Appends the pages as one frame; returns the length of its payload.
-    pub fn encode(&mut self, stream: u16, batch: &PageBatch, out: &mut WireBuf) -> usize {
-        let mut payload = BytesMut::new();
-        let flags = put_pages(&mut payload, batch, self.skip == 0);
-        self.skip = match (self.skip, flags) {
-            (0, 0) => 15,
-            (n, _) => n.saturating_sub(1),
-        };
-        let payload = payload.freeze();
-        out.put(Kind::Pages, flags, stream, &[], &payload);
-        payload.len()
-    }
-}
-
 fn body<T>(value: &T) -> Vec<u8>
 where
     T: SchemaWrite<DefaultConfig, Src = T>,
@@ -773,13 +601,6 @@ where
 /// Bounds a text meant for a person.
 fn short(text: &str) -> String {
     text.chars().take(2000).collect()
-}
-
-fn take(b: &mut Bytes, len: usize) -> Result<Bytes, String> {
-    if b.len() < len {
-        return Err(format!("{} bytes, at least {len} expected", b.len()));
-    }
-    Ok(b.split_to(len))
 }
 
 fn pos_out(pos: Pos) -> WirePos {

@@ -16,7 +16,7 @@ use crate::base::files::with_suffix;
 use crate::base::lag::Lag;
 use crate::base::{DatabaseFilter, DbName};
 use crate::db::{Db, IncomingSnapshot, NodeContext};
-use crate::replication::{Milestone, Sink, Source};
+use crate::replication::Milestone;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
 

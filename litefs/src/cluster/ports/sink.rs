@@ -13,9 +13,7 @@ use crate::cluster::decide::epochs;
 use crate::db::log::Error as LogError;
 use crate::db::range::{Applied, LtxRange, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
-use crate::replication::{
-    Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotWriter, Source,
-};
+use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
 impl Ports {
     /// Returns a database that the primary sends; who calls has checked its epoch, and holds that.

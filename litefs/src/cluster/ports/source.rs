@@ -13,9 +13,7 @@ use crate::cluster::decide::history::{self, Lead};
 use crate::db::log::ReadAfter;
 use crate::db::range::{LtxRange, Wants};
 use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot, record_from_log};
-use crate::replication::{
-    Fetch, Milestone, Sink, SnapshotReader, SnapshotRequest, SnapshotWriter, Source, SourceError,
-};
+use crate::replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
 
 fn source_error(db: &DbName, error: DbError) -> SourceError {
     match error {

@@ -47,7 +47,7 @@ impl WritingPaths {
 impl Proxy {
     /// Returns whether the primary should be asked before this node's program.
     pub(super) fn prefers_primary(&self, inbound: &Inbound) -> bool {
-        sessions::has_cookie(&inbound.headers, &self.config.session_cookies)
+        sessions::has_cookie(&inbound.headers, &self.config.routing.session_cookies)
             || (self.writing_paths).contains(inbound.path.path(), inbound.started)
     }
 
@@ -60,8 +60,12 @@ impl Proxy {
         let status = first.status();
         // Not after a redirect: a login by link ends in one, and its link works only once.
         let begins_session = status == StatusCode::OK
-            && sessions::sets_cookie(first.headers(), &self.config.session_cookies);
-        let has_failed = self.config.retry_on_primary.contains(&status.as_u16());
+            && sessions::sets_cookie(first.headers(), &self.config.routing.session_cookies);
+        let has_failed = self
+            .config
+            .routing
+            .retry_on_primary
+            .contains(&status.as_u16());
         if inbound.method == Method::OPTIONS || !(begins_session || has_failed) {
             return None;
         }

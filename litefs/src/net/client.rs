@@ -1,15 +1,20 @@
-//! Requests to other nodes that fit in memory, over connections that are kept.
+//! The HTTP client: [`Pool`] keeps its connections, and [`send_once`] uses one for a single request.
+//! The proxy adds its own settings to [`pool_builder`].
 
+use std::error::Error;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::Response;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1;
 use hyper::http::request;
+use hyper::{Request, Response};
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 
+use super::Stream;
 use super::dial::{Connector, Dialer, in_time};
 
 /// How long an idle connection to a node is kept. The node closes it after ten seconds.
@@ -27,10 +32,8 @@ impl Pool {
     /// Makes an empty pool.
     #[must_use]
     pub fn new(dialer: &Dialer) -> Pool {
-        let mut builder = legacy::Client::builder(TokioExecutor::new());
-        builder
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(NODE_IDLE);
+        let mut builder = pool_builder();
+        builder.pool_idle_timeout(NODE_IDLE);
         Pool(builder.build(dialer.within(CONNECT).with_keepalive()))
     }
 
@@ -56,4 +59,26 @@ impl Pool {
         };
         in_time(patience, exchange).await?
     }
+}
+
+/// Returns the settings that all pools begin with.
+#[must_use]
+pub fn pool_builder() -> legacy::Builder {
+    let mut builder = legacy::Client::builder(TokioExecutor::new());
+    builder.pool_timer(TokioTimer::new());
+    builder
+}
+
+/// Sends a request over a connection of its own. Both bodies are streamed, and the answer may upgrade the connection.
+///
+/// # Errors
+/// The exchange broke off. The other end may have done the request.
+pub async fn send_once<B>(stream: Stream, request: Request<B>) -> hyper::Result<Response<Incoming>>
+where
+    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+{
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // The task ends with an upgrade, with the body of the answer, or when that body is dropped.
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request).await
 }
