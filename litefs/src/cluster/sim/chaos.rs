@@ -1,6 +1,8 @@
 //! One run: random faults and random work, then a time without faults in which the cluster must
 //! heal.
 
+mod drills;
+
 use std::collections::BTreeSet;
 
 use super::client::Promise;
@@ -113,6 +115,10 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
 /// Runs one seed.
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
+    if seed % 3 == 2 {
+        chaos.drill(seed / 3);
+        chaos.make_peace();
+    }
     chaos.live();
     let world = &mut chaos.world;
     let commits = world.client.committed.iter();
@@ -288,16 +294,25 @@ impl Chaos {
     }
 
     fn wait_for_primary(&mut self) -> Id {
+        let primary = self.find_primary();
+        primary.unwrap_or_else(|| panic!("{:?}", self.world.failure))
+    }
+
+    /// Lets time pass until there is a primary. Returns `None` if the run fails first.
+    fn find_primary(&mut self) -> Option<Id> {
         let end = self.world.now + HEAL_SLOWLY;
-        loop {
+        while self.world.now < end {
             self.pass(10 * MS);
-            assert_eq!(self.world.failure, None);
-            assert!(self.world.now < end, "no primary: {}", self.state());
+            if self.world.failure.is_some() {
+                return None;
+            }
             let mut nodes = self.world.nodes.values();
             if let Some(node) = nodes.find(|node| node.is_up && node.process.is_primary) {
-                return node.id;
+                return Some(node.id);
             }
         }
+        self.world.failure = Some(format!("no primary: {}", self.state()));
+        None
     }
 
     fn any_db(&mut self) -> DbName {

@@ -362,6 +362,16 @@ impl World {
         self.lay("plot: a short death", [scene].into(), 2_000 * MS);
     }
 
+    /// Lays a plot in which the next node at this moment loses power, and is back at once.
+    pub(crate) fn plot_power_cut(&mut self, moment: Moment) {
+        let strike = Strike::Die {
+            is_power_cut: true,
+            back: 1..60 * MS,
+        };
+        let scene = scene(moment, Place::Anywhere, [(Whom::Here, strike)]);
+        self.lay("plot: a short death", [scene].into(), 2_000 * MS);
+    }
+
     fn lay(&mut self, kind: &'static str, scenes: VecDeque<Scene>, patience: Us) {
         let until = self.now + patience;
         self.note(|| format!("plot: {scenes:?}"));

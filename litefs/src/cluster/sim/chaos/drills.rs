@@ -1,0 +1,95 @@
+//! Scripted failovers in which a single rule protects a commit. Random faults set these up only once
+//! in hundreds of seeds. The seed still decides the times, the nodes and the work.
+
+use super::Chaos;
+use crate::cluster::sim::plots::Moment;
+use crate::cluster::sim::raft::Durability;
+use crate::cluster::sim::world::{Id, MS, Thread, Us};
+
+/// Long enough for an election, and for the winner's wait for stragglers.
+const FAILOVER: Us = 1_600 * MS;
+
+impl Chaos {
+    /// Runs one drill on a new cluster, in which node ids are still the numbers of the machines.
+    pub(super) fn drill(&mut self, no: u64) {
+        let Some(primary) = self.find_primary() else {
+            return;
+        };
+        self.world.count("drills");
+        match no % 5 {
+            // The winner must wait for the only nodes that have the last commits.
+            0 => {
+                let ahead = self.fail_over_to_laggard(primary);
+                self.stall(&ahead, Thread::Roles);
+            }
+            // The old primary answers in their place, with what its disk has kept.
+            1 => {
+                let ahead = self.fail_over_to_laggard(primary);
+                self.stall(&ahead, Thread::Roles);
+                self.world.start(primary);
+            }
+            // The best copy has come in compacted ranges.
+            2 => {
+                self.world.compactions = 1;
+                self.fail_over_to_laggard(primary);
+            }
+            // A power cut takes the commits that a node has just reported.
+            3 => {
+                self.world
+                    .raft_set(primary, &self.dbs[0], Durability::Async);
+                self.fail_over_to_laggard(primary);
+                self.world.plot_power_cut(Moment::Fenced);
+            }
+            _ => self.create_twice(primary),
+        }
+        self.pass(FAILOVER);
+    }
+
+    /// Cuts the primary's power while a minority lags, and lets only that minority campaign. Returns the other replicas.
+    fn fail_over_to_laggard(&mut self, primary: Id) -> Vec<Id> {
+        let mut lagging = self.world.ids();
+        lagging.retain(|id| *id != primary);
+        let ahead = lagging.split_off(lagging.len() / 2);
+        self.pass(400 * MS);
+        self.world
+            .frozen
+            .extend(lagging.iter().map(|id| (primary, *id)));
+        self.pass(300 * MS);
+        self.world
+            .note(|| format!("power cut of {primary}, while {lagging:?} lag"));
+        self.world.kill(primary, true);
+        self.world.frozen.clear();
+        self.stall(&ahead, Thread::Loop);
+        ahead
+    }
+
+    /// Two primaries in turn create the same database, and die before they send it. The first one acknowledges its own copy to the second.
+    fn create_twice(&mut self, first: Id) {
+        self.create_unsent(first);
+        if let Some(second) = self.find_primary() {
+            self.world.start(first);
+            self.create_unsent(second);
+        }
+    }
+
+    fn create_unsent(&mut self, primary: Id) {
+        let (world, db) = (&mut self.world, &self.dbs[4]);
+        world.raft_set(primary, db, Durability::Quorum);
+        world.run_until(world.now + 800 * MS);
+        world
+            .frozen
+            .extend(world.ids().into_iter().map(|id| (primary, id)));
+        world.write(primary, db, MS);
+        world.run_until(world.now + 200 * MS);
+        world.note(|| format!("kill {primary}, before it sends {db}"));
+        world.kill(primary, false);
+        world.frozen.clear();
+    }
+
+    fn stall(&mut self, ids: &[Id], thread: Thread) {
+        let until = self.world.now + FAILOVER;
+        for id in ids {
+            self.world.node(*id).stalled.insert(thread, until);
+        }
+    }
+}
