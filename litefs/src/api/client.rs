@@ -73,7 +73,8 @@ pub enum ClientError {
     },
 }
 
-/// What a node said, in words: its own answers are `{"error", "action"}`, others are shown as they are.
+/// What a node said, in words: its own answers are `{"error", "action"}`, others are shown as they
+/// are.
 fn said(body: &str) -> String {
     #[derive(serde::Deserialize)]
     struct Answer {
@@ -136,8 +137,9 @@ impl Client {
 
     /// Sends a POST with `body`, read as it is sent; the body of the answer is still to be read.
     ///
-    /// The body waits until the node asks for it, so that a refusal costs no transfer and is not lost in a broken pipe
-    /// (RFC 9110, 10.1.1). A node that never asks gets it after [`CONTINUE_TIMEOUT`].
+    /// The body waits until the node asks for it, so that a refusal costs no transfer and is not
+    /// lost in a broken pipe (RFC 9110, 10.1.1). A node that never asks gets it after
+    /// [`CONTINUE_TIMEOUT`].
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -149,8 +151,8 @@ impl Client {
         self.send_when_asked(request).await
     }
 
-    /// Passes a POST on for another client, with its body, as [`Self::post`] sends it; says so in a header, so that it is
-    /// not passed on again.
+    /// Passes a POST on for another client, with its body, as [`Self::post`] sends it; says so in a
+    /// header, so that it is not passed on again.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -235,7 +237,8 @@ impl Client {
             .await
     }
 
-    /// Passes a POST without a body on for another client; says so in a header, so that it is not passed on again.
+    /// Passes a POST without a body on for another client; says so in a header, so that it is not
+    /// passed on again.
     ///
     /// # Errors
     /// As [`Self::get`]; an answer that is too large.

@@ -16,7 +16,8 @@
 //! | `POST /handoff?node=` | give the primary's role to another node |
 //! | `POST /promote` | take the primary's role |
 //!
-//! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on to it, once.
+//! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on
+//! to it, once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -76,9 +77,9 @@ pub struct Overview {
     pub is_witness: bool,
     /// Whether it is a member of the cluster that elects.
     pub is_member: bool,
-    /// Newest tenure it knows of.
+    /// Newest epoch it knows of.
     pub epoch: u64,
-    /// Newest tenure of which it has all that the primary began with.
+    /// Newest epoch of which it has all that the primary began with.
     pub accepted_epoch: u64,
     /// The primary, if it knows one that takes writes or is about to.
     pub primary: Option<Peer>,
@@ -88,12 +89,14 @@ pub struct Overview {
     pub voters: Vec<Peer>,
     /// Members that do not vote yet.
     pub learners: Vec<Peer>,
-    /// Whether voters are being changed: until that is done, it takes a majority of the old ones too.
+    /// Whether voters are being changed: until that is done, it takes a majority of the old ones
+    /// too.
     #[serde(default)]
     pub is_changing: bool,
     /// How many databases it has.
     pub database_count: u64,
-    /// Databases whose commits should wait and do not here, until the programs that have them open open them again.
+    /// Databases whose commits should wait and do not here, until the programs that have them open
+    /// open them again.
     #[serde(default)]
     pub unheld: Vec<String>,
     /// The nodes that its `lease.peers` names, while it is no member. Nothing from versions that do
@@ -124,7 +127,7 @@ pub struct FenceRequest {
     /// Identity of the cluster.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
-    /// The tenure that begins.
+    /// The epoch that begins.
     pub epoch: u64,
     /// Whose it is, 16 hex digits.
     pub node: String,
@@ -136,7 +139,7 @@ pub struct FenceRequest {
 pub struct FenceReply {
     /// Which node, 16 hex digits.
     pub node: String,
-    /// Newest tenure of which it has all that the primary began with.
+    /// Newest epoch of which it has all that the primary began with.
     pub accepted_epoch: u64,
     /// Its databases.
     pub databases: Vec<Standing>,
@@ -156,7 +159,7 @@ pub struct Standing {
     pub name: String,
     /// TXID and checksum, as in the `-pos` file.
     pub pos: String,
-    /// Tenure of its last transaction.
+    /// Epoch of its last transaction.
     pub epoch: u64,
 }
 
@@ -197,7 +200,7 @@ pub struct Invitation {
 pub struct Added {
     /// The node.
     pub node: Peer,
-    /// Whether it will vote, once it is level; else it only follows.
+    /// Whether it will vote once it has caught up. Otherwise it only follows.
     pub is_candidate: bool,
 }
 
@@ -210,7 +213,7 @@ pub trait ClusterApi: Send + Sync + 'static {
     fn overview(&self) -> Overview;
     /// Answers a message of Raft's.
     fn raft(&self, request: Bytes) -> Answering<'_, Bytes>;
-    /// Ends older tenures here, and says what this node has.
+    /// Ends older epochs here, and says what this node has.
     fn fence(&self, request: FenceRequest) -> Answering<'_, FenceReply>;
     /// Takes a node in, or learns its new address.
     fn join(&self, request: JoinRequest) -> Answering<'_, JoinReply>;
@@ -224,7 +227,7 @@ pub trait ClusterApi: Send + Sync + 'static {
     fn remove(&self, node: u64) -> Answering<'_, ()>;
     /// Hears that a primary takes writes now.
     fn opened(&self, request: FenceRequest);
-    /// Hears that a node has all that a tenure began with.
+    /// Hears that a node has all that an epoch began with.
     fn accepted(&self, request: FenceRequest);
     /// Sets when commits return, of one database or of all that have no setting of their own.
     fn set_durability(
@@ -323,7 +326,8 @@ async fn join(
     node.join(request).await.map(Json)
 }
 
-/// Passes a request on to the primary, unless that is this node or nobody, or it was passed on already.
+/// Passes a request on to the primary, unless that is this node or nobody, or it was passed on
+/// already.
 async fn to_primary(
     State((node, dialer)): State<(Node, Dialer)>,
     request: Request,

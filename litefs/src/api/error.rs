@@ -24,13 +24,13 @@ pub enum NodeError {
     BadParameter {
         /// Which.
         name: &'static str,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
     /// A value that cannot be, with what to write instead.
     #[error("{what}")]
     BadValue {
-        /// What is wrong.
+        /// The reason.
         what: String,
         /// What to do.
         remedy: String,
@@ -109,10 +109,10 @@ pub enum NodeError {
         /// What to do.
         remedy: String,
     },
-    /// No such lost branch.
+    /// No such entry of diverged transactions.
     #[error(transparent)]
-    Lost(#[from] FindError),
-    /// A lost branch does not have what was asked for.
+    Diverged(#[from] FindError),
+    /// An entry of diverged transactions lacks the requested part.
     #[error("lost branch {id}: {what}")]
     NotKept {
         /// Its id.
@@ -151,16 +151,16 @@ impl NodeError {
             | NodeError::Name(_)
             | NodeError::Reserved { .. }
             | NodeError::BadNodeId(_)
-            | NodeError::Lost(FindError::NoId(_))
+            | NodeError::Diverged(FindError::NoId(_))
             | NodeError::BadDatabase { .. } => StatusCode::BAD_REQUEST,
             NodeError::NotFound(_)
             | NodeError::NoEndpoint(_)
             | NodeError::NotKept { .. }
-            | NodeError::Lost(FindError::None { .. }) => StatusCode::NOT_FOUND,
+            | NodeError::Diverged(FindError::None { .. }) => StatusCode::NOT_FOUND,
             NodeError::Locked { .. }
             | NodeError::Conflict { .. }
-            | NodeError::Lost(FindError::Several { .. }) => StatusCode::CONFLICT,
-            NodeError::Lost(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            | NodeError::Diverged(FindError::Several { .. }) => StatusCode::CONFLICT,
+            NodeError::Diverged(_) => StatusCode::INTERNAL_SERVER_ERROR,
             NodeError::NotPrimary { .. } | NodeError::NotReady(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
@@ -196,11 +196,11 @@ impl NodeError {
             | NodeError::Forbidden { remedy, .. }
             | NodeError::Conflict { remedy, .. }
             | NodeError::NotKept { remedy, .. } => remedy.clone(),
-            NodeError::Lost(FindError::NoId(_)) => {
+            NodeError::Diverged(FindError::NoId(_)) => {
                 "give an id, or at least the first four hex digits of it, as `litefs lost list` shows it"
                     .to_owned()
             }
-            NodeError::Lost(_) => {
+            NodeError::Diverged(_) => {
                 "see `litefs lost list` on the node that diverged (GET /v1/lost)".to_owned()
             }
             NodeError::NoEndpoint(_) => {

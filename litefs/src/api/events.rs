@@ -33,7 +33,7 @@ pub enum Event {
         timestamp_ms: i64,
     },
     /// A history of this node gave way to another; what it had is kept.
-    Lost {
+    Diverged {
         /// The database.
         db: DbName,
         /// What it is kept as.
@@ -50,7 +50,7 @@ pub enum Event {
         /// Its host name, if there is one.
         hostname: Option<String>,
     },
-    /// A new tenure began.
+    /// A new epoch began.
     EpochChange {
         /// Its number.
         epoch: u64,
@@ -77,7 +77,7 @@ impl Event {
                     "timestamp": rfc3339(*timestamp_ms),
                 },
             }),
-            Event::Lost {
+            Event::Diverged {
                 db,
                 id,
                 count,

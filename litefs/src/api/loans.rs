@@ -7,8 +7,9 @@
 //! | `DELETE /halt?name=DB&id=ID` | it is given back |
 //! | `POST /tx?name=DB&lockID=ID` | a transaction committed there, as an LTX file: the answer comes once it is as safe as one committed here |
 //!
-//! `ID` is of the borrower's choosing. 409 is final: the loan is over, or the transaction does not begin where the database is. After
-//! any other failure the same can be asked again, as often as needed.
+//! `ID` is of the borrower's choosing. 409 is final: the loan is over, or the transaction does not
+//! begin where the database is. After any other failure the same can be asked again, as often as
+//! needed.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub struct Loan {
     pub id: String,
     /// Where the database is, as in its `-pos` file: the borrower has to come there first.
     pub pos: String,
-    /// Tenure in which it is lent.
+    /// Epoch in which it is lent.
     pub epoch: u64,
     /// How long it is good unless it is renewed.
     pub ttl_ms: u64,

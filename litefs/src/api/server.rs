@@ -49,11 +49,13 @@ use crate::replication::send::Sender;
 const MAX_CONNECTIONS: usize = 4096;
 /// So many of them may be without a certificate or a token yet, on a node that has a secret.
 const MAX_UNPROVED: usize = 3072;
-/// Connections by which requests of clients are forwarded, beside those: however many these are, nodes reach each other.
+/// Connections by which requests of clients are forwarded, beside those: however many these are,
+/// nodes reach each other.
 const MAX_FORWARDING: usize = 4096;
 /// What a shutdown gives requests under way.
 const DRAIN: Duration = Duration::from_secs(5);
-/// How much more of a refused body is read, for clients that only look at the answer once they have sent it.
+/// How much more of a refused body is read, for clients that only look at the answer once they have
+/// sent it.
 const MAX_DRAINED_LEN: usize = 1 << 20;
 const CHUNK_LEN: usize = 128 << 10;
 /// Chunks between a socket and the thread that reads or writes a database.
@@ -118,12 +120,13 @@ pub trait NodeApi: Send + Sync + 'static {
     fn import(&self, db: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError>;
     /// Subscribes to what happens. Does not block.
     fn events(&self) -> broadcast::Receiver<Event>;
-    /// Adds the node's own metrics to those of the router (`litefs_is_primary`, `litefs_db_count`, `litefs_db_txid`,
-    /// `litefs_subscriber_count` and what replicas acknowledged).
+    /// Adds the node's own metrics to those of the router (`litefs_is_primary`, `litefs_db_count`,
+    /// `litefs_db_txid`, `litefs_subscriber_count` and what replicas acknowledged).
     fn metrics(&self, text: &mut MetricsText);
 }
 
-/// Takes requests of other nodes' clients, before any route is looked at: their paths are a program's.
+/// Takes requests of other nodes' clients, before any route is looked at: their paths are a
+/// program's.
 pub trait Forwarded: Send + Sync + 'static {
     /// Whether a request with these headers is one.
     fn takes(&self, headers: &HeaderMap) -> bool;
@@ -197,7 +200,8 @@ impl Server {
             .with_state(self.clone())
     }
 
-    /// Serves connections until `shutdown`, then ends streams and subscriptions, and gives requests a moment.
+    /// Serves connections until `shutdown`, then ends streams and subscriptions, and gives requests
+    /// a moment.
     pub async fn serve(
         &self,
         listener: TcpListener,
@@ -415,7 +419,8 @@ async fn import_from(
     result
 }
 
-/// Reads a request body on a blocking thread. A body that breaks off is an error, never a short file.
+/// Reads a request body on a blocking thread. A body that breaks off is an error, never a short
+/// file.
 struct ChunkReader {
     chunks: mpsc::Receiver<io::Result<Option<Bytes>>>,
     chunk: Bytes,

@@ -1,7 +1,8 @@
 //! `GET /v1/status`: the cluster as the node that is asked sees it right now.
 //!
-//! The node asks every node it knows of, once and in parallel, for [`NodeStatus`] (`GET /v1/status?only=node`), and
-//! puts the answers together. A node that does not answer is a row that says so.
+//! The node asks every node it knows of, once and in parallel, for [`NodeStatus`] (`GET
+//! /v1/status?only=node`), and puts the answers together. A node that does not answer is a row that
+//! says so.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,7 +68,7 @@ impl Protection {
 pub const TWO_VOTERS: &str = "this cluster has two voters, so writes stop whenever either is down: \
     add a third candidate, or a witness (lease.witness: true)";
 
-/// What a node knows by itself.
+/// Asks a node for its own status only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
@@ -90,7 +91,7 @@ pub struct NodeStatus {
     /// Whether it votes without storing databases.
     #[serde(default)]
     pub is_witness: bool,
-    /// Newest tenure it knows of.
+    /// Newest epoch it knows of.
     pub epoch: u64,
     /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
     pub lag_ms: Option<u64>,
@@ -108,12 +109,14 @@ pub struct NodeStatus {
     /// Members that do not vote.
     #[serde(default)]
     pub learners: Vec<Peer>,
-    /// Whether voters are being changed: until that is done, it takes a majority of the old ones too.
+    /// Whether voters are being changed: until that is done, it takes a majority of the old ones
+    /// too.
     #[serde(default)]
     pub is_changing: bool,
     /// Its databases.
     pub databases: Vec<DbStanding>,
-    /// Of the primary: databases whose commits should wait and do not, until the programs that have them open open them again.
+    /// Of the primary: databases whose commits should wait and do not, until the programs that have
+    /// them open open them again.
     #[serde(default)]
     pub unheld: Vec<String>,
     /// Databases that were copied to it while another was the primary, and that no other node has.
@@ -136,7 +139,8 @@ pub struct DbStanding {
     pub name: String,
     /// TXID and checksum, as in the `-pos` file.
     pub pos: String,
-    /// When its last transaction was committed, by the primary's clock, in milliseconds since 1970; 0 if unknown.
+    /// When its last transaction was committed, by the primary's clock, in milliseconds since 1970;
+    /// 0 if unknown.
     #[serde(default)]
     pub committed_ms: i64,
 }
@@ -196,15 +200,17 @@ pub struct Status {
     /// Identity of the cluster, if the node has joined one.
     #[serde(rename = "clusterID")]
     pub cluster_id: Option<String>,
-    /// Newest tenure that was heard of.
+    /// Newest epoch that was heard of.
     pub epoch: u64,
     /// When commits return; of a static lease nothing: at once.
     pub durability: Option<String>,
     /// The region whose voters are to have the primary's role; empty: none.
     pub preferred_region: String,
-    /// Whether voters are being changed: until that is done, it takes a majority of the old ones too.
+    /// Whether voters are being changed: until that is done, it takes a majority of the old ones
+    /// too.
     pub is_changing: bool,
-    /// Databases whose commits should wait for other nodes and do not, until the programs that have them open open them again.
+    /// Databases whose commits should wait for other nodes and do not, until the programs that have
+    /// them open open them again.
     pub unheld: Vec<String>,
     /// The node that was asked.
     pub asked: String,
@@ -223,7 +229,7 @@ pub struct NodeRow {
     /// Its identity, address and settings; what is not known is empty.
     #[serde(flatten)]
     pub node: Peer,
-    /// What it is.
+    /// Its description.
     pub role: NodeRole,
     /// Whether it votes, also while it cannot be reached.
     pub votes: bool,

@@ -1,4 +1,5 @@
-//! `POST /stream`: an HTTP/1.1 request that turns the connection into a replication stream, from both sides.
+//! `POST /stream`: an HTTP/1.1 request that turns the connection into a replication stream, from
+//! both sides.
 //!
 //! ```text
 //! POST /stream HTTP/1.1            HTTP/1.1 101 Switching Protocols

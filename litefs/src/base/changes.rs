@@ -17,6 +17,7 @@ use super::DbName;
 /// Publishing end. Cheap to publish without subscribers.
 #[derive(Debug, Default)]
 pub struct ChangeHub {
+    /// Order: before `Shared::state`.
     subscribers: Mutex<Vec<Weak<Shared>>>,
 }
 

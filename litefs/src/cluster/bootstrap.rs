@@ -72,8 +72,7 @@ impl Members {
         let mut found = BTreeMap::new();
         while let Some(node) = open.pop() {
             if node.is_member {
-                // Of a peer's cluster this node would have heard before: its primary is followed at
-                // once.
+                // If a direct peer knew a primary, this node would follow it already.
                 let next = match node.primary {
                     Some(_) => "this node joins it once one of its lease.peers has joined",
                     None => "it has no primary now: start more of its nodes",

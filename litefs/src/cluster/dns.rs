@@ -30,7 +30,7 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Asks whom the system asks.
+    /// Makes a resolver that uses the system's name servers.
     pub(crate) fn new() -> Resolver {
         Resolver {
             known: Mutex::default(),
@@ -71,7 +71,8 @@ impl Resolver {
     async fn services(&self, name: &str) -> anyhow::Result<Vec<NodeUrl>> {
         let lookup = match &self.services {
             Some(resolver) => resolver.srv_lookup(name).await?,
-            // Made anew: the system's settings may be others by now, and nothing is to be kept longer than here.
+            // A new resolver reads the system's current settings, and has no cache that outlasts
+            // ours.
             None => {
                 let system = TokioResolver::builder_tokio()?.build()?;
                 system.srv_lookup(name).await?

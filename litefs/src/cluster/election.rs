@@ -36,10 +36,10 @@ use crate::base::DbName;
 use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
 
-/// How often the loop looks whether there is something to do that nobody told it.
+/// How often the loops check for work without being woken.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
 /// How long voters to be may take to have what is committed.
-const LEVEL: Duration = Duration::from_secs(2);
+const CATCH_UP: Duration = Duration::from_secs(2);
 pub(super) const POLL: Duration = Duration::from_millis(1);
 
 /// This node's part in elections.
@@ -54,7 +54,7 @@ pub(crate) struct Election {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) quorum: Arc<Quorum>,
     waits: Arc<Measured>,
-    /// Whom the receiver follows.
+    /// The address of the node that the receiver follows.
     pub(crate) target: watch::Sender<Option<String>>,
     /// Epoch of which this node has given the role away, or is about to.
     given_up: AtomicU64,
@@ -113,19 +113,20 @@ impl Election {
         let lease = self.cluster.lease()?;
         let seen = *self.ports.seen_epoch.read();
         let given_up = self.given_up.load(Ordering::Acquire);
-        epochs::tenure(Some(lease.epoch), given_up, seen).map(|_| lease)
+        epochs::leased_epoch(Some(lease.epoch), given_up, seen).map(|_| lease)
     }
 
-    /// Returns the epoch in which this node may take writes, for who knows the highest epoch seen: a thread that holds that
-    /// lock would wait for itself, behind one that waits to raise it.
-    pub(super) fn tenure(&self, seen: u64) -> Option<u64> {
+    /// Returns the epoch in which this node may take writes. The caller passes `seen` because it
+    /// holds `Ports::seen_epoch`: a second read lock could deadlock behind a waiting writer.
+    pub(super) fn leased_epoch(&self, seen: u64) -> Option<u64> {
         let lease = self.cluster.lease().map(|lease| lease.epoch);
-        epochs::tenure(lease, self.given_up.load(Ordering::Acquire), seen)
+        epochs::leased_epoch(lease, self.given_up.load(Ordering::Acquire), seen)
     }
 
-    /// The same, once writes are open.
-    pub(crate) fn open_tenure(&self, seen: u64) -> Option<u64> {
-        self.tenure(seen).filter(|epoch| self.is_primary_in(*epoch))
+    /// Returns that epoch only once writes are open.
+    pub(crate) fn open_epoch(&self, seen: u64) -> Option<u64> {
+        self.leased_epoch(seen)
+            .filter(|epoch| self.is_primary_in(*epoch))
     }
 
     /// Adds what is to be watched of elections and commits that wait. Blocks for a moment.
@@ -173,7 +174,7 @@ impl Election {
         }
     }
 
-    /// Tells the primary of each tenure that this node has accepted it. Runs until the process ends.
+    /// Tells the primary of each epoch that this node has accepted it. Runs until the process ends.
     pub(crate) async fn tell_accepted(self: Arc<Self>) {
         let mut accepted = self.ports.watch_accepted();
         while accepted.changed().await.is_ok() {
@@ -204,10 +205,10 @@ impl Election {
 
     fn follow(&self, view: &View) {
         if self.is_outsider() {
-            return; // `members` knows whom to follow
+            return; // `membership` finds the primary
         }
         let Some((id, leader)) = &view.leader else {
-            return; // whom we follow may be cut off from a quorum, and still be heard here
+            return; // the old primary may have lost its quorum, and still reach this node
         };
         if *id != self.node_id() && !self.ports.node.is_primary() {
             self.follow_url(&leader.url);
@@ -227,7 +228,8 @@ impl Election {
         });
     }
 
-    /// Follows a node from the beginning, even if it is followed already: it has just become able to serve.
+    /// Follows a node from the beginning, even if it is followed already: it has just become able
+    /// to serve.
     pub(crate) fn follow_now(&self, url: &str) {
         if !self.ports.node.is_primary()
             && !self.roles.is_changing()
@@ -250,17 +252,17 @@ impl Election {
             Ok(()) | Err(consensus::Error::TransferFailed { .. })
         );
         if !is_begun {
-            // Raft leads on, and nobody else would act.
+            // This node still leads in Raft, so no other node would take over.
             self.given_up.store(before, Ordering::Release);
         }
         result
     }
 
-    /// Changes who votes, to `goal` (ids and addresses): once a majority of those has what was committed so far, while later
-    /// commits wait for them too (INV-QUORUM-4).
+    /// Changes the voters to `goal` (ids and addresses), once a majority of them has all commits so
+    /// far. Later commits wait for that majority too (INV-QUORUM-4).
     ///
     /// # Errors
-    /// Says who is not level; or those of the change.
+    /// Too few nodes catch up, or the change fails.
     pub(crate) async fn change_voters(
         &self,
         goal: BTreeMap<NodeId, String>,
@@ -271,46 +273,50 @@ impl Election {
         let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
         self.quorum.expect_voters(Some(ids.clone()));
         let changed = async {
-            self.until_level(epoch, &goal).await?;
+            self.until_caught_up(epoch, &goal).await?;
             change.await.context("change the voters")
         };
         let changed = changed.await;
-        // What commits go by may hear of it a little later.
+        // The view that commits use may show the change a little later.
         let mut views = self.cluster.watch();
         let known = views.wait_for(|view| view.voter_sets == [ids.clone()]);
-        let _ = tokio::time::timeout(LEVEL, known).await;
+        let _ = tokio::time::timeout(CATCH_UP, known).await;
         self.quorum.expect_voters(None);
         changed
     }
 
     /// Waits until a majority of these nodes has on disk what this node has now.
-    async fn until_level(&self, epoch: u64, goal: &BTreeMap<NodeId, String>) -> anyhow::Result<()> {
+    async fn until_caught_up(
+        &self,
+        epoch: u64,
+        goal: &BTreeMap<NodeId, String>,
+    ) -> anyhow::Result<()> {
         let floor: BTreeMap<DbName, Pos> = self.ports.positions().into_iter().collect();
         let request = self.request(epoch);
-        let deadline = Instant::now() + LEVEL;
+        let deadline = Instant::now() + CATCH_UP;
         loop {
             anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
-            // This node counts: what was committed is on its disk.
+            // This node counts, because its disk has all commits.
             let others = goal.iter().filter(|(id, _)| **id != self.node_id());
             let asked = others.map(|(id, url)| async {
                 let reply = self.peers.fence(url, &request, FENCE_PATIENCE).await?;
                 let report = read_reply(*id, &reply)?;
                 let is_witness = reply.witnessed.is_some();
-                anyhow::Ok((members::is_level(&report, epoch, &floor), is_witness))
+                anyhow::Ok((members::is_caught_up(&report, epoch, &floor), is_witness))
             });
             let answers = futures_util::future::join_all(asked).await;
-            let level = answers
+            let caught_up = answers
                 .iter()
                 .filter(|a| matches!(a, Ok((true, false))))
                 .count();
             let witnesses = answers.iter().filter(|a| matches!(a, Ok((_, true))));
             let here = usize::from(goal.contains_key(&self.node_id()));
-            if may_change_voters(level + here, witnesses.count(), goal.len()) {
+            if may_change_voters(caught_up + here, witnesses.count(), goal.len()) {
                 return Ok(());
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "the voters stay unchanged: only {level} of the other future voters have all \
+                "the voters stay unchanged: only {caught_up} of the other future voters have all \
                  commits on disk"
             );
             tokio::time::sleep(LOOK).await;

@@ -89,8 +89,9 @@ impl Cluster {
         }
     }
 
-    /// Refuses a removal after which no majority could be reached. Raft could not finish it: the members that remain
-    /// have to agree to it themselves, so there is nothing that could be forced.
+    /// Refuses a removal after which no majority could be reached. Raft could not finish it: the
+    /// members that remain have to agree to it themselves, so there is nothing that could be
+    /// forced.
     async fn check_majority_without(&self, node: u64, view: &View) -> Result<(), NodeError> {
         if !view.voters.contains_key(&node) {
             return Ok(());
@@ -237,7 +238,7 @@ impl ClusterApi for Cluster {
             self.check(&request.cluster_id)?;
             let election = self.election.clone();
             let epoch = request.epoch;
-            // Raft's word, not the request's: an epoch that nobody was elected in would lock the cluster out.
+            // Raft must confirm the epoch. An epoch without an election would lock the cluster out.
             let mut views = self.election.cluster.watch();
             let is_seen = self.election.ports.newest_epoch() >= epoch;
             let known = views.wait_for(|view| view.epoch >= epoch);
@@ -340,7 +341,7 @@ impl ClusterApi for Cluster {
         if election.ports.node.is_primary() {
             return None;
         }
-        // Who has no vote knows by whom it follows.
+        // A node without a vote knows the primary only from its stream.
         let led = election.cluster.view().leader;
         match led.filter(|_| !election.is_outsider()) {
             Some((id, leader)) => (id != election.node_id()).then_some(leader.url),
@@ -367,7 +368,7 @@ impl ClusterApi for Cluster {
             self.mark(node, true).await?;
             self.joining.forget(node);
             let election = self.election.clone();
-            // Seen through even if who asked loses interest.
+            // The removal goes on even if the client disconnects.
             let removing = tokio::spawn(async move {
                 let view = election.cluster.view();
                 if !view.voters.contains_key(&node) {

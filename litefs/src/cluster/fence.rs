@@ -27,7 +27,7 @@ impl Election {
                     crate::base::parallel::try_each(&ports.store.all(), |db| db.sync_log())?;
                 }
                 Step::RecordEpoch => ports.observe_epoch(epoch)?,
-                Step::StepDown(patience) => {
+                Step::Demote(patience) => {
                     let left = roles.demote(turn, patience);
                     roles
                         .has_old_writers

@@ -15,9 +15,9 @@ use crate::replication::{
 };
 
 /// The store of a node that was fenced, as the winner may read it.
-pub(crate) struct Lent(pub(crate) Arc<Ports>);
+pub(crate) struct FetchSource(pub(crate) Arc<Ports>);
 
-impl Source for Lent {
+impl Source for FetchSource {
     fn cluster_id(&self) -> String {
         Source::cluster_id(&*self.0)
     }
@@ -26,7 +26,7 @@ impl Source for Lent {
         Source::node_id(&*self.0)
     }
 
-    /// On behalf of the newest tenure known: nobody else's receiver goes on with that.
+    /// Sends in the newest known epoch, which is the winner's.
     fn epoch(&self) -> Option<u64> {
         let seen = *self.0.seen_epoch.read();
         (seen > 0 && !self.0.node.is_primary()).then_some(seen)
@@ -53,7 +53,7 @@ impl Source for Lent {
     }
 
     fn wants(&self, db: &DbName) -> Wants {
-        // The winner shows it once a majority has it in its own tenure.
+        // The winner shows it once a majority has it in its own epoch.
         let hides_last = self.0.wants(db).hides_last;
         Wants {
             hides_last,
@@ -67,13 +67,13 @@ impl Source for Lent {
 }
 
 /// The store of the winner while it fetches some databases from one node, and nothing else.
-pub(crate) struct Borrowing {
+pub(crate) struct FetchSink {
     pub(crate) ports: Arc<Ports>,
     pub(crate) wanted: Positions,
     pub(crate) stream: watch::Sender<Stream>,
 }
 
-impl Borrowing {
+impl FetchSink {
     fn check(&self, db: &DbName) -> Result<(), SinkError> {
         match self.wanted.contains_key(db) {
             true => Ok(()),
@@ -85,7 +85,7 @@ impl Borrowing {
     }
 }
 
-impl Sink for Borrowing {
+impl Sink for FetchSink {
     fn cluster_id(&self) -> Option<String> {
         Sink::cluster_id(&*self.ports)
     }
@@ -129,11 +129,11 @@ impl Sink for Borrowing {
         &self,
         db: &DbName,
         sender_epoch: u64,
-        hidden: Pos,
+        unconfirmed: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
         self.check(db)?;
-        Sink::decided(&*self.ports, db, sender_epoch, hidden, took_place)
+        Sink::decided(&*self.ports, db, sender_epoch, unconfirmed, took_place)
     }
 
     fn unknown_to_primary(&self, _db: &DbName) {}

@@ -25,7 +25,7 @@ impl Election {
     /// # Errors
     /// Says why this node is the primary still.
     pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        // Seen through even if who asked for it is gone: writers are kept out until it is over.
+        // The handoff goes on even if the client disconnects, because writers wait until it ends.
         let this = self.clone();
         tokio::spawn(async move { this.hand_over_now(to).await }).await?
     }
@@ -37,7 +37,7 @@ impl Election {
         let turn = self.roles.turn();
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
         let epoch = node.role.epoch.load(Ordering::Acquire);
-        // Who was primary or followed another a moment ago may be on its way here.
+        // The other node may still be connecting, after a recent change of the primary.
         let deadline = Instant::now() + FENCE_PATIENCE;
         let to = loop {
             match self.choose(&view, to) {
@@ -84,17 +84,17 @@ impl Election {
         Ok(peer(to, &member))
     }
 
-    /// Programs write again in a tenure that was not given away after all.
+    /// Programs write again in an epoch that was not given away after all.
     fn take_back(&self, turn: u64, epoch: u64) {
-        let tenure = || self.lease().map(|lease| lease.epoch);
+        let leased_epoch = || self.lease().map(|lease| lease.epoch);
         let mut goes_on = true;
         let mut all = self.ports.store.all();
         let doubtful = self.roles.doubtful.lock();
-        // Those stay read-only until a quorum has their last commit.
+        // Databases in doubt stay read-only until a quorum has their last commit.
         all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
         drop(doubtful);
         for db in all {
-            match self.roles.reopen(epoch, tenure, [&db]) {
+            match self.roles.reopen(epoch, leased_epoch, [&db]) {
                 Ok(is_open) => goes_on &= is_open,
                 Err(error) => self.roles.leave_closed(&db, &error),
             }
@@ -102,7 +102,7 @@ impl Election {
         if goes_on {
             self.roles.watcher.take_in(&self.ports.store);
         } else if self.is_primary_in(epoch) {
-            // Should the lease come back, this tenure begins anew, with all databases.
+            // If the lease comes back, a new takeover opens all databases.
             let left = self.roles.demote(turn, Duration::ZERO);
             self.roles
                 .has_old_writers
@@ -141,24 +141,24 @@ impl Election {
     /// Ends writing here, and waits for the other node to have all.
     async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId) -> anyhow::Result<()> {
         let this = self.clone();
-        let fenced = tokio::task::spawn_blocking(move || {
+        let revoked = tokio::task::spawn_blocking(move || {
             if let Some(loans) = this.roles.loans.get() {
-                // Nothing is lent from now on; what is being lent just now is lent before, and asked back too.
+                // No loan begins from now on. Wait for one that is beginning, to ask it back too.
                 drop(this.roles.changing.lock());
                 loans.ask_back(HANDOFF_PATIENCE);
                 loans.recall();
             }
-            let tenure = || this.lease().map(|lease| lease.epoch);
-            this.roles.fence_all(epoch, tenure, REVOKE_ALL)
+            let leased_epoch = || this.lease().map(|lease| lease.epoch);
+            this.roles.revoke_all(epoch, leased_epoch, REVOKE_ALL)
         });
-        fenced.await??;
+        revoked.await??;
         let deadline = Instant::now() + DRAIN;
         for db in self.ports.store.all() {
             let (pos, end) = (db.pos(), db.logged_pos());
             if end.txid.0 == 0 {
                 continue;
             }
-            // Of one that was removed before the other node came, that hears nothing.
+            // The other node never hears of a database that was removed before it joined.
             let is_removed = pos == end && pos.post_apply_checksum == Checksum::EMPTY;
             let has_all = |applied: &Applied| {
                 applied.pos == pos && (pos == end || applied.durable == end)

@@ -13,7 +13,8 @@ use super::election::{Election, LOOK, POLL};
 use crate::db::{CommitGate, DbError};
 
 impl Election {
-    /// Ends the tenure when the lease ends, whatever else this process is doing. Runs until `stop` is dropped.
+    /// Ends the epoch when the lease ends, whatever else this process is doing. Runs until `stop`
+    /// is dropped.
     pub(crate) fn guard(&self, stop: &std::sync::mpsc::Receiver<()>) {
         use std::sync::mpsc::RecvTimeoutError;
         let node = &self.ports.node;
@@ -70,10 +71,10 @@ impl Election {
         }
     }
 
-    /// Sees to commits that did not get their quorum in time. Blocks.
+    /// Settles commits that did not get their quorum in time. Blocks.
     fn settle_doubts(&self) {
         let node = &self.ports.node;
-        // Before the look: what comes after it is looked at next.
+        // Clear the flag first, so that a later doubt starts another round.
         node.role.has_doubts.store(false, Ordering::Release);
         let mut locked = Vec::new();
         for db in self.ports.store.all() {
@@ -100,9 +101,9 @@ impl Election {
         }
         self.roles.holders.look(&locked, &self.roles.data_dir);
         for db in self.ports.store.all() {
-            // INV-ROLE-6: this tenure began with it.
-            let hidden = db.unconfirmed_pos().filter(|_| !db.is_writable());
-            if let Some(pos) = hidden.filter(|_| !self.roles.is_lent(&db)) {
+            // INV-ROLE-6: this epoch began with it.
+            let unconfirmed = db.unconfirmed_pos().filter(|_| !db.is_writable());
+            if let Some(pos) = unconfirmed.filter(|_| !self.roles.is_lent(&db)) {
                 doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);
             }
         }
@@ -116,8 +117,10 @@ impl Election {
             })
             .collect();
         let dbs: Vec<_> = confirmed.iter().map(|(db, _)| db.clone()).collect();
-        let tenure = || self.lease().map(|lease| lease.epoch);
-        let reopened = self.roles.reopen_each_unless_draining(epoch, tenure, &dbs);
+        let leased_epoch = || self.lease().map(|lease| lease.epoch);
+        let reopened = self
+            .roles
+            .reopen_each_unless_draining(epoch, leased_epoch, &dbs);
         for ((db, pos), reopened) in confirmed.into_iter().zip(reopened) {
             match reopened {
                 Ok(false) => doubtful.push((db, pos)),

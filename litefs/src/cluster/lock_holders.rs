@@ -1,15 +1,15 @@
 //! Cuts off programs that never release SQLite's lock, once they may no longer write the database.
 //!
 //! ```text
-//! a program keeps its lock ──HOLDER_PATIENCE──▶ its files are frozen, copies replace them ──▶ fenced
+//! a program keeps its lock ──HOLDER_PATIENCE──▶ its files are frozen, copies replace them ──▶ revoked
 //! ```
 //!
 //! The program's next commit fails with an I/O error, and it has to reopen the database. Its
 //! earlier commits are captured from the copies. If the cluster lacks them, they are kept as
 //! diverged transactions.
 //!
-//! INV-FENCE-1: after the node loses its role, such a program can commit for `HOLDER_PATIENCE` plus the
-//! time that cutting it off takes.
+//! INV-FENCE-1: after the node loses its role, such a program can commit for `HOLDER_PATIENCE` plus
+//! the time that cutting it off takes.
 //!
 //! The node waits for programs in ordinary transactions, because they release their lock at the
 //! end.
@@ -31,11 +31,13 @@ use crate::survivors::{self, CutOffError};
 /// When it is tried again to cut off a program.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// Databases that cannot be fenced, and since when a program holds each for good.
+/// Databases whose writes cannot be revoked, because a program keeps the lock.
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
+    /// Order: before the locks of the databases.
     held: Mutex<HashMap<DbName, Held>>,
     /// One at a time is cut off: they share the file that names what is frozen.
+    /// Order: before the locks of the databases.
     cutting_off: Mutex<()>,
 }
 
@@ -87,8 +89,8 @@ impl Held {
 }
 
 impl Holders {
-    /// Looks at databases that could not be fenced: all that there are. Cuts off programs on a
-    /// thread of its own.
+    /// Inspects the databases whose writes could not be revoked. `left` must list all of them. A
+    /// separate thread cuts programs off.
     pub(crate) fn look(self: &Arc<Self>, left: &[Arc<Db>], data_dir: &DataDir) {
         let mut held = self.held.lock();
         held.retain(|name, _| left.iter().any(|db| db.name() == name));

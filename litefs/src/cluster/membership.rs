@@ -3,7 +3,7 @@
 //! A node without Raft's files asks its peers. If a peer belongs to a cluster, the node follows
 //! that cluster's primary and asks to join. It becomes a voter once it has caught up (INV-ELECT-3).
 //! If all peers answer and none belongs to a cluster, one node creates a cluster and the others
-//! join it (`beginning`).
+//! join it (`bootstrap`).
 //!
 //! A node learns that it was removed when the primary no longer lists it. It keeps following, and
 //! asks to join again only after `litefs cluster add`. A node never joins a cluster other than its
@@ -30,33 +30,33 @@ use crate::config::NodeUrl;
 use crate::replication::Sink;
 
 const LOOK: Duration = Duration::from_millis(200);
-/// Who has not asked again for so long is not waited for any more.
+/// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);
 /// How long a better candidate must have been there before it gets the role.
 const PREFER_AFTER: Duration = Duration::from_secs(5);
 
-/// A member that does not follow anybody for so long looks around, though Raft knew a leader.
-const LOST: Duration = Duration::from_secs(3);
+/// A member without a stream asks its peers after this time, even if Raft knows a leader.
+const WITHOUT_STREAM: Duration = Duration::from_secs(3);
 
-/// Nodes that want to be members, and who wants this one.
+/// Requests of other nodes to join, and an invitation to this one.
 #[derive(Debug)]
 pub(crate) struct Joining {
     asked: Mutex<HashMap<NodeId, (Member, Instant)>>,
     invitation: Mutex<Option<Invitation>>,
-    /// What this node knows of the nodes that its `lease.peers` names.
+    /// The nodes that `lease.peers` names, with their ids if known.
     named: Mutex<Vec<NamedPeer>>,
 }
 
-/// What this node knows of the nodes it was told of.
+/// The loop that finds peers, joins their cluster, and admits new voters.
 pub(crate) struct Members {
     pub(crate) election: Arc<Election>,
     pub(crate) peers: Vec<NodeUrl>,
     pub(crate) resolver: Resolver,
     pub(crate) is_candidate: bool,
     pub(crate) joining: Arc<Joining>,
-    /// What a cluster that this node begins starts with.
+    /// The durability of a cluster that this node creates.
     pub(crate) durability: Durability,
-    /// When it last followed somebody, or was primary.
+    /// When this node last had a stream, or was the primary.
     pub(crate) followed_at: Instant,
 }
 
@@ -97,7 +97,7 @@ impl Members {
         if election.is_witness && is_member {
             election.ports.ready.send_replace(true);
         }
-        let is_led = view.leader.is_some() && self.followed_at.elapsed() < LOST;
+        let is_led = view.leader.is_some() && self.followed_at.elapsed() < WITHOUT_STREAM;
         let invitation = self.joining.invitation.lock().clone();
         let is_content = is_connected || is_led && !election.is_outsider();
         if is_member && is_content && invitation.is_none() {
@@ -161,7 +161,8 @@ impl Members {
         self.begin(overviews).await
     }
 
-    /// Follows the primary that the other nodes name, and asks it for a vote. `ours` is the cluster id.
+    /// Follows the primary that the other nodes name, and asks it for a vote. `ours` is the cluster
+    /// id.
     async fn follow(
         &mut self,
         primary: &Peer,
@@ -214,7 +215,7 @@ impl Members {
         Ok(())
     }
 
-    /// What an invitation was for is done.
+    /// Forgets an invitation that has served its purpose.
     fn settled(&self) {
         *self.joining.invitation.lock() = None;
     }
@@ -271,7 +272,7 @@ impl Members {
         Ok(())
     }
 
-    /// Makes voters of nodes that asked and are level.
+    /// Makes voters of nodes that asked to join and have caught up.
     async fn take_in(&self, view: &View) -> anyhow::Result<()> {
         let election = &self.election;
         let mut asked: Vec<(NodeId, Member)> = {
@@ -286,7 +287,7 @@ impl Members {
             return self.make_way(view).await;
         }
         if let [_, .., last] = &view.voter_sets[..] {
-            // Who led before began a change of the voters, and did not live to end it.
+            // The former leader began a change of the voters, and did not finish it.
             let now = election.peers.with_addresses(view.clone());
             let goal = now.voters.iter().filter(|(id, _)| last.contains(id));
             let goal = goal.map(|(id, m)| (*id, m.url.clone())).collect();
@@ -312,7 +313,7 @@ impl Members {
                 Err(_) if id == election.node_id() && !is_listed(view, &member.url) => {
                     changed.insert(id, member);
                 }
-                Err(error) => failures.push(format!("{error:#}")), // which keeps nobody else from it
+                Err(error) => failures.push(format!("{error:#}")), // the others still join
             }
         }
         if !changed.is_empty() {
@@ -352,7 +353,7 @@ impl Members {
         election.hand_over(Some(*to)).await.map(drop)
     }
 
-    /// Makes a voter of a node that is level, in the place of whoever was at its address.
+    /// Makes a voter of a node that has caught up. It replaces any member at its address.
     async fn make_voter(&self, id: NodeId, member: Member) -> anyhow::Result<()> {
         let view = self.election.cluster.view();
         let mut others = view.voters.iter().chain(&view.learners);
@@ -381,7 +382,7 @@ impl Members {
         self.election.change_voters(goal, change).await
     }
 
-    /// Gives the role to a voter that is wanted more, by region and priority, and is level.
+    /// Hands the role to a connected voter with a better region or priority.
     async fn prefer(&self, preferred: &mut Option<(NodeId, Instant)>) {
         let election = &self.election;
         let is_in_setup = election.is_in_setup.load(Ordering::Acquire);
@@ -469,7 +470,8 @@ fn lists(overview: &Overview, id: &str) -> bool {
     members.any(|member| member.id == id)
 }
 
-/// Whether this node's own log has made it a voter, or has members and does not have this node among them.
+/// Whether this node's own log has made it a voter, or has members and does not have this node
+/// among them.
 fn has_had_a_vote(view: &View) -> bool {
     let is =
         |members: &std::collections::BTreeMap<NodeId, Member>| members.contains_key(&view.node_id);
@@ -495,7 +497,7 @@ impl Joining {
         self.named.lock().clone()
     }
 
-    /// Remembers who wants this node as a member.
+    /// Remembers an invitation to join a cluster.
     pub(crate) fn invited(&self, invitation: Invitation) {
         *self.invitation.lock() = Some(invitation);
     }
@@ -505,7 +507,7 @@ impl Joining {
         self.asked.lock().remove(&node);
     }
 
-    /// Takes a request in, for the loop to see to.
+    /// Queues a request to join for the loop.
     pub(crate) fn ask(
         &self,
         election: &Election,

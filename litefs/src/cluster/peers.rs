@@ -23,7 +23,7 @@ use crate::net::{Dialer, Pool};
 
 /// How long a node may take to answer that is asked for what it knows.
 const ASK: Duration = Duration::from_secs(2);
-/// The same where somebody waits for the answers of all.
+/// How long a node may take for its status. A user waits for the answers of all nodes.
 const STATUS: Duration = Duration::from_secs(1);
 /// How long a call of Raft goes on after Raft has given it up, if it may be in a handshake.
 const HANDSHAKE: Duration = Duration::from_secs(1);
@@ -42,15 +42,16 @@ pub(crate) struct Peers {
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
 }
 
-/// Where a member was met that has moved. If all have, nobody could be elected by the addresses that Raft has, to change them.
+/// A member's new address. If all members move, Raft needs these to elect the leader that updates
+/// its list.
 #[derive(Debug)]
 struct Moved {
-    /// What Raft said then: what it says later is newer.
+    /// The address that Raft listed at the time. Any other one in Raft is newer.
     listed: String,
     url: String,
 }
 
-/// What is known of a member whose answers do not come in time.
+/// The state of a member whose answers come too late.
 #[derive(Debug, Default)]
 struct Late {
     /// Calls since one was answered.
@@ -171,7 +172,7 @@ impl Peers {
             .await
     }
 
-    /// What a node knows by itself.
+    /// Asks a node for its own status only.
     pub(crate) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
         let url = format!("{}/v1/status?only=node", base(url));
         self.ask_for_json(Request::get(url), Bytes::new(), STATUS)

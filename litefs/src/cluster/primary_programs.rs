@@ -23,7 +23,7 @@ const REQUESTS: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_secs(10);
 /// How long it has once the role is lost. The next primary may already run its own.
 const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
-/// Another program gets requests again if it still runs so long after it was asked to end.
+/// A program without `if-primary` gets requests again if it takes longer than this to end.
 const ENDING: Duration = Duration::from_secs(1);
 
 /// Holds requests, and starts and ends those entries.
@@ -118,7 +118,7 @@ impl PrimaryPrograms {
         let _ = tokio::time::timeout(REQUESTS, self.holds_requests.closed()).await;
     }
 
-    /// The same, before a node that stops asks its programs to end.
+    /// Finishes the running requests before a stopping node asks its programs to end.
     pub(crate) async fn before_stop(self: &Arc<Self>) {
         self.finish_requests().await;
         if !self.has_entries {

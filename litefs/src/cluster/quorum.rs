@@ -6,7 +6,7 @@
 //! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk.
 //! - INV-QUORUM-3: commits wait while the node does not know the cluster's settings.
 //! - INV-QUORUM-4: while the voters change, a commit needs a majority of both the old and the new
-//!   voters. Earlier commits reach both majorities before the change begins (`members`), because a
+//!   voters. Earlier commits reach both majorities before the change begins (`election`), because a
 //!   later takeover may ask only the new voters.
 
 use std::collections::{BTreeSet, HashMap};
@@ -29,16 +29,16 @@ use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, NodeContext};
 use crate::replication::replicas::AckListener;
 
-/// It waits longer while the others get a page copy: they take at least so many bytes a second.
+/// The slowest expected snapshot, in bytes a second. A commit waits longer while replicas get one.
 const SLOWEST: f64 = 10e6;
 
-/// Who has what, and what no majority has yet.
+/// The acknowledgements, and the commits that lack a majority.
 #[derive(Debug, Default)]
 struct Known {
     acks: Acks,
-    /// Tenure of the backlogs.
+    /// Epoch of the backlogs.
     epoch: u64,
-    /// Of databases with a bound.
+    /// Only databases with a bound have one.
     backlogs: HashMap<DbName, Backlog>,
 }
 
@@ -47,6 +47,7 @@ pub(crate) struct Quorum {
     node: Arc<NodeContext>,
     cluster: Cluster,
     view: watch::Receiver<View>,
+    /// Order: after the locks of the databases, before `coming`.
     known: Mutex<Known>,
     changed: Condvar,
     /// The cluster's settings have been known once.
@@ -54,6 +55,7 @@ pub(crate) struct Quorum {
     /// Times are counted from here.
     begin: Instant,
     /// Voters there will be, while they change.
+    /// Order: after `known`, before Raft's view.
     coming: Mutex<Option<BTreeSet<NodeId>>>,
 }
 
@@ -76,15 +78,15 @@ impl Quorum {
         *self.coming.lock() = voters;
     }
 
-    /// Learns that a node has all that a tenure began with.
+    /// Notes that a node has accepted an epoch.
     pub(crate) fn accepted(&self, node: NodeId, epoch: u64) {
         self.known.lock().acks.accepted(node, epoch);
         self.changed.notify_all();
     }
 
-    /// Returns whether a majority has a transaction of the history in which positions are `is_ours`; `here` whether this node is
-    /// one of those.
-    fn is_held(
+    /// Returns whether a majority has a transaction of the history in which positions are
+    /// `is_ours`; `here` whether this node is one of those.
+    fn has_majority(
         &self,
         acks: &mut Acks,
         epoch: u64,
@@ -99,7 +101,8 @@ impl Quorum {
         is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), &holders)
     }
 
-    /// Returns whether what a majority lacks, with a commit at `pos`, is within a bound: milliseconds, and transactions.
+    /// Returns whether what a majority lacks, with a commit at `pos`, is within a bound:
+    /// milliseconds, and transactions.
     fn is_within(
         &self,
         known: &mut Known,
@@ -116,7 +119,7 @@ impl Quorum {
         let backlog = known.backlogs.entry(db.clone()).or_default();
         backlog.add(pos, now);
         let acks = &mut known.acks;
-        backlog.settle(|txid, is_ours| self.is_held(acks, epoch, db, txid, is_ours, true));
+        backlog.settle(|txid, is_ours| self.has_majority(acks, epoch, db, txid, is_ours, true));
         backlog.is_within(bound.0, bound.1, now)
     }
 
@@ -144,25 +147,26 @@ impl CommitGate for Quorum {
         if view.is_current {
             self.knows_settings.store(true, Ordering::Release);
         }
-        // How a WAL is opened stays as long as it is open: who opens one before a node that starts knows of `quorum` must not
-        // get one whose commits nobody can hold (INV-QUORUM-3).
+        // A WAL keeps its mode while it is open. So until the node knows the settings, programs
+        // must get a WAL whose commits can wait (INV-QUORUM-3).
         view.state.durability_of(db.as_str()) != Durability::Async
             || !self.knows_settings.load(Ordering::Acquire)
     }
 
     fn wait(&self, db: &Db, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
-        let (base, copy_len) = db.base_and_len();
+        let (base, snapshot_len) = db.base_and_len();
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-        let copy_time = Duration::from_secs_f64(copy_len as f64 / SLOWEST);
+        let snapshot_time = Duration::from_secs_f64(snapshot_len as f64 / SLOWEST);
         let begin = Instant::now();
-        // After it was logged: if this node was fenced before, it has said what it has, without this.
+        // After it was logged: if this node was fenced before, it has said what it has, without
+        // this.
         let primary = self.node.is_primary().then_some(epoch);
         if !epochs::may_commit(epoch, primary) {
             return false;
         }
         let bound = match self.view.borrow().state.durability_of(db.name().as_str()) {
-            Durability::Async if self.knows_settings.load(Ordering::Acquire) => return true, // since a moment ago
+            Durability::Async if self.knows_settings.load(Ordering::Acquire) => return true,
             Durability::Async => None,
             Durability::Bounded { ms, transactions } => Some((ms, transactions)),
             Durability::Quorum => None,
@@ -171,11 +175,11 @@ impl CommitGate for Quorum {
         let here = bound.is_some() || self.is_synced(db);
         let mut known = self.known.lock();
         loop {
-            // Never those of an older tenure of this node: they may be of a history that lost.
+            // Never those of an older epoch of this node: they may be of a history that lost.
             let may_return = match bound {
                 None => {
                     let acks = &mut known.acks;
-                    self.is_held(acks, epoch, db.name(), pos.txid, |p| p == pos, here)
+                    self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, here)
                 }
                 Some(bound) => self.is_within(&mut known, epoch, db.name(), pos, bound),
             };
@@ -186,15 +190,21 @@ impl CommitGate for Quorum {
                 .cluster
                 .lease()
                 .is_some_and(|lease| lease.epoch == epoch);
-            // The durability has become `async`, so replicas may never report a sync of this commit.
+            // The durability has become `async`, so replicas may never report a sync of this
+            // commit.
             if holds && !self.waits(db.name()) {
                 return true;
             }
-            let is_copied = match bound {
+            let needs_snapshot = match bound {
                 None => base == pos.txid,
                 Some(_) => (known.backlogs.get(db.name())).is_some_and(|b| b.lacks(base)),
             };
-            let patience = COMMIT_PATIENCE + if is_copied { copy_time } else { Duration::ZERO };
+            let patience = COMMIT_PATIENCE
+                + if needs_snapshot {
+                    snapshot_time
+                } else {
+                    Duration::ZERO
+                };
             if !holds || begin.elapsed() >= patience {
                 return false;
             }
@@ -214,6 +224,6 @@ impl CommitGate for Quorum {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let is_here = db.sync_log().is_ok();
         let acks = &mut self.known.lock().acks;
-        self.is_held(acks, epoch, db.name(), pos.txid, |p| p == pos, is_here)
+        self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, is_here)
     }
 }

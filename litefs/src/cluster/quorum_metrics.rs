@@ -19,7 +19,7 @@ const BOUNDS_MS: [f64; 13] = [
 pub(crate) struct Measured {
     gate: Arc<dyn CommitGate>,
     waits: Histogram,
-    /// Commits that did not get their answer in time, or whose tenure ended.
+    /// Commits that did not get their answer in time, or whose epoch ended.
     unanswered: AtomicU64,
 }
 
@@ -89,7 +89,8 @@ impl Histogram {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// Upper bounds in seconds with the counts up to them, the last one for all, and the sum in seconds.
+    /// Upper bounds in seconds with the counts up to them, the last one for all, and the sum in
+    /// seconds.
     fn read(&self) -> (Vec<(f64, u64)>, f64) {
         let bounds = BOUNDS_MS
             .iter()

@@ -23,14 +23,15 @@ use crate::db::{Db, DbError, NodeContext};
 use crate::mount::watcher::Watcher;
 use crate::store::data_dir::DataDir;
 
-/// How long one try to fence a database may take while others wait for their turn.
-const FENCE_TRY: Duration = Duration::from_millis(20);
-/// How long, at first, databases are kept from their writers while one of them is still written; a quarter longer each time.
+/// How long one try to revoke writes may take while other databases wait.
+const REVOKE_TRY: Duration = Duration::from_millis(20);
+/// How long, at first, databases are kept from their writers while one of them is still written; a
+/// quarter longer each time.
 const HOLD: Duration = Duration::from_millis(300);
 /// When a database is tried again that could not be opened for writing.
 const OPEN_AGAIN: Duration = Duration::from_secs(1);
 /// How long one try may take that no other waits for.
-const FENCE_LONE_TRY: Duration = Duration::from_millis(250);
+const REVOKE_LONE_TRY: Duration = Duration::from_millis(250);
 
 /// The calls with which a change of the role ends write forwarding.
 pub(crate) trait Forwarding: Send + Sync {
@@ -63,9 +64,9 @@ pub(crate) struct Roles {
     turns: AtomicU64,
     /// Programs that may have to be cut off.
     pub(crate) holders: Arc<Holders>,
-    /// Databases of this tenure that could not be opened for writing, and when that is tried again.
+    /// Databases of this epoch that could not be opened for writing, and when that is tried again.
     closed: Mutex<Option<(Instant, Vec<Arc<Db>>)>>,
-    /// What this node lends, and what it has on loan.
+    /// The databases that this node lends or borrows.
     pub(crate) loans: OnceLock<Arc<dyn Forwarding>>,
 }
 
@@ -104,8 +105,7 @@ impl Roles {
     pub(super) fn begin_promotion(&self, epoch: u64) -> anyhow::Result<Promotion<'_>> {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
-        // Each of these waits for the disk, and none for another. What `begin_session` says is true
-        // only after them.
+        // These three wait for the disk independently. All must finish before `begin_session`.
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
             let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
@@ -125,38 +125,39 @@ impl Roles {
         Ok(Promotion { epoch, _changing })
     }
 
-    /// Grants writes, if `tenure` still names the epoch when it is given the highest epoch seen. Returns whether this node is the primary now. Blocks.
+    /// Grants writes, if `leased_epoch` still names the epoch when it is given the highest epoch
+    /// seen. Returns whether this node is the primary now. Blocks.
     ///
     /// # Errors
     /// The disk fails. A database that cannot be opened stays read-only, which is only logged.
     pub(super) fn open_writes(
         &self,
         promotion: Promotion<'_>,
-        tenure: impl Fn(u64) -> Option<u64>,
+        leased_epoch: impl Fn(u64) -> Option<u64>,
     ) -> anyhow::Result<bool> {
         let Promotion { epoch, _changing } = promotion;
         let node = &self.ports.node;
         let seen = self.ports.seen_epoch.read();
-        if !epochs::may_open(epoch, *seen, tenure(*seen)) {
+        if !epochs::may_open(epoch, *seen, leased_epoch(*seen)) {
             drop(seen);
             self.say_replica()?;
             return Ok(false);
         }
         node.role.epoch.store(epoch, Ordering::Release);
-        let is_hiding =
+        let has_unconfirmed =
             |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
-        let is_settling = self.ports.store.all().iter().any(is_hiding);
+        let is_settling = self.ports.store.all().iter().any(has_unconfirmed);
         node.role.is_settling.store(is_settling, Ordering::Release);
         node.role.is_primary.store(true, Ordering::Release);
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
         if let Some(loans) = self.loans.get() {
-            loans.recall(); // also where the same tenure begins anew
+            loans.recall(); // also in a new turn of the same epoch
         }
         *self.closed.lock() = None;
         parallel::map(&self.ports.store.all(), |db| {
             db.loan_ended();
-            if is_hiding(db) {
+            if has_unconfirmed(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
                 return node.role.has_doubts.store(true, Ordering::Release);
             }
@@ -184,7 +185,7 @@ impl Roles {
         });
     }
 
-    /// Learns that no commit is in doubt any more in a tenure.
+    /// Learns that no commit is in doubt any more in an epoch.
     pub(crate) fn settled(&self, epoch: u64) {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
@@ -203,7 +204,8 @@ impl Roles {
             .is_some_and(|loans| loans.is_lent(db.name()))
     }
 
-    /// Learns that a database could not be opened for writing, on a full disk maybe: it is tried again.
+    /// Learns that a database could not be opened for writing, on a full disk maybe: it is tried
+    /// again.
     pub(crate) fn leave_closed(&self, db: &Arc<Db>, error: &DbError) {
         tracing::error!(db = %db.name(), error = chain(error), "database stays read-only, will try again");
         let mut closed = self.closed.lock();
@@ -212,7 +214,7 @@ impl Roles {
     }
 
     /// Opens for writing what could not be opened, if it is time to try again.
-    pub(crate) fn open_left(&self, epoch: u64, tenure: impl Fn() -> Option<u64>) {
+    pub(crate) fn open_left(&self, epoch: u64, leased_epoch: impl Fn() -> Option<u64>) {
         let all = match &mut *self.closed.lock() {
             Some((at, all)) if *at <= Instant::now() => {
                 *at = Instant::now() + OPEN_AGAIN;
@@ -221,9 +223,9 @@ impl Roles {
             _ => return,
         };
         for db in all {
-            match self.reopen_unless_draining(epoch, &tenure, &db) {
+            match self.reopen_unless_draining(epoch, &leased_epoch, &db) {
                 Ok(true) => tracing::info!(db = %db.name(), "database can be written now"),
-                // Whoever is primary next begins anew; if this node stays it, `take_back` opens all.
+                // The next takeover opens it, or `take_back` does after a failed handoff.
                 Ok(false) => {}
                 Err(error) => {
                     tracing::debug!(db = %db.name(), error = chain(&error), "database stays read-only");
@@ -236,66 +238,67 @@ impl Roles {
         }
     }
 
-    /// Gives databases back to their writers, in a tenure that goes on: not if it ended meanwhile, and the databases were
-    /// taken from them for good. Returns whether it goes on.
+    /// Gives databases back to their writers, in an epoch that goes on: not if it ended meanwhile,
+    /// and the databases were taken from them for good. Returns whether it goes on.
     ///
     /// # Errors
-    /// What kept a database from being opened.
+    /// A database cannot be opened.
     pub(crate) fn reopen<'a>(
         &self,
         epoch: u64,
-        tenure: impl Fn() -> Option<u64>,
+        leased_epoch: impl Fn() -> Option<u64>,
         dbs: impl IntoIterator<Item = &'a Arc<Db>>,
     ) -> Result<bool, DbError> {
         let _changing = self.changing.lock();
-        self.reopen_locked(epoch, tenure, dbs)
+        self.reopen_locked(epoch, leased_epoch, dbs)
     }
 
-    /// As [`reopen`](Roles::reopen), for one database, and not while the role is being handed over: what is committed after the
-    /// databases were taken from their writers would be lost. Who hands it over takes `changing` once after he has said so.
+    /// Like [`reopen`](Roles::reopen) for one database, but not during a handoff, which would lose
+    /// later commits. A handoff sets `is_draining`, and then takes `changing` once.
     pub(crate) fn reopen_unless_draining(
         &self,
         epoch: u64,
-        tenure: impl Fn() -> Option<u64>,
+        leased_epoch: impl Fn() -> Option<u64>,
         db: &Arc<Db>,
     ) -> Result<bool, DbError> {
         let _changing = self.changing.lock();
         if self.ports.node.role.is_draining.load(Ordering::Acquire) {
             return Ok(false);
         }
-        self.reopen_locked(epoch, tenure, [db])
+        self.reopen_locked(epoch, leased_epoch, [db])
     }
 
-    /// Like [`reopen_unless_draining`](Roles::reopen_unless_draining), for several databases at once.
+    /// Like [`reopen_unless_draining`](Roles::reopen_unless_draining), for several databases at
+    /// once.
     pub(crate) fn reopen_each_unless_draining(
         &self,
         epoch: u64,
-        tenure: impl Fn() -> Option<u64> + Sync,
+        leased_epoch: impl Fn() -> Option<u64> + Sync,
         dbs: &[Arc<Db>],
     ) -> Vec<Result<bool, DbError>> {
         let _changing = (!dbs.is_empty()).then(|| self.changing.lock());
         let is_draining = self.ports.node.role.is_draining.load(Ordering::Acquire);
         parallel::map(dbs, |db| {
-            Ok(!is_draining && self.reopen_locked(epoch, &tenure, [db])?)
+            Ok(!is_draining && self.reopen_locked(epoch, &leased_epoch, [db])?)
         })
     }
 
     fn reopen_locked<'a>(
         &self,
         epoch: u64,
-        tenure: impl Fn() -> Option<u64>,
+        leased_epoch: impl Fn() -> Option<u64>,
         dbs: impl IntoIterator<Item = &'a Arc<Db>>,
     ) -> Result<bool, DbError> {
         let node = &self.ports.node;
         let primary = node
             .is_primary()
             .then(|| node.role.epoch.load(Ordering::Acquire));
-        if !epochs::may_reopen(epoch, primary, tenure()) {
+        if !epochs::may_reopen(epoch, primary, leased_epoch()) {
             return Ok(false);
         }
         for db in dbs {
             if is_undecided(node, db) {
-                // INV-ROLE-6: programs write it once a majority has its last commit, which `settle_doubts` sees to.
+                // INV-ROLE-6: `settle_doubts` opens it once a majority has its last commit.
                 node.role.has_doubts.store(true, Ordering::Release);
                 continue;
             }
@@ -305,20 +308,21 @@ impl Roles {
         Ok(true)
     }
 
-    /// Takes the right to write from all programs in a tenure that goes on: of all databases, or of none. Blocks for `patience`
-    /// or a little more.
+    /// Takes the right to write from all programs in an epoch that goes on: of all databases, or of
+    /// none. Blocks for `patience` or a little more.
     ///
-    /// INV-ROLE-5: a program may write one database and wait for another (ATTACH), which could be one we hold. So nothing is held
-    /// for long while one is missing: it is given back, and the missing one is waited for alone before the next try. That one
-    /// is tried even if the wait was in vain: the program may be kept from the other database by a third that writes it without a
-    /// pause, and has a fair chance at it once we have held it and let go.
+    /// INV-ROLE-5: a program may write one database and wait for another (ATTACH) that this node
+    /// holds. So if one database stays locked, the node gives all others back, and waits for that
+    /// one alone. It then tries all again, even if the wait failed. A third program may write the
+    /// other database without a pause, and the waiting one gets its chance when the node releases
+    /// it.
     ///
     /// # Errors
-    /// A program is in a write transaction all the time, the tenure ended, disk, or log.
-    pub(crate) fn fence_all(
+    /// A program is in a write transaction all the time, the epoch ended, disk, or log.
+    pub(crate) fn revoke_all(
         &self,
         epoch: u64,
-        tenure: impl Fn() -> Option<u64>,
+        leased_epoch: impl Fn() -> Option<u64>,
         patience: Duration,
     ) -> anyhow::Result<()> {
         let node = &self.ports.node;
@@ -332,13 +336,13 @@ impl Roles {
             // The others are read-only until it is known whether a quorum has their last commit.
             open.retain(|db| db.is_writable());
             if let Some(db) = &missing {
-                let _ = fence_each(std::slice::from_ref(db), hold, &goes_on);
+                let _ = revoke_each(std::slice::from_ref(db), hold, &goes_on);
             }
-            let Err((db, error)) = fence_each(&open, hold, &goes_on) else {
+            let Err((db, error)) = revoke_each(&open, hold, &goes_on) else {
                 anyhow::ensure!(goes_on(), "the epoch ended");
                 return Ok(());
             };
-            anyhow::ensure!(self.reopen(epoch, &tenure, &open)?, "the epoch ended");
+            anyhow::ensure!(self.reopen(epoch, &leased_epoch, &open)?, "the epoch ended");
             if !matches!(error, DbError::Locked { .. }) {
                 return Err(error.into());
             }
@@ -363,8 +367,8 @@ impl Roles {
     /// transaction have `patience` to end it. Returns the databases that are still written: try
     /// those again. Blocks.
     ///
-    /// If the node has begun another turn since, nothing happens (INV-ROLE-8): what is still
-    /// written belongs to that one.
+    /// If the node has begun another turn since, nothing happens (INV-ROLE-8). The open databases
+    /// belong to that turn.
     pub(crate) fn demote(&self, turn: u64, patience: Duration) -> Vec<Arc<Db>> {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
@@ -377,7 +381,7 @@ impl Roles {
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();
         loop {
             failed.clear();
-            left.retain(|db| match db.revoke_writes(FENCE_TRY) {
+            left.retain(|db| match db.revoke_writes(REVOKE_TRY) {
                 Ok(()) => false,
                 Err(DbError::Locked { .. }) => true,
                 Err(error) => {
@@ -389,7 +393,7 @@ impl Roles {
                 break;
             }
             if !failed.is_empty() {
-                std::thread::sleep(FENCE_TRY);
+                std::thread::sleep(REVOKE_TRY);
             }
         }
         left.retain(|db| match db.set_stand_in_aside() {
@@ -419,13 +423,15 @@ impl Roles {
         left
     }
 
-    /// Returns whether a change of the role is under way. Nothing of another primary may be applied before it is written
-    /// down that this node is a replica: a start would take the files for newer than the log.
+    /// Returns whether a change of the role is under way. Nothing of another primary may be applied
+    /// before it is written down that this node is a replica: a start would take the files for
+    /// newer than the log.
     pub(crate) fn is_changing(&self) -> bool {
         self.changing.try_lock().is_none()
     }
 
-    /// From now on a transaction is in the log before it is in the files: should this node die, the log is right.
+    /// From now on a transaction is in the log before it is in the files: should this node die, the
+    /// log is right.
     fn say_replica(&self) -> anyhow::Result<()> {
         for db in self.ports.store.all() {
             if let Err(error) = db.sync_log() {
@@ -437,17 +443,17 @@ impl Roles {
     }
 }
 
-/// Returns whether a database hides a commit that no majority is known to have.
+/// Returns whether a database has an unconfirmed commit that no majority is known to have.
 pub(crate) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
     let gate = node.gate_of(db.name());
     db.unconfirmed_pos()
         .zip(gate)
-        .is_some_and(|(hidden, gate)| !gate.has(db, hidden))
+        .is_some_and(|(unconfirmed, gate)| !gate.has(db, unconfirmed))
 }
 
-/// Fences databases, each as soon as it can be had, while the tenure goes on. Returns one that cannot be had within
-/// `patience`.
-fn fence_each(
+/// Fences databases, each as soon as it can be had, while the epoch goes on. Returns one that
+/// cannot be had within `patience`.
+fn revoke_each(
     dbs: &[Arc<Db>],
     patience: Duration,
     goes_on: &impl Fn() -> bool,
@@ -457,11 +463,11 @@ fn fence_each(
     loop {
         let mut missing = None;
         let patience = match left[..] {
-            [_] => FENCE_LONE_TRY.min(deadline.saturating_duration_since(Instant::now())),
-            _ => FENCE_TRY,
+            [_] => REVOKE_LONE_TRY.min(deadline.saturating_duration_since(Instant::now())),
+            _ => REVOKE_TRY,
         };
         for db in std::mem::take(&mut left) {
-            // What another tenure opened meanwhile is not to be closed.
+            // Do not close a database that a newer epoch has opened.
             if !goes_on() {
                 return Ok(());
             }

@@ -17,7 +17,7 @@ use super::decide::choice::Wanted;
 use super::decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
 use super::election::{Election, LOOK};
 use super::fence::read_reply;
-use super::fetch::Borrowing;
+use super::fetch::FetchSink;
 use super::roles::Promotion;
 use super::witness;
 use crate::api::HttpDial;
@@ -129,7 +129,7 @@ impl Attempt<'_> {
                 let promotion = self.promotion.take().context("the epoch is not accepted")?;
                 let is_open = election
                     .roles
-                    .open_writes(promotion, |seen| election.tenure(seen))?;
+                    .open_writes(promotion, |seen| election.leased_epoch(seen))?;
                 self.send(Event::Opened { is_open });
             }
             Action::Announce => {
@@ -230,7 +230,7 @@ impl Election {
     /// Brings databases to the positions that another node has reported.
     async fn fetch(&self, epoch: u64, url: &str, wanted: Positions) -> Result<(), String> {
         let mut changes = self.ports.node.hub.subscribe();
-        let sink = Arc::new(Borrowing {
+        let sink = Arc::new(FetchSink {
             ports: self.ports.clone(),
             wanted: wanted.clone(),
             stream: watch::Sender::new(Stream::Sending),
@@ -269,7 +269,7 @@ impl Election {
         }
     }
 
-    /// Tells everybody, so that nobody has to ask.
+    /// Tells all members that writes are open, so that they connect at once.
     fn announce(&self, epoch: u64, view: &View) {
         let request = self.request(epoch);
         let all = view.voters.iter().chain(&view.learners);

@@ -30,7 +30,7 @@ pub(crate) struct Elected {
     config: Resolved,
 }
 
-/// The thread that ends a tenure with its lease.
+/// The thread that ends an epoch with its lease.
 pub(crate) struct Guard {
     stop: std::sync::mpsc::Sender<()>,
     thread: std::thread::JoinHandle<()>,
@@ -190,8 +190,8 @@ impl Elected {
         Ok(Guard { stop, thread })
     }
 
-    /// Gives the role away, if this node has it and another can take it. If none does, this node falls silent, or nobody would be
-    /// elected until the last request here has ended; the guard of the lease goes on.
+    /// Hands the role over, if this node has it. If that fails, the node stops Raft, so that the
+    /// others need not wait for its last request before they elect. The lease guard keeps running.
     pub(crate) async fn leave(&self) {
         let election = &self.election;
         if !election.ports.node.is_primary() || election.cluster.view().voters.len() < 2 {

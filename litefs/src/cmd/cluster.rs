@@ -14,7 +14,7 @@ use crate::api::cluster::{Added, Peer};
 use crate::api::status::{NodeRole, Protection, Status};
 use crate::config::NodeUrl;
 
-/// How long a new node has to come level.
+/// How long a new node has to catch up.
 const DEFAULT_WAIT: &str = "5m";
 /// How often it is looked at meanwhile.
 const POLL: Duration = Duration::from_millis(200);

@@ -1,4 +1,5 @@
-//! `litefs handoff` and `litefs promote`: another node becomes the primary, and no transaction is lost.
+//! `litefs handoff` and `litefs promote`: another node becomes the primary, and no transaction is
+//! lost.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,8 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// Give the primary's role to another node.
 ///
-/// Any node can be asked; it passes the request on to the primary. No transaction is lost: programs wait for a moment.
+/// Any node can be asked; it passes the request on to the primary. No transaction is lost: programs
+/// wait for a moment.
 #[derive(Debug, clap::Args)]
 pub(super) struct HandoffArgs {
     #[command(flatten)]

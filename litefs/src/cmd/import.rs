@@ -87,8 +87,8 @@ fn dir_of_original(path: &Path) -> anyhow::Result<Option<&Path>> {
     Ok(None)
 }
 
-/// A database file with all that belongs to it. Transactions may be in its WAL, or a journal may have to be rolled
-/// back first; then it is a copy, removed when dropped.
+/// A database file with all that belongs to it. Transactions may be in its WAL, or a journal may
+/// have to be rolled back first; then it is a copy, removed when dropped.
 enum WithCompanions<'a> {
     Itself(&'a Path),
     Copy(PathBuf),
@@ -189,7 +189,8 @@ impl Drop for WithCompanions<'_> {
     fn drop(&mut self) {
         if let WithCompanions::Copy(path) = self {
             for suffix in ["", "-journal", "-wal", "-shm"] {
-                // What is not there needs no removing; what cannot be removed is a file in the temporary directory.
+                // What is not there needs no removing; what cannot be removed is a file in the
+                // temporary directory.
                 let _ = std::fs::remove_file(with_suffix(path, suffix));
             }
         }

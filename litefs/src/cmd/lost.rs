@@ -9,8 +9,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::NodeArgs;
 use crate::api::client::Client;
+use crate::api::diverged::{Detail, Listing, Summary};
 use crate::api::events::rfc3339;
-use crate::api::lost::{Detail, Listing, Summary};
 
 /// List, inspect, export or discard diverged transactions.
 ///

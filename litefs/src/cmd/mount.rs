@@ -8,7 +8,8 @@ use std::path::PathBuf;
 
 /// Mount the directory, join the cluster, and run programs.
 ///
-/// Settings come from litefs.yml, looked for in the current directory, the home directory, and /etc.
+/// Settings come from litefs.yml, looked for in the current directory, the home directory, and
+/// /etc.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Config file to use instead of searching for one.

@@ -94,7 +94,8 @@ fn take_halt_lock(args: &Args, db: &Path) -> anyhow::Result<File> {
     args.say("waiting for the halt lock");
     let (done, is_done) = std::sync::mpsc::channel();
     let waiting = file.try_clone()?;
-    // A lock belongs to what both descriptors stand for. Should it come too late, it ends with this process.
+    // A lock belongs to what both descriptors stand for. Should it come too late, it ends with this
+    // process.
     let waiter = std::thread::spawn(move || done.send(OfdLocks::new(waiting.as_fd()).write(HALT)));
     match is_done.recv_timeout(args.wait) {
         Ok(locked) => {

@@ -1,6 +1,7 @@
 //! Columns of text for people.
 
-/// Lays rows out below a header, as wide as each column needs; two spaces between columns, none at the end of a line.
+/// Lays rows out below a header, as wide as each column needs; two spaces between columns, none at
+/// the end of a line.
 pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let mut widths = header.map(|text| text.chars().count());
     for row in rows {

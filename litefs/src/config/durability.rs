@@ -1,5 +1,5 @@
-//! When a commit returns, as `litefs.yml`, the API and the command line write it: `async`, `quorum`, `bounded`,
-//! `bounded:500ms`, `bounded:100`, `bounded:500ms,100`.
+//! When a commit returns, as `litefs.yml`, the API and the command line write it: `async`,
+//! `quorum`, `bounded`, `bounded:500ms`, `bounded:100`, `bounded:500ms,100`.
 
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub enum DurabilityError {
 pub const DURABILITY_REMEDY: &str = "write async, quorum, bounded, or bounded with the longest time and the most transactions that other nodes may be \
      behind, as in bounded:500ms,100";
 
-/// Reads a durability. A bound that is not given is no bound; plain `bounded` is a second and 1000 transactions. A bound of 0
-/// is refused: it would be `quorum` by another name.
+/// Reads a durability. A bound that is not given is no bound; plain `bounded` is a second and 1000
+/// transactions. A bound of 0 is refused: it would be `quorum` by another name.
 ///
 /// # Errors
 /// Anything else.

@@ -79,7 +79,7 @@ pub enum ConfigError {
     Setting {
         /// Dotted path.
         key: &'static str,
-        /// What is wrong.
+        /// The reason.
         problem: String,
         /// What to do.
         remedy: String,

@@ -1,7 +1,7 @@
 //! `litefs.yml` as users type it: every value optional, nothing decided yet.
 //!
-//! A key that is present without a value counts as absent, as in LiteFS. Keys without effect in this
-//! version are parsed all the same, so that their mistakes are found.
+//! A key that is present without a value counts as absent, as in LiteFS. Keys without effect in
+//! this version are parsed all the same, so that their mistakes are found.
 
 use super::duration::GoDuration;
 use super::scalar::Flag;

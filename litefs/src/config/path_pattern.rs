@@ -11,7 +11,8 @@ impl PathPattern {
         PathPattern(text)
     }
 
-    /// Whether it matches a whole path. Takes time in proportion to the path times the pattern's parts.
+    /// Whether it matches a whole path. Takes time in proportion to the path times the pattern's
+    /// parts.
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
         let mut parts = self.0.split('*');

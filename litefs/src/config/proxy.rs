@@ -82,7 +82,7 @@ pub struct ProxyTimeouts {
     pub read_header: Option<Duration>,
     /// How long a connection may wait for its next request.
     pub idle: Option<Duration>,
-    /// How long a read waits for this node to come level, before it goes to the primary.
+    /// How long a read waits for this node to catch up, before it goes to the primary.
     pub wait: Duration,
 }
 

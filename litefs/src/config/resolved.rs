@@ -49,7 +49,8 @@ pub struct Resolved {
     pub lease: Lease,
     /// When commits return, in a cluster that this node begins.
     pub durability: Durability,
-    /// Whether programs write databases on this node though another is the primary (`write-forwarding: sqlite`).
+    /// Whether programs write databases on this node though another is the primary
+    /// (`write-forwarding: sqlite`).
     pub forwards_writes: bool,
     /// What is logged, and how.
     pub log: Log,
@@ -172,15 +173,17 @@ impl Role {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Election {
-    /// APIs of nodes that may be members of the cluster, this one among them or not. None: a cluster of this node alone.
+    /// APIs of nodes that may be members of the cluster, this one among them or not. None: a
+    /// cluster of this node alone.
     pub peers: Vec<NodeUrl>,
-    /// How long the primary may act by one answer of a quorum; the default of [`consensus::Timing`] if not set.
+    /// How long the primary may act by one answer of a quorum; the default of [`consensus::Timing`]
+    /// if not set.
     pub ttl: Option<Duration>,
     /// Where this node is, for `status` and for the choice of a primary.
     pub region: String,
     /// Among healthy candidates the one with the highest number is preferred as primary.
     pub priority: u32,
-    /// Asks for the primary's role once it is level with the primary.
+    /// Asks for the primary's role once it has caught up.
     pub promote: bool,
 }
 
@@ -700,7 +703,8 @@ fn check_dirs_are_apart(fuse: &Path, data: &Path) -> Result<(), ConfigError> {
 
 /// The directory's real place: links of its parents resolved as far as they exist.
 ///
-/// The directory itself is not looked at, since a mount left there by a dead process may not answer.
+/// The directory itself is not looked at, since a mount left there by a dead process may not
+/// answer.
 fn place(dir: &Path) -> PathBuf {
     let dir = without_dots(dir);
     let mut missing = PathBuf::new();

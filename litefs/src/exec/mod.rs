@@ -2,12 +2,14 @@
 //!
 //! All but the last run one after another, each to its successful end; the last runs in the
 //! background, and its exit code becomes ours. What holds:
-//! - **No program outlives us**, nor does anything that it has started: each has a [`keeper`] that sees to it.
+//! - **No program outlives us**, nor does anything that it has started: each has a [`keeper`] that
+//!   sees to it.
 //! - **A signal never hits a stranger** (INV-KEEP-1).
-//! - **No signal is lost at the start.** A program is started under the lock that a signal takes, so a signal comes
-//!   either before it (and then it is not started) or after (and then it is delivered).
-//! - **A program that fails does not take its node's vote with it.** Where other nodes may need the vote, the node goes on, and
-//!   the program is started again after a pause that grows.
+//! - **No signal is lost at the start.** A program is started under the lock that a signal takes,
+//!   so a signal comes either before it (and then it is not started) or after (and then it is
+//!   delivered).
+//! - **A program that fails does not take its node's vote with it.** Where other nodes may need the
+//!   vote, the node goes on, and the program is started again after a pause that grows.
 //!
 //! As pid 1 of a container we also reap orphans that are handed to us ([`reap`]).
 
@@ -109,6 +111,7 @@ enum Progress {
 /// What the thread that runs the programs shares with those that signal them.
 #[derive(Debug, Default)]
 struct Shared {
+    /// Order: before `Kept::state`.
     current: Mutex<Current>,
     /// Ends a pause.
     news: Condvar,

@@ -1,5 +1,5 @@
-//! The HTTP client: [`Pool`] keeps its connections, and [`send_once`] uses one for a single request.
-//! The proxy adds its own settings to [`pool_builder`].
+//! The HTTP client: [`Pool`] keeps its connections, and [`send_once`] uses one for a single
+//! request. The proxy adds its own settings to [`pool_builder`].
 
 use std::error::Error;
 use std::io;
@@ -69,7 +69,8 @@ pub fn pool_builder() -> legacy::Builder {
     builder
 }
 
-/// Sends a request over a connection of its own. Both bodies are streamed, and the answer may upgrade the connection.
+/// Sends a request over a connection of its own. Both bodies are streamed, and the answer may
+/// upgrade the connection.
 ///
 /// # Errors
 /// The exchange broke off. The other end may have done the request.

@@ -11,8 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::ListenAddr;
 
-/// Clients that may wait to be taken in; the kernel has a limit of its own (`net.core.somaxconn`). Each one more tries again a second
-/// later.
+/// Clients that may wait to be taken in; the kernel has a limit of its own (`net.core.somaxconn`).
+/// Each one more tries again a second later.
 const BACKLOG: u32 = 4096;
 /// How long until a client is taken in again after that failed.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
@@ -67,7 +67,8 @@ impl Clients {
     }
 }
 
-/// Listens on the first host of an address that can be had. `key` is where the address is configured.
+/// Listens on the first host of an address that can be had. `key` is where the address is
+/// configured.
 ///
 /// # Errors
 /// None can be had.

@@ -23,7 +23,7 @@ use crate::db::files::owner;
 use crate::db::{Db, OnPosition};
 use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
-use crate::write_forwarding::Tenure;
+use crate::write_forwarding::LeasedEpoch;
 
 /// How long an import or export waits for a lock of SQLite's.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +37,8 @@ pub(super) struct Api {
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) election: Option<Arc<Election>>,
-    pub(super) tenure: Tenure,
-    /// Whom this node follows: its address.
+    pub(super) leased_epoch: LeasedEpoch,
+    /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
 }
 
@@ -47,9 +47,9 @@ impl Api {
         self.ports.node.is_primary()
     }
 
-    /// The tenure in which programs here may write.
-    fn tenure(&self) -> Option<u64> {
-        (self.tenure)(*self.ports.seen_epoch.read())
+    /// The epoch in which programs here may write.
+    fn leased_epoch(&self) -> Option<u64> {
+        (self.leased_epoch)(*self.ports.seen_epoch.read())
     }
 
     fn find(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
@@ -79,8 +79,9 @@ impl Api {
     }
 }
 
-/// Waits for a lock with short looks: programs that write without a pause leave it free for microseconds only, which
-/// SQLite's own timeout, with its growing sleeps, seldom meets. Gives up after [`BUSY_TIMEOUT`] or a little more.
+/// Waits for a lock with short looks: programs that write without a pause leave it free for
+/// microseconds only, which SQLite's own timeout, with its growing sleeps, seldom meets. Gives up
+/// after [`BUSY_TIMEOUT`] or a little more.
 fn wait_for_writer(looks: i32) -> bool {
     const PAUSE: Duration = Duration::from_micros(200);
     std::thread::sleep(PAUSE);
@@ -253,8 +254,8 @@ impl NodeApi for Api {
     }
 
     fn import(&self, name: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
-        let tenure = self.tenure();
-        if tenure.is_none() {
+        let leased_epoch = self.leased_epoch();
+        if leased_epoch.is_none() {
             return Err(NodeError::NotPrimary {
                 primary: self.ports.lag.primary_hostname(),
             });
@@ -274,7 +275,8 @@ impl NodeApi for Api {
         let _remove = Remove(path.clone());
         let header = super::upload::receive(name, bytes, &mut file)?;
         if header.is_wal() {
-            // It comes without its WAL; read as it is. The copy takes the journal mode of its destination.
+            // It comes without its WAL; read as it is. The copy takes the journal mode of its
+            // destination.
             file.seek(SeekFrom::Start(18))
                 .and_then(|_| file.write_all(&[1, 1]))
                 .map_err(io)?;
@@ -326,7 +328,7 @@ impl NodeApi for Api {
             what: chain(&e),
             source: std::io::Error::other("capture"),
         })?;
-        if self.tenure() != tenure {
+        if self.leased_epoch() != leased_epoch {
             return Err(NodeError::Conflict {
                 what: format!("the primary changed during the import of {name}"),
                 remedy: "check whether the cluster has it, and if not, import it again; writes that reached only this node are kept (litefs lost list)"
@@ -380,7 +382,7 @@ pub(super) async fn publish_roles(
     let mut last = roles.borrow_and_update().clone();
     while roles.changed().await.is_ok() {
         let now = roles.borrow_and_update().clone();
-        // Nobody listening is not an error.
+        // An event may have no listeners.
         if now.epoch != last.epoch {
             let _ = events.send(Event::EpochChange { epoch: now.epoch });
         }
@@ -400,7 +402,7 @@ pub(super) async fn publish_roles(
 /// Returns the hook that sends an event for each new position of a database.
 pub(super) fn tx_events(events: broadcast::Sender<Event>) -> OnPosition {
     Box::new(move |name, at| {
-        // Nobody listening is not an error.
+        // An event may have no listeners.
         let _ = events.send(Event::Tx {
             db: name.clone(),
             pos: at.pos,

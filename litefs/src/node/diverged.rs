@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ltx::{Txid, verify};
 use tokio::sync::broadcast;
 
-use crate::api::lost::{Detail, LostApi, Record, Summary};
+use crate::api::diverged::{Detail, DivergedApi, RangeSummary, Summary};
 use crate::api::{Event, Export, MetricKind, MetricsText, NodeError};
 use crate::base::chain;
 use crate::cluster::ports::Ports;
@@ -17,9 +17,9 @@ use crate::store::Store;
 use crate::store::diverged::{self, Kept};
 
 /// The entries of this node.
-pub(super) struct Lost(pub(super) Arc<Ports>);
+pub(super) struct Diverged(pub(super) Arc<Ports>);
 
-impl Lost {
+impl Diverged {
     fn key(&self) -> Option<Key> {
         self.0.node.log_options.key
     }
@@ -42,10 +42,10 @@ fn io(what: String) -> impl FnOnce(std::io::Error) -> NodeError {
     move |source| NodeError::Io { what, source }
 }
 
-fn record(record: &crate::db::log::Record) -> Result<Record, String> {
+fn record(record: &crate::db::log::Record) -> Result<RangeSummary, String> {
     let meta = &record.meta;
     let summary = verify(&record.ltx).map_err(|e| e.to_string())?;
-    Ok(Record {
+    Ok(RangeSummary {
         first: meta.min_txid.to_string(),
         last: meta.max_txid.to_string(),
         tx_count: meta.max_txid.0 - meta.min_txid.0 + 1,
@@ -57,7 +57,7 @@ fn record(record: &crate::db::log::Record) -> Result<Record, String> {
     })
 }
 
-impl LostApi for Lost {
+impl DivergedApi for Diverged {
     fn list(&self) -> Result<Vec<Summary>, NodeError> {
         let metas = &self.0.node.dirs.metas;
         let all = diverged::list(metas).map_err(io(format!("read {}", metas.display())))?;
@@ -83,7 +83,7 @@ impl LostApi for Lost {
             }
         });
         let wrong = wrong.or(read.err().map(|error| chain(&error)));
-        // What can be read is shown, whatever comes after it.
+        // Show the readable records, even if a later one is damaged.
         let problem = &mut detail.summary.problem;
         *problem = problem.take().or(wrong);
         if with_pages && let Some(db) = self.0.store.get(&kept.entry.database) {
@@ -163,21 +163,23 @@ impl LostApi for Lost {
 
 /// Adds how many entries there are, by database.
 pub(super) fn metrics(store: &Store, text: &mut MetricsText) {
-    const NAME: &str = "litefs_lost_branches";
     let help = "Entries of diverged transactions that this node keeps: see litefs lost list.";
-    text.family(NAME, MetricKind::Gauge, help);
-    for db in store.all() {
-        let count = u32::try_from(diverged::count(&db.paths().meta)).map_or(f64::MAX, f64::from);
-        text.sample(NAME, &[("db", db.name().as_str())], count);
+    for name in ["litefs_diverged_entries", "litefs_lost_branches"] {
+        text.family(name, MetricKind::Gauge, help);
+        for db in store.all() {
+            let count =
+                u32::try_from(diverged::count(&db.paths().meta)).map_or(f64::MAX, f64::from);
+            text.sample(name, &[("db", db.name().as_str())], count);
+        }
     }
 }
 
-/// Makes what tells of each new entry.
+/// Returns the hook that publishes an event for each new entry.
 pub(super) fn teller(events: broadcast::Sender<Event>) -> OnDiverged {
     Box::new(move |entry| {
         if let Ok(db) = entry.database.parse() {
-            // Nobody listening is not an error.
-            let _ = events.send(Event::Lost {
+            // An event may have no listeners.
+            let _ = events.send(Event::Diverged {
                 db,
                 id: entry.id.clone(),
                 count: entry.lost_count,

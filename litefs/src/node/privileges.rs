@@ -19,8 +19,9 @@ const NEEDED: Set = Set::SYS_ADMIN
 
 /// Drops them for this thread and for the threads that it starts, so call it before the first.
 ///
-/// Programs in `exec` must get all that litefs was started with, for instance to change their user.
-/// So a node that `has_programs` only switches the others off, and execve(2) switches them on.
+/// Programs in `exec` must get every capability that litefs was started with, for instance to
+/// change their user. So a node that `has_programs` only switches the others off, and execve(2)
+/// switches them on.
 pub(super) fn drop_unneeded(has_programs: bool) -> io::Result<()> {
     let mut sets = capabilities(None)?;
     // Without this one, a process sees the open files only of processes whose capabilities it has

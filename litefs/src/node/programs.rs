@@ -112,7 +112,8 @@ async fn run_programs(
                     return Ok(supervisor.shutdown(EXEC_GRACE).await?);
                 }
             }
-            // What a program failed for, such as a database that it cannot write, may be over.
+            // The new role may remove the cause of a program's failure, such as a read-only
+            // database.
             Ok(()) = role.changed() => supervisor.hurry(),
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) election: Option<Arc<Election>>,
-    /// Whom this node follows: its address.
+    /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
 }
 
@@ -35,7 +35,7 @@ impl ProxyNode for Proxied {
         if self.ports.node.takes_writes() && !self.programs.holds_requests() {
             return Primary::Here;
         }
-        // Before a node that gives its role away knows who gets it, its own address may be the last one known.
+        // During a handoff, the last known address of a primary may be this node's own.
         match self.target.borrow().clone() {
             Some(url) if !self.ports.node.is_primary() => Primary::At(url),
             _ => Primary::Unknown,
@@ -63,7 +63,7 @@ impl ProxyNode for Proxied {
         })
     }
 
-    fn tenure(&self) -> Option<u64> {
+    fn leased_epoch(&self) -> Option<u64> {
         let node = &self.ports.node;
         if !node.is_primary() {
             return None;
@@ -120,7 +120,8 @@ impl ProxyNode for Proxied {
         if let Some(hidden) = at.unconfirmed.filter(|_| self.ports.node.is_primary()) {
             at.pos = hidden; // a client may have been told of it: who asks waits until it `is_seen`
         }
-        // Where the log is ahead of what readers see, its last transaction joins what they see: that is of the same history.
+        // Where the log is ahead of what readers see, its last transaction joins what they see:
+        // that is of the same history.
         let epoch = db.log().end().map_or(0, |end| end.epoch);
         (at.pos.txid.0 > 0).then_some(Standing {
             pos: at.pos,

@@ -20,7 +20,7 @@ use crate::config::{NodeUrl, Resolved, Role, show_durability};
 use crate::replication::Sink;
 use crate::replication::replicas::{ReplicaStatus, Replicas};
 
-/// A replica that left is shown for so long; after that, only if it is a member.
+/// How long a disconnected replica is listed. A member is always listed.
 const SHOW_DEPARTED: Duration = Duration::from_secs(600);
 
 pub(super) struct Desk {
@@ -143,7 +143,8 @@ impl StatusApi for Desk {
             let own = self.node_status();
             let found = self.configured.iter().map(|peer| self.resolver.nodes(peer));
             let found = futures_util::future::join_all(found).await;
-            // A name that stands for nothing is in this node's log; its members are known by their own.
+            // A name that stands for nothing is in this node's log; its members are known by their
+            // own.
             let found = found.into_iter().flatten().flatten();
             let mut urls: Vec<String> = found.map(|url| url.to_string()).collect();
             urls.extend(
@@ -211,7 +212,7 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
         .iter()
         .filter(|s| s.is_primary)
         .max_by_key(|s| s.epoch);
-    // Who leads knows best who is a member, then who has heard most.
+    // The primary has the best list of members. The node with the highest epoch comes next.
     let newest = heard
         .iter()
         .copied()
@@ -344,7 +345,7 @@ fn members_of(
     found
 }
 
-/// A replica that is no member and that nobody has an address of.
+/// Returns the row of a replica that is not a member, and has no known address.
 fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> Found {
     let error = format!(
         "last heard {} s ago by the primary",
@@ -376,7 +377,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
     }
 }
 
-/// The row of an address that is no member's: nobody answers there, or a node of another cluster.
+/// Returns the row of an address that is silent, or belongs to another cluster.
 fn outsider(
     url: &str,
     answer: &Result<NodeStatus, String>,
@@ -432,7 +433,7 @@ fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> V
         let reference = of_primary.and_then(|f| f.databases.get(name));
         let copies = rows
             .iter()
-            // What cannot be reached and was never heard says nothing about its databases.
+            // The databases of a node that never answered are unknown.
             .filter(|f| f.row.role != NodeRole::Unreachable || !f.databases.is_empty())
             .filter(|f| !f.row.is_witness)
             .map(|f| copy(f, name, reference));
@@ -465,9 +466,9 @@ fn copy(of: &Found, name: &str, reference: Option<&DbStanding>) -> DbCopy {
     let have = of.databases.get(name);
     let pos = |db: &DbStanding| db.pos.parse::<Pos>().ok();
     let (ours, theirs) = (have.and_then(pos), reference.and_then(pos));
-    let is_level = ours.is_some() && ours == theirs;
+    let is_caught_up = ours.is_some() && ours == theirs;
     let lag_ms = match (have, reference) {
-        _ if is_level => Some(0),
+        _ if is_caught_up => Some(0),
         // Both are of the primary's clock.
         (Some(have), Some(reference)) if have.committed_ms > 0 && reference.committed_ms > 0 => {
             let since = reference.committed_ms.saturating_sub(have.committed_ms);

@@ -11,13 +11,14 @@ use crate::replication::replicas::Replicas;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
 
-/// How often logs are compacted and idle databases closed; as often as retention is enforced, if that is more often.
+/// How often logs are compacted and idle databases closed; as often as retention is enforced, if
+/// that is more often.
 const MAINTENANCE: Duration = Duration::from_secs(1);
 const MIN_MAINTENANCE: Duration = Duration::from_millis(10);
 /// How often page checksums are written down, so that a start after a crash has little to redo.
 const PERSIST: Duration = Duration::from_secs(30);
 const UPKEEP_NICE: i32 = 10;
-/// A replica's database that nobody has had open for so many rounds is closed.
+/// A replica closes a database after this many rounds without a reader.
 const IDLE_TICKS: u32 = 10;
 
 /// Writes down when a replica was last here: history is kept for it.
@@ -63,7 +64,8 @@ pub(super) fn run(
     stopped: &std::sync::mpsc::Receiver<()>,
 ) {
     use std::sync::mpsc::RecvTimeoutError;
-    // SAFETY: changes the priority of this thread alone, by value. It can wait for programs, they should not for it.
+    // SAFETY: changes the priority of this thread alone, by value. It can wait for programs, they
+    // should not for it.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, UPKEEP_NICE) };
     let mut last_persist = std::time::Instant::now();
     let mut persisted: HashMap<DbName, ltx::Pos> = HashMap::new();
@@ -140,7 +142,7 @@ pub(super) fn run(
     }
 }
 
-/// Lets go of databases that were removed longer ago than history is kept.
+/// Forgets databases that were removed before the retention period.
 fn forget_removed(store: &Store, node: &NodeContext) {
     let age = node.log_options.retention_age;
     if let Err(error) = store.retire(crate::base::clock::wall_ms(), age) {

@@ -21,13 +21,14 @@ pub(super) const KEPT_LEN: usize = 64 << 10;
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
 
-/// The body of a request: lent to one attempt after the other, for as long as nothing of it is lost.
+/// The body of a request: given to one attempt after the other, for as long as nothing of it is
+/// lost.
 pub(super) struct RequestBody {
-    loan: Option<Arc<Mutex<Loan>>>,
+    source: Option<Arc<Mutex<Source>>>,
     len: Option<u64>,
 }
 
-struct Loan {
+struct Source {
     body: Incoming,
     kept: Vec<Bytes>,
     kept_len: usize,
@@ -52,8 +53,8 @@ impl RequestBody {
     /// Takes a body that must have come in whole after `timeout`.
     pub(super) fn new(body: Incoming, timeout: Option<Duration>) -> RequestBody {
         let len = body.size_hint().exact();
-        let loan = (!body.is_end_stream()).then(|| {
-            Arc::new(Mutex::new(Loan {
+        let source = (!body.is_end_stream()).then(|| {
+            Arc::new(Mutex::new(Source {
                 body,
                 kept: Vec::new(),
                 kept_len: 0,
@@ -63,12 +64,12 @@ impl RequestBody {
                 fault: None,
             }))
         });
-        RequestBody { loan, len }
+        RequestBody { source, len }
     }
 
     /// Whether there is none.
     pub(super) fn is_empty(&self) -> bool {
-        self.loan.is_none()
+        self.source.is_none()
     }
 
     /// How long it is, if that was said.
@@ -78,23 +79,28 @@ impl RequestBody {
 
     /// Whether it can be sent from its beginning.
     pub(super) fn is_whole(&self) -> bool {
-        self.loan.as_ref().is_none_or(|loan| !loan.lock().is_spent)
+        self.source
+            .as_ref()
+            .is_none_or(|source| !source.lock().is_spent)
     }
 
-    /// Whether all of it came in. What did not stands in the way of a next request on its connection.
+    /// Whether all of it came in. What did not stands in the way of a next request on its
+    /// connection.
     pub(super) fn is_done(&self) -> bool {
-        self.loan.as_ref().is_none_or(|loan| loan.lock().is_done)
+        self.source
+            .as_ref()
+            .is_none_or(|source| source.lock().is_done)
     }
 
     /// Why it did not come in whole, if it did not.
     pub(super) fn fault(&self) -> Option<Fault> {
-        self.loan.as_ref().and_then(|loan| loan.lock().fault)
+        self.source.as_ref().and_then(|source| source.lock().fault)
     }
 
     /// Lends it to an attempt, which sends nothing of it before `gate`.
-    pub(super) fn lend(&self, gate: Option<Gate>) -> Lent {
-        Lent {
-            loan: self.loan.clone(),
+    pub(super) fn for_attempt(&self, gate: Option<Gate>) -> AttemptBody {
+        AttemptBody {
+            source: self.source.clone(),
             next: 0,
             left: self.len,
             gate,
@@ -106,19 +112,19 @@ impl RequestBody {
 pub(super) type Gate = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The body of one attempt.
-pub(super) struct Lent {
-    loan: Option<Arc<Mutex<Loan>>>,
+pub(super) struct AttemptBody {
+    source: Option<Arc<Mutex<Source>>>,
     /// Of what is kept, the next to be sent.
     next: usize,
     left: Option<u64>,
     gate: Option<Gate>,
 }
 
-impl Lent {
+impl AttemptBody {
     /// A body without anything in it.
-    pub(super) fn empty() -> Lent {
-        Lent {
-            loan: None,
+    pub(super) fn empty() -> AttemptBody {
+        AttemptBody {
+            source: None,
             next: 0,
             left: Some(0),
             gate: None,
@@ -126,7 +132,7 @@ impl Lent {
     }
 }
 
-impl Body for Lent {
+impl Body for AttemptBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -135,55 +141,55 @@ impl Body for Lent {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        let Some(shared) = &this.loan else {
+        let Some(shared) = &this.source else {
             return Poll::Ready(None);
         };
         if let Some(gate) = &mut this.gate {
             ready!(gate.as_mut().poll(cx));
             this.gate = None;
         }
-        let mut loan = shared.lock();
-        let loan = &mut *loan;
+        let mut source = shared.lock();
+        let source = &mut *source;
         let sent = |left: &mut Option<u64>, chunk: &Bytes| {
             *left = left.map(|left| left.saturating_sub(chunk.len() as u64));
         };
-        if let Some(chunk) = loan.kept.get(this.next) {
+        if let Some(chunk) = source.kept.get(this.next) {
             this.next += 1;
             sent(&mut this.left, chunk);
             return Poll::Ready(Some(Ok(Frame::data(chunk.clone()))));
         }
-        if loan
+        if source
             .deadline
             .as_mut()
             .is_some_and(|at| at.as_mut().poll(cx).is_ready())
         {
-            loan.fault = Some(Fault::Late);
+            source.fault = Some(Fault::Late);
             return Poll::Ready(Some(Err(
                 "the request took too long to arrive (proxy.read-timeout)".into(),
             )));
         }
-        let frame = match ready!(Pin::new(&mut loan.body).poll_frame(cx)) {
+        let frame = match ready!(Pin::new(&mut source.body).poll_frame(cx)) {
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
-                loan.is_spent = true;
-                loan.fault = Some(Fault::Broken);
+                source.is_spent = true;
+                source.fault = Some(Fault::Broken);
                 return Poll::Ready(Some(Err(error.into())));
             }
             None => {
-                loan.is_done = true;
+                source.is_done = true;
                 return Poll::Ready(None);
             }
         };
-        loan.is_done = loan.body.is_end_stream();
+        source.is_done = source.body.is_end_stream();
         match frame.data_ref() {
-            Some(chunk) if !loan.is_spent && loan.kept_len + chunk.len() <= KEPT_LEN => {
-                loan.kept_len += chunk.len();
-                loan.kept.push(chunk.clone());
+            Some(chunk) if !source.is_spent && source.kept_len + chunk.len() <= KEPT_LEN => {
+                source.kept_len += chunk.len();
+                source.kept.push(chunk.clone());
                 this.next += 1;
             }
             _ => {
-                loan.is_spent = true;
-                loan.kept = Vec::new();
+                source.is_spent = true;
+                source.kept = Vec::new();
                 this.next = 0;
             }
         }
@@ -194,11 +200,11 @@ impl Body for Lent {
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.loan {
+        match &self.source {
             None => true,
-            Some(loan) => {
-                let loan = loan.lock();
-                self.next >= loan.kept.len() && loan.body.is_end_stream()
+            Some(source) => {
+                let source = source.lock();
+                self.next >= source.kept.len() && source.body.is_end_stream()
             }
         }
     }

@@ -12,7 +12,7 @@ use hyper::{Request, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::body::Lent;
+use super::body::AttemptBody;
 use super::links::{self, Link, SendError};
 use super::moment::Moment;
 use super::port::{Primary, ProxyNode};
@@ -36,7 +36,7 @@ const DRIFT: u32 = 100;
 /// What `GET /v1/positions` says.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PositionsReply {
-    /// Tenure of the primary.
+    /// Epoch of the primary.
     pub(super) epoch: u64,
     /// Where each database is, each as a token.
     pub(super) positions: Vec<String>,
@@ -61,7 +61,9 @@ pub(super) struct Confirm {
     filter: DatabaseFilter,
     only: Option<DbName>,
     or_all: bool,
+    /// Order: before `proof` and `Positions::listing`.
     last: tokio::sync::Mutex<Option<Evidence>>,
+    /// Order: after `last`, before the locks of the databases.
     proof: Mutex<Proof>,
 }
 
@@ -69,7 +71,7 @@ pub(super) struct Confirm {
 #[derive(Default)]
 struct Proof {
     /// When was asked what this node has had all of since.
-    level: Option<Instant>,
+    caught_up_at: Option<Instant>,
     /// What it did not have yet when it was looked at, oldest first.
     open: Vec<Evidence>,
     /// This node has every commit from before this moment.
@@ -117,7 +119,7 @@ impl Proof {
     fn settle(&mut self, positions: &Positions) {
         let reached = self.open.iter().rposition(|e| positions.has(&e.token));
         if let Some(at) = reached {
-            self.level = self.level.max(Some(self.open[at].asked_at));
+            self.caught_up_at = self.caught_up_at.max(Some(self.open[at].asked_at));
             self.reached = self.open[at].moment;
             self.open.drain(..=at);
         }
@@ -206,7 +208,7 @@ impl Confirm {
         let mut proof = self.proof.lock();
         proof.settle(&self.positions);
         proof
-            .level
+            .caught_up_at
             .is_some_and(|at| now.saturating_duration_since(at) <= bound)
     }
 
@@ -249,7 +251,7 @@ impl Confirm {
         let uri = links::uri(&authority, &self.path.parse().ok()?);
         let mut tries = 0;
         let answer = loop {
-            let mut request = Request::new(Lent::empty());
+            let mut request = Request::new(AttemptBody::empty());
             *request.uri_mut() = uri.clone();
             match self.link.send(request).await {
                 Ok(answer) => break answer,
@@ -285,7 +287,7 @@ pub(super) async fn own(
     if !positions.node.confirm_lease().await {
         return None;
     }
-    let epoch = positions.node.tenure()?;
+    let epoch = positions.node.leased_epoch()?;
     let names = || {
         let found = positions.names(filter, only);
         match or_all {
@@ -296,7 +298,7 @@ pub(super) async fn own(
     positions.capture(&names()).await;
     let listed = positions.list(epoch, names);
     // Afterwards: it was the only primary at the moment of the looks.
-    (positions.node.tenure()? == epoch).then_some(listed)
+    (positions.node.leased_epoch()? == epoch).then_some(listed)
 }
 
 /// Reads the `db` of a question.

@@ -13,9 +13,11 @@ use super::token::Token;
 
 /// LiteFS's cookie, and what the names of ours begin with.
 const NAME: &str = "__txid";
-/// Most names there are. Two positions share one if so many commits, or a multiple, are between them.
+/// Most names there are. Two positions share one if so many commits, or a multiple, are between
+/// them.
 const MAX_NAMES: u32 = 64;
-/// What a browser may have to send if it has a cookie of each name; some servers take no more than 8 KiB.
+/// What a browser may have to send if it has a cookie of each name; some servers take no more than
+/// 8 KiB.
 const ROOM: u64 = 4 << 10;
 /// Bytes of a response's head for the token, which stands there twice, and for deleted cookies.
 /// Names and attributes take the rest of 1 KiB. nginx refuses a head above `proxy_buffer_size`,

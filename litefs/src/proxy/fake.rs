@@ -84,7 +84,7 @@ impl ProxyNode for FakeNode {
         })
     }
 
-    fn tenure(&self) -> Option<u64> {
+    fn leased_epoch(&self) -> Option<u64> {
         (self.primary() == Primary::Here).then_some(1)
     }
 

@@ -35,7 +35,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use super::answer::{
     Answer, Refusal, as_last, bad_body, bad_request, no_primary, outcome_unknown, say,
 };
-use super::body::{AnswerBody, Lent};
+use super::body::{AnswerBody, AttemptBody};
 use super::confirm::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
@@ -50,7 +50,8 @@ use crate::base::DbName;
 use crate::base::mutants::{self, Mutant};
 use crate::config::{self, Consistency, PathPattern, Redirect};
 
-/// How long a program that does not listen yet is waited for, and how often it is tried, as in LiteFS.
+/// How long a program that does not listen yet is waited for, and how often it is tried, as in
+/// LiteFS.
 const TARGET_PATIENCE: Duration = Duration::from_secs(30);
 const TARGET_PACE: Duration = Duration::from_millis(100);
 /// Tries of a request that breaks off, where it is safe to repeat.
@@ -61,7 +62,8 @@ const RETRY: Duration = Duration::from_millis(25);
 const UNKNOWN: Duration = Duration::from_millis(200);
 /// A read that has waited so long has the primary asked whether it waits in vain.
 const DOUBT: Duration = Duration::from_millis(100);
-/// What a node that was primary has to answer what it has done, and how often it is asked then whether it is there.
+/// What a node that was primary has to answer what it has done, and how often it is asked then
+/// whether it is there.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 const IS_THERE: Duration = Duration::from_secs(1);
 
@@ -113,8 +115,8 @@ enum Kind {
 /// Whether this node may answer a read.
 enum Current {
     Yes,
-    /// As long as it was primary in this tenure until the program answered.
-    InTenure(u64),
+    /// As long as it was primary in this epoch until the program answered.
+    InEpoch(u64),
     No,
 }
 
@@ -300,12 +302,15 @@ impl Proxy {
             return answer;
         }
         loop {
-            let tenure = match self.make_current(inbound.started, &token, level).await {
+            let leased_epoch = match self.make_current(inbound.started, &token, level).await {
                 Current::Yes => None,
-                Current::InTenure(epoch) => Some(epoch),
+                Current::InEpoch(epoch) => Some(epoch),
                 Current::No => return self.forward(inbound, token, class, level).await,
             };
-            if let Some(answer) = self.answer(inbound, &token, class, level, tenure).await {
+            if let Some(answer) = self
+                .answer(inbound, &token, class, level, leased_epoch)
+                .await
+            {
                 return answer;
             }
             if self.is_over(inbound) || !inbound.body.is_whole() {
@@ -339,7 +344,7 @@ impl Proxy {
                 {
                     self.lead(token, level)
                         .await
-                        .map_or(Current::No, Current::InTenure)
+                        .map_or(Current::No, Current::InEpoch)
                 }
                 Consistency::Bounded(bound) => {
                     if self.confirm.is_within(bound, Instant::now()) {
@@ -381,7 +386,7 @@ impl Proxy {
         let Some(rest) = token.rest else {
             return true;
         };
-        if self.node.tenure() >= Some(rest.epoch) || self.confirm.covers(rest) {
+        if self.node.leased_epoch() >= Some(rest.epoch) || self.confirm.covers(rest) {
             return true;
         }
         let Some(evidence) = self.confirm.ask(started).await else {
@@ -391,19 +396,21 @@ impl Proxy {
         true
     }
 
-    /// Makes sure that this node may answer a read as the primary: in the tenure that is returned, and no other.
+    /// Makes sure that this node may answer a read as the primary: in the epoch that is returned,
+    /// and no other.
     async fn lead(&self, token: &Token, level: Consistency) -> Option<u64> {
-        let tenure = self.node.tenure()?;
-        let lacks_rest = token.rest.is_some_and(|rest| rest.epoch > tenure);
-        if lacks_rest || token.is_newer_than(tenure) && !self.positions.has(token) {
+        let leased_epoch = self.node.leased_epoch()?;
+        let lacks_rest = token.rest.is_some_and(|rest| rest.epoch > leased_epoch);
+        if lacks_rest || token.is_newer_than(leased_epoch) && !self.positions.has(token) {
             return None;
         }
         self.positions.show(&self.must_show(token, level)).await;
-        Some(tenure)
+        Some(leased_epoch)
     }
 
-    /// What programs here must see before a read: what its client saw, or what anybody may have seen. A commit in doubt from the
-    /// last tenure is hidden for longer than any bound.
+    /// Returns the positions that programs here must see before a read: those that this client, or
+    /// any client, may have seen. A commit in doubt from the last epoch stays unconfirmed for
+    /// longer than any bound.
     fn must_show(&self, token: &Token, level: Consistency) -> Token {
         match level {
             Consistency::Strong | Consistency::Bounded(_) => self.here(token),
@@ -452,12 +459,12 @@ impl Proxy {
 
     /// Whether this node is the primary, and so is right about a token that it does not have.
     async fn is_primary_for(&self, token: &Token) -> bool {
-        let Some(tenure) = self.node.tenure() else {
+        let Some(leased_epoch) = self.node.leased_epoch() else {
             return false;
         };
         let names: Vec<DbName> = token.iter().map(|(db, _)| db.clone()).collect();
         self.positions.capture(&names).await;
-        !token.is_newer_than(tenure) && self.node.tenure() == Some(tenure)
+        !token.is_newer_than(leased_epoch) && self.node.leased_epoch() == Some(leased_epoch)
     }
 
     fn is_over(&self, inbound: &Inbound) -> bool {
@@ -520,8 +527,8 @@ impl Proxy {
         }
     }
 
-    /// Has this node's program answer as the primary's. Nothing if this node is not the primary, or has no right to answer a read
-    /// by then.
+    /// Has this node's program answer as the primary's. Nothing if this node is not the primary, or
+    /// has no right to answer a read by then.
     async fn answer_as_primary(
         &self,
         inbound: &mut Inbound,
@@ -530,7 +537,7 @@ impl Proxy {
         level: Consistency,
         deadline: Instant,
     ) -> Option<Answer> {
-        let tenure = match class {
+        let leased_epoch = match class {
             Class::Read => {
                 let lead = self.lead(token, level);
                 Some(
@@ -541,27 +548,32 @@ impl Proxy {
             }
             _ => None,
         };
-        self.answer(inbound, token, class, level, tenure).await
+        self.answer(inbound, token, class, level, leased_epoch)
+            .await
     }
 
-    /// Has this node's program answer. Nothing if a write came after this node was primary, or if a read's tenure is over: another
-    /// may have been primary when the program looked.
+    /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
+    /// read's epoch is over: another may have been primary when the program looked.
     async fn answer(
         &self,
         inbound: &mut Inbound,
         token: &Token,
         class: Class,
         level: Consistency,
-        tenure: Option<u64>,
+        leased_epoch: Option<u64>,
     ) -> Option<Answer> {
         let kind = self.kind(class, level, token);
-        let reason = match class == Class::Write || tenure.is_some() {
+        let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,
         };
         match self.to_target(inbound, reason).await {
             Local::NotPrimary => None,
-            Local::Answered(_) if tenure.is_some() && self.node.tenure() != tenure => None,
+            Local::Answered(_)
+                if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch =>
+            {
+                None
+            }
             Local::Answered(answer) => {
                 if reason == Reason::Current
                     && let Some(second) = self.second_answer(inbound, &answer).await
@@ -582,8 +594,8 @@ impl Proxy {
         Some(answer)
     }
 
-    /// Hands a request to the node that should be primary. An error is a reason to try again: its program has not seen it, or
-    /// may see it twice.
+    /// Hands a request to the node that should be primary. An error is a reason to try again: its
+    /// program has not seen it, or may see it twice.
     async fn to_node(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
         let cluster = self.node.cluster_id().unwrap_or_default();
         let authority = links::authority_of(url).ok_or("its address is not a URL")?;
@@ -635,7 +647,8 @@ impl Proxy {
         }
     }
 
-    /// Ends once an answer of a node is not worth waiting for: another is primary, and it cannot be reached, or might as well be asked.
+    /// Ends once an answer of a node is not worth waiting for: another is primary, and it cannot be
+    /// reached, or might as well be asked.
     async fn is_left_behind(&self, url: &str, authority: &Authority, is_safe: bool) {
         loop {
             let changed = self.node.primary_changed();
@@ -653,7 +666,7 @@ impl Proxy {
     }
 
     async fn is_there(&self, authority: &Authority) -> bool {
-        let mut request = Request::new(Lent::empty());
+        let mut request = Request::new(AttemptBody::empty());
         *request.uri_mut() = links::uri(authority, &PathAndQuery::from_static("/info"));
         let asked = tokio::time::timeout(IS_THERE, self.nodes.send(request));
         asked.await.is_ok_and(|answer| answer.is_ok())

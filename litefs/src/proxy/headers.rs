@@ -22,8 +22,8 @@ const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection")
 /// Belongs to HTTP/2's own way of upgrading.
 const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
 
-/// Takes off what is for the connection that a message came by (RFC 9110, 7.6.1). Says what upgrade was asked for, or was
-/// made, and whether trailers are welcome.
+/// Takes off what is for the connection that a message came by (RFC 9110, 7.6.1). Says what upgrade
+/// was asked for, or was made, and whether trailers are welcome.
 pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Hop {
     let upgrade = match names_in(headers, &header::CONNECTION, "upgrade") {
         // HTTP/2 is offered by knowledge, not by upgrade.
@@ -91,7 +91,8 @@ impl Hop {
     }
 }
 
-/// A sender cannot have these taken off by naming them: what comes after would be understood otherwise.
+/// A sender cannot have these taken off by naming them: what comes after would be understood
+/// otherwise.
 fn is_end_to_end(name: &HeaderName) -> bool {
     [
         header::HOST,

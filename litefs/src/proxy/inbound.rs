@@ -13,11 +13,12 @@ use hyper::{Method, Request, StatusCode, Version};
 use tokio::sync::Notify;
 
 use super::answer::{Answer, bad_request, say};
-use super::body::{Gate, KEPT_LEN, Lent, RequestBody};
+use super::body::{AttemptBody, Gate, KEPT_LEN, RequestBody};
 use super::headers::{self, Hop};
 use super::{cookies, cors, forwarded, grpc, links, rules};
 
-/// How long a server that is to ask for a body may take to do so (RFC 9110, 10.1.1: nobody waits for ever).
+/// How long a server that is to ask for a body may take to do so (RFC 9110, 10.1.1: nobody waits
+/// for ever).
 const ASK_TARGET: Duration = Duration::from_secs(1);
 const ASK_NODE: Duration = Duration::from_secs(5);
 /// What follows the cluster's id where the expectation is the node's and not the client's.
@@ -166,7 +167,7 @@ impl Inbound {
     }
 
     /// The request for the program.
-    pub(super) fn for_target(&self, authority: &Authority) -> Request<Lent> {
+    pub(super) fn for_target(&self, authority: &Authority) -> Request<AttemptBody> {
         let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET));
         cookies::hide_from_program(request.headers_mut());
         cors::hide_from_program(request.headers_mut());
@@ -180,7 +181,7 @@ impl Inbound {
     }
 
     /// The request for the node at an address.
-    pub(super) fn for_node(&self, authority: &Authority, cluster: &str) -> Request<Lent> {
+    pub(super) fn for_node(&self, authority: &Authority, cluster: &str) -> Request<AttemptBody> {
         // What is too long to be sent again is sent once the other node has looked at the rest.
         let is_long =
             !self.body.is_empty() && self.body.len().is_none_or(|len| len > KEPT_LEN as u64);
@@ -207,7 +208,7 @@ impl Inbound {
         request
     }
 
-    fn outbound(&self, authority: &Authority, waits: Option<Duration>) -> Request<Lent> {
+    fn outbound(&self, authority: &Authority, waits: Option<Duration>) -> Request<AttemptBody> {
         let asked = waits.map(|limit| (limit, Arc::new(Notify::new())));
         let gate = asked.clone().map(|(limit, asked)| -> Gate {
             Box::pin(async move {
@@ -215,7 +216,7 @@ impl Inbound {
                 let _ = tokio::time::timeout(limit, asked.notified()).await;
             })
         });
-        let mut request = Request::new(self.body.lend(gate));
+        let mut request = Request::new(self.body.for_attempt(gate));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = links::uri(authority, &self.path);
         *request.headers_mut() = self.headers.clone();

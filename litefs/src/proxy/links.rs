@@ -9,11 +9,12 @@ use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy;
 
-use super::body::Lent;
+use super::body::AttemptBody;
 use crate::net::{Connector, Dialer, NODE_IDLE, pool_builder};
 
-/// A program may close a connection that it was silent on at the very moment when a request is sent on it, and nobody knows
-/// then whether it was done. One that was used a moment ago is not closed yet.
+/// A program may close a connection that it was silent on at the very moment when a request is sent
+/// on it, and nobody knows then whether it was done. One that was used a moment ago is not closed
+/// yet.
 const TARGET_IDLE: Duration = Duration::from_secs(1);
 /// How long it may take to connect.
 pub(super) const CONNECT: Duration = Duration::from_secs(2);
@@ -24,7 +25,7 @@ const MAX_NODE_HEADERS: usize = 300;
 
 /// Sends requests over pooled connections.
 #[derive(Clone)]
-pub(super) struct Link(legacy::Client<Connector, Lent>);
+pub(super) struct Link(legacy::Client<Connector, AttemptBody>);
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -77,7 +78,7 @@ impl Link {
 
     pub(super) async fn send(
         &self,
-        request: Request<Lent>,
+        request: Request<AttemptBody>,
     ) -> Result<Response<Incoming>, SendError> {
         self.0.request(request).await.map_err(|error| {
             let why = innermost(&error);

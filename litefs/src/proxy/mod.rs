@@ -147,7 +147,8 @@ impl Forwarded for Front {
     }
 }
 
-/// Asks the primary now and then where it is: a connection is there when a write comes, and what `bounded` goes by.
+/// Asks the primary now and then where it is: a connection is there when a write comes, and what
+/// `bounded` goes by.
 async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
     loop {
         let changed = node.primary_changed();

@@ -33,8 +33,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn primary_hostname(&self) -> Option<String>;
     /// Ends when another node may have become primary, since the call.
     fn primary_changed(&self) -> Waiting;
-    /// The tenure in which this node is primary at this moment: nobody else can have been since it began.
-    fn tenure(&self) -> Option<u64>;
+    /// The epoch in which this node is primary at this moment: nobody else can have been since it
+    /// began.
+    fn leased_epoch(&self) -> Option<u64>;
     /// Says whether this node has the lease, or needs none. After a sign that the machine was
     /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
     fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
@@ -62,8 +63,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn is_captured(&self, db: &DbName) -> bool;
     /// Makes the standing of a database that of its last commit here. Blocks.
     fn capture(&self, db: &DbName);
-    /// Whether programs here see all that the standing of a database has. A primary's commit waits for other nodes first, which
-    /// may show it already; and if it is cut off from them, until it is back.
+    /// Whether programs here see all that the standing of a database has. A primary's commit waits
+    /// for other nodes first, which may show it already; and if it is cut off from them, until it
+    /// is back.
     fn is_seen(&self, db: &DbName) -> bool;
     /// Tells of databases that move.
     fn changes(&self) -> Changes;

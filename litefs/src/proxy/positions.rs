@@ -14,10 +14,12 @@ use super::port::ProxyNode;
 use super::token::{Seen, Standing, Token};
 use crate::base::{DatabaseFilter, DbName};
 
-/// Of several databases, those go into a token whose last commit is younger; a client's cookie is kept no longer.
+/// Of several databases, those go into a token whose last commit is younger; a client's cookie is
+/// kept no longer.
 const RECENT: Duration = Duration::from_secs(300);
 
-/// How often to look whether a commit that is held is seen: usually, a majority has it within a millisecond.
+/// How often to look whether a commit that is held is seen: usually, a majority has it within a
+/// millisecond.
 const SHOWN: Duration = Duration::from_micros(500);
 
 /// Positions of this node, as tokens.
@@ -25,8 +27,10 @@ pub(super) struct Positions {
     pub(super) node: Arc<dyn ProxyNode>,
     /// Counts moves while somebody waits.
     moves: watch::Sender<u64>,
+    /// Order: before `ChangeHub::subscribers`.
     waiters: Mutex<Waiters>,
     /// Held while positions are listed, so that a list with a later moment has no older position.
+    /// Order: after `Confirm::last`, before the locks of the databases.
     listing: Mutex<()>,
 }
 
@@ -68,7 +72,8 @@ impl Positions {
         }
     }
 
-    /// Makes the positions of databases those of their last commits here, where this node is primary.
+    /// Makes the positions of databases those of their last commits here, where this node is
+    /// primary.
     pub(super) async fn capture(&self, dbs: &[DbName]) {
         for db in dbs {
             if self.node.is_captured(db) {
@@ -158,8 +163,9 @@ impl Positions {
         }
     }
 
-    /// Waits until programs here see what this node has of a token: a replica may have shown a client a commit that its primary
-    /// still holds (INV-PROXY-5). Of a token that no history has any more, its client may have seen all that came before.
+    /// Waits until programs here see what this node has of a token: a replica may have shown a
+    /// client a commit that its primary still holds (INV-PROXY-5). Of a token that no history has
+    /// any more, its client may have seen all that came before.
     pub(super) async fn show(&self, token: &Token) {
         let is_hidden = |(db, seen): (&DbName, &Seen)| {
             let at = self.node.standing(db);

@@ -46,7 +46,8 @@ const ASKED_TIMES: u32 = 3;
 /// For how long, and how much of it, is read what a client goes on to send after its last answer.
 const LINGER: Duration = Duration::from_secs(10);
 const LINGER_LEN: u64 = 256 << 20;
-/// An answer of which something still leaves ends by itself at `proxy.write-timeout`; this much later, its connection does.
+/// An answer of which something still leaves ends by itself at `proxy.write-timeout`; this much
+/// later, its connection does.
 const STUCK: Duration = Duration::from_secs(1);
 
 /// The proxy while it serves; [`Running::stop`] ends it.
@@ -335,7 +336,8 @@ impl Drop for Busy {
     }
 }
 
-/// A socket that tells when something came in, and has its slot for as long as it lives, as a WebSocket too.
+/// A socket that tells when something came in, and has its slot for as long as it lives, as a
+/// WebSocket too.
 struct Watched {
     tcp: TcpStream,
     activity: Arc<Activity>,
@@ -358,8 +360,8 @@ impl Drop for Watched {
     }
 }
 
-/// Ends a connection once its client has stopped sending. If something came in that nobody reads, the kernel would tell the
-/// client that the connection broke, and the answer would be lost to it.
+/// Ends a connection once its client has stopped sending. If something came in that nobody reads,
+/// the kernel would tell the client that the connection broke, and the answer would be lost to it.
 async fn linger(tcp: std::net::TcpStream, slot: Arc<Slot>) {
     let Ok(mut tcp) = TcpStream::from_std(tcp) else {
         return;

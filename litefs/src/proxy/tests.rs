@@ -16,7 +16,7 @@ use super::positions::Positions;
 use super::server;
 use super::token::Token;
 use crate::base::DatabaseFilter;
-use crate::config::{self, Consistency, ListenAddr, Redirect};
+use crate::config::{self, Consistency, ListenAddr, ProxyRouting, ProxyTimeouts, Redirect};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const CLIENTS: usize = 10;
@@ -28,7 +28,8 @@ struct Site {
     _runtime: tokio::runtime::Runtime,
 }
 
-/// Serves a primary's clients; the program is called with each connection once it has read a request's headers from it.
+/// Serves a primary's clients; the program is called with each connection once it has read a
+/// request's headers from it.
 fn site(
     change: impl FnOnce(&mut config::Proxy),
     program: impl Fn(&FakeNode, TcpStream) + Send + Sync + 'static,
@@ -41,18 +42,22 @@ fn site(
         only: None,
         max_lag: None,
         debug: false,
-        passthrough: Vec::new(),
-        always_forward: Vec::new(),
-        session_cookies: Vec::new(),
-        retry_on_primary: Vec::new(),
+        routing: ProxyRouting {
+            passthrough: Vec::new(),
+            always_forward: Vec::new(),
+            session_cookies: Vec::new(),
+            retry_on_primary: Vec::new(),
+        },
         is_primary_only: false,
-        primary_redirect_timeout: Duration::from_millis(200),
-        read_timeout: None,
-        write_timeout: None,
-        read_header_timeout: Some(PATIENCE),
-        idle_timeout: Some(PATIENCE),
+        timeouts: ProxyTimeouts {
+            primary_redirect: Duration::from_millis(200),
+            read: None,
+            write: None,
+            read_header: Some(PATIENCE),
+            idle: Some(PATIENCE),
+            wait: Duration::from_millis(200),
+        },
         consistency: Consistency::Session,
-        wait_timeout: Duration::from_millis(200),
         redirect: Redirect::Forward,
     };
     change(&mut config);
@@ -180,7 +185,7 @@ fn a_primary_does_not_answer_a_strong_read_without_a_commit_that_others_may_have
         let answer = site.ask(request);
         assert!(answer.starts_with("HTTP/1.1 504 "), "{request}: {answer}");
     }
-    // One of a tenure that this node knows nothing of.
+    // One of an epoch that this node knows nothing of.
     site.node.hide_last(false);
     let later = session.replace("@1", "@2").replace("5/", "6/");
     assert_ne!(later, session);

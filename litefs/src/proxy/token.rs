@@ -36,7 +36,7 @@ pub struct Seen {
     pub txid: Txid,
     /// Checksum then, if it is known.
     pub checksum: Option<Checksum>,
-    /// Tenure of that transaction, if it is known.
+    /// Epoch of that transaction, if it is known.
     pub epoch: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ pub struct Seen {
 pub struct Standing {
     /// Its position.
     pub pos: Pos,
-    /// Tenure of its last transaction.
+    /// Epoch of its last transaction.
     pub epoch: u64,
     /// When that was committed, by the primary's clock, in milliseconds since 1970.
     pub timestamp_ms: i64,
@@ -70,7 +70,7 @@ impl Seen {
                 .checksum
                 .is_none_or(|sum| sum == at.pos.post_apply_checksum);
         match self.epoch {
-            // The node that began the later tenure had all of the earlier one that was left.
+            // The node that began the later epoch had all of the earlier one that was left.
             Some(epoch) if epoch < at.epoch => true,
             Some(epoch) if epoch > at.epoch => is_same && self.checksum.is_some(),
             _ => is_same || self.txid < at.pos.txid,
@@ -251,11 +251,11 @@ impl Token {
         self.named.iter()
     }
 
-    /// Whether some of it was committed after a tenure.
+    /// Whether some of it was committed after an epoch.
     #[must_use]
-    pub fn is_newer_than(&self, tenure: u64) -> bool {
-        let is_newer = |seen: &Seen| seen.epoch.is_some_and(|epoch| epoch > tenure);
-        self.named.values().any(is_newer) || self.rest.is_some_and(|rest| rest.epoch > tenure)
+    pub fn is_newer_than(&self, leased_epoch: u64) -> bool {
+        let is_newer = |seen: &Seen| seen.epoch.is_some_and(|epoch| epoch > leased_epoch);
+        self.named.values().any(is_newer) || self.rest.is_some_and(|rest| rest.epoch > leased_epoch)
     }
 
     /// Whether it is about nothing.
@@ -445,13 +445,13 @@ mod tests {
             (seen(5, 1, 1), at(5, 1, 1), true),
             (seen(5, 1, 1), at(6, 2, 1), true),
             (seen(5, 1, 1), at(4, 2, 1), false),
-            // Another history of the same tenure.
+            // Another history of the same epoch.
             (seen(5, 1, 1), at(5, 2, 1), false),
-            // A later tenure has all that is left of an earlier one, though it be less.
+            // A later epoch has all that is left of an earlier one, though it be less.
             (seen(5, 1, 1), at(3, 2, 2), true),
-            // A branch of an earlier tenure may be longer, and is not it.
+            // A diverged history of an earlier epoch does not count, even if it is longer.
             (seen(5, 1, 2), at(9, 2, 1), false),
-            // The same position, whatever a page copy said of its tenure.
+            // The same position, whatever a snapshot said of its epoch.
             (seen(5, 1, 2), at(5, 1, 1), true),
         ] {
             assert_eq!(token.is_in(&here), want, "{token:?} {here:?}");
@@ -472,7 +472,7 @@ mod tests {
             (seen(5, 1, 1), seen(4, 1, 1), true),
             (seen(5, 1, 1), seen(5, 2, 1), true),
             (seen(5, 1, 1), seen(3, 1, 2), false),
-            // Who says so is of an older tenure.
+            // Who says so is of an older epoch.
             (seen(5, 1, 2), seen(4, 1, 1), false),
         ] {
             assert_eq!(token.is_lost(&there), want, "{token:?} {there:?}");

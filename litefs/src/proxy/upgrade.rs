@@ -12,8 +12,8 @@ use super::headers;
 use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
 
-/// Passes an answer on. A connection that is upgraded by it, and may be written through, ends when `as_primary` is primary no
-/// more: the client connects again, and comes to the node that is.
+/// Passes an answer on. A connection that is upgraded by it, and may be written through, ends when
+/// `as_primary` is primary no more: the client connects again, and comes to the node that is.
 pub(super) fn pass(
     inbound: &mut Inbound,
     mut answer: Response<Incoming>,

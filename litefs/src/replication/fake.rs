@@ -1,6 +1,8 @@
-//! In-memory stores behind both ports, for tests: pages of 512 bytes, records of (page number, page) pairs.
+//! In-memory stores behind both ports, for tests: pages of 512 bytes, records of (page number,
+//! page) pairs.
 //!
-//! The sink checks what a real one would: positions, epochs, checksums, one worker at a time per database.
+//! The sink checks what a real one would: positions, epochs, checksums, one worker at a time per
+//! database.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -51,7 +53,7 @@ pub(super) struct FakeSource {
     pub(super) cluster: String,
     pub(super) hub: ChangeHub,
     dbs: Mutex<BTreeMap<DbName, SourceDb>>,
-    /// Runs before each read of pages: lets a test commit in the middle of a copy.
+    /// Runs before each read of pages: lets a test commit in the middle of a snapshot.
     pub(super) on_read_pages: Mutex<Option<Hook>>,
     pub(super) pages_read: AtomicU64,
     pub(super) snapshots: AtomicU64,
@@ -424,7 +426,7 @@ impl FakeSink {
         self.gate_moved.notify_all();
     }
 
-    /// Has the disk be full for so many transactions or copies.
+    /// Makes the disk full for the next `count` transactions or snapshots.
     pub(super) fn fail_applies(&self, count: u32) {
         self.state.lock().io_errors = count;
     }

@@ -9,8 +9,8 @@
 //! | 8 | 4 | CRC-32 (IEEE) of bytes 0..8 and the payload, little-endian |
 //! | 12 | length | payload |
 //!
-//! A length is checked against the bound of its kind before a byte is reserved for it, and memory grows with
-//! the bytes that arrived, not with the length announced.
+//! A length is checked against the bound of its kind before a byte is reserved for it, and memory
+//! grows with the bytes that arrived, not with the length announced.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -34,7 +34,7 @@ const READ_LEN: usize = 256 << 10;
 /// Payloads below this are copied out, so that a waiting record does not pin a whole read buffer.
 const COPY_BELOW_LEN: usize = 8 << 10;
 
-/// What a frame is. The numbers are the wire's.
+/// The kind of a frame, with its number on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
@@ -66,13 +66,13 @@ pub enum Kind {
     Record = 35,
     /// A later part of a record.
     RecordPart = 36,
-    /// The log does not reach: how would you like your copy?
+    /// The log does not reach back far enough, so the primary asks for an offer.
     Ask = 37,
     /// A snapshot begins.
     SnapshotBegin = 38,
-    /// Pages of a copy.
+    /// Pages of a snapshot.
     Pages = 39,
-    /// All pages sent; the copy is consistent at this position.
+    /// All pages sent; the snapshot is consistent at this position.
     SnapshotEnd = 40,
     /// The database was dropped.
     Drop = 41,
@@ -82,9 +82,9 @@ pub enum Kind {
     Heartbeat = 43,
     /// Primary closes the stream, and says why.
     Bye = 44,
-    /// Positions of the primary's history, before a page copy.
+    /// Positions of the primary's history, before a snapshot.
     History = 45,
-    /// What became of a commit that the replica hides.
+    /// The outcome of the replica's unconfirmed commit.
     Decided = 46,
 }
 
@@ -138,7 +138,7 @@ impl fmt::Display for Kind {
 /// A frame whose bytes arrived intact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is.
+    /// Its description.
     pub kind: Kind,
     /// Flags, by kind.
     pub flags: u8,
@@ -194,7 +194,7 @@ pub enum FrameError {
     Payload {
         /// The kind.
         kind: Kind,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
     /// The peer speaks another version.
@@ -302,7 +302,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads the next frame; `None` when the peer closed between frames. Losing the future loses no byte.
+    /// Reads the next frame; `None` when the peer closed between frames. Losing the future loses no
+    /// byte.
     ///
     /// # Errors
     /// Names what was wrong with the bytes; the connection is of no more use then.
@@ -341,7 +342,8 @@ pub fn sent_count() -> u64 {
     SENT_COUNT.load(Ordering::Relaxed)
 }
 
-/// Frames on their way out: small ones gathered, large bodies kept where they are for a vectored write.
+/// Frames on their way out: small ones gathered, large bodies kept where they are for a vectored
+/// write.
 #[derive(Debug, Default)]
 pub struct WireBuf {
     full: VecDeque<Bytes>,

@@ -1,10 +1,11 @@
-//! One database on the replica: a queue the reader fills, and the state of whichever worker empties it.
+//! One database on the replica: a queue the reader fills, and the state of whichever worker empties
+//! it.
 //!
 //! ```text
 //!  reader ─push─▶ queue ─▶ next_job (pure) ─▶ worker ─▶ Sink ─▶ ack / nak ─▶ Outbox ─▶ writer
 //! ```
-//! A lane outlives its connection: what arrived is applied even when the primary is gone, and a lane that is stuck
-//! holds up neither the other lanes nor the next connection. What holds:
+//! A lane outlives its connection, and applies received records even when the primary is gone. A
+//! stuck lane delays neither the other lanes nor the next connection. Invariants:
 //! - one worker at a time works on a lane (`is_scheduled` is the token);
 //! - the queue is bounded by the sender's window; a peer that ignores it ends the connection;
 //! - frames of an older generation than the last nak are passed over, and still reported done.
@@ -32,11 +33,12 @@ const STALLED_AFTER: u32 = 5;
 /// After those, how many there are for each line in the log.
 const SAID_EVERY: u32 = 30;
 const FIRST_RETRY: Duration = Duration::from_millis(20);
-/// The longest wait before records are tried again, which others may wait for; and before a copy is, which costs more.
+/// The longest wait before records are tried again, which others may wait for; and before a
+/// snapshot is, which costs more.
 const LAST_RETRY: Duration = Duration::from_secs(1);
-const LAST_COPY_RETRY: Duration = Duration::from_secs(30);
+const LAST_SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
 
-/// What the reader puts into a lane.
+/// One entry in a lane's queue.
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) generation: u32,
@@ -54,19 +56,19 @@ pub(super) enum What {
     },
     Ask,
     History(Vec<Milestone>),
-    CopyBegin(SnapshotStart),
+    SnapshotBegin(SnapshotStart),
     Pages {
         page_size: u32,
         pages: Vec<(Pgno, Bytes)>,
     },
-    CopyEnd(Pos),
+    SnapshotEnd(Pos),
     Drop {
         sender_epoch: u64,
         at: Pos,
     },
     Decided {
         sender_epoch: u64,
-        hidden: Pos,
+        unconfirmed: Pos,
         took_place: bool,
     },
     Unknown,
@@ -88,17 +90,17 @@ enum Job {
     Apply(Batch),
     Offer,
     History(Vec<Milestone>),
-    CopyBegin(SnapshotStart),
-    CopyPages(Vec<(Pgno, Bytes)>),
-    CopyRecords(Vec<LtxRange>),
-    CopyFinish(Pos),
+    SnapshotBegin(SnapshotStart),
+    SnapshotPages(Vec<(Pgno, Bytes)>),
+    SnapshotRecords(Vec<LtxRange>),
+    SnapshotFinish(Pos),
     Drop {
         sender_epoch: u64,
         at: Pos,
     },
     Decided {
         sender_epoch: u64,
-        hidden: Pos,
+        unconfirmed: Pos,
         took_place: bool,
     },
     Unknown,
@@ -108,9 +110,9 @@ enum Job {
     Skip,
 }
 
-/// A page copy on its way in, as far as decisions go.
+/// A snapshot on its way in, as far as decisions go.
 #[derive(Debug)]
-struct CopyState {
+struct SnapshotState {
     page_size: u32,
     /// Position after the records kept so far.
     at: Pos,
@@ -121,7 +123,7 @@ struct CopyState {
 #[derive(Debug, Default)]
 struct Decider {
     generation: u32,
-    copy: Option<CopyState>,
+    snapshot: Option<SnapshotState>,
 }
 
 impl Decider {
@@ -154,67 +156,67 @@ impl Decider {
                 return self.records(queue, sender_epoch, wants, record, item.cost);
             }
             What::Ask => {
-                self.copy = None;
+                self.snapshot = None;
                 Job::Offer
             }
             What::History(milestones) => Job::History(milestones),
-            What::CopyBegin(start) => {
-                self.copy = Some(CopyState {
+            What::SnapshotBegin(start) => {
+                self.snapshot = Some(SnapshotState {
                     page_size: start.page_size,
                     at: start.start,
                     end: None,
                 });
-                Job::CopyBegin(start)
+                Job::SnapshotBegin(start)
             }
             What::Pages { page_size, pages } => self.pages(page_size, pages)?,
-            What::CopyEnd(end) => {
-                match &mut self.copy {
-                    Some(copy) if copy.end.is_none() => copy.end = Some(end),
+            What::SnapshotEnd(end) => {
+                match &mut self.snapshot {
+                    Some(snapshot) if snapshot.end.is_none() => snapshot.end = Some(end),
                     _ => return Err(protocol("the end of a snapshot that was not begun")),
                 }
                 Job::Skip
             }
             What::Drop { sender_epoch, at } => {
-                self.copy = None;
+                self.snapshot = None;
                 Job::Drop { sender_epoch, at }
             }
             What::Decided {
                 sender_epoch,
-                hidden,
+                unconfirmed,
                 took_place,
             } => Job::Decided {
                 sender_epoch,
-                hidden,
+                unconfirmed,
                 took_place,
             },
         };
         Ok(Some((job, item.cost, 1)))
     }
 
-    /// Ends the copy if nothing of it is to come any more.
-    fn take_whole_copy(&mut self) -> Option<Pos> {
-        let end = self.copy.as_ref()?.end?;
-        let is_whole = self.copy.as_ref()?.at.txid >= end.txid;
+    /// Ends the snapshot if nothing of it is to come any more.
+    fn take_whole_snapshot(&mut self) -> Option<Pos> {
+        let end = self.snapshot.as_ref()?.end?;
+        let is_whole = self.snapshot.as_ref()?.at.txid >= end.txid;
         is_whole.then(|| {
-            self.copy = None;
+            self.snapshot = None;
             end
         })
     }
 
     fn pages(&mut self, page_size: u32, pages: Vec<(Pgno, Bytes)>) -> Result<Job, ReceiveError> {
-        let Some(copy) = self.copy.as_mut().filter(|c| c.end.is_none()) else {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|c| c.end.is_none()) else {
             return Err(protocol("pages without a snapshot"));
         };
         let Some((first, _)) = pages.first() else {
             return Err(protocol("no pages"));
         };
-        if page_size != copy.page_size {
+        if page_size != snapshot.page_size {
             return Err(ReceiveError::Protocol(format!(
-                "page {first} of {page_size} bytes in a copy of pages of {}",
-                copy.page_size
+                "page {first} of {page_size} bytes in a snapshot of pages of {}",
+                snapshot.page_size
             )));
         }
-        Ok(Job::CopyPages(pages))
+        Ok(Job::SnapshotPages(pages))
     }
 
     /// Gathers the records that follow directly into one batch.
@@ -226,9 +228,12 @@ impl Decider {
         first: LtxRange,
         mut cost: u64,
     ) -> Result<Option<(Job, u64, usize)>, ReceiveError> {
-        // Records while pages are still coming: the sender has given the copy up.
-        self.copy = self.copy.take().filter(|copy| copy.end.is_some());
-        let end = self.copy.as_ref().and_then(|copy| copy.end);
+        // Records while pages are still coming: the sender has given the snapshot up.
+        self.snapshot = self
+            .snapshot
+            .take()
+            .filter(|snapshot| snapshot.end.is_some());
+        let end = self.snapshot.as_ref().and_then(|snapshot| snapshot.end);
         let mut records = vec![first];
         while let Some(Item {
             generation,
@@ -242,13 +247,13 @@ impl Decider {
         }) = queue.front()
         {
             let last = &records[records.len() - 1].meta;
-            let is_copy_done = end.is_some_and(|end| last.max_txid >= end.txid);
+            let is_snapshot_done = end.is_some_and(|end| last.max_txid >= end.txid);
             if *generation != self.generation
                 || (*sender_epoch, *wants) != (epoch, wanted)
                 || record.meta.pre_pos() != last.post_pos()
                 || record.meta.epoch < last.epoch
                 || cost + more > MAX_BATCH_LEN
-                || is_copy_done
+                || is_snapshot_done
             {
                 break;
             }
@@ -262,24 +267,24 @@ impl Decider {
             }
         }
         let count = records.len();
-        let job = match &mut self.copy {
+        let job = match &mut self.snapshot {
             None => Job::Apply(Batch {
                 sender_epoch: epoch,
                 wants: wanted,
                 records,
             }),
-            Some(copy) => {
+            Some(snapshot) => {
                 let (first, last) = (&records[0].meta, &records[count - 1].meta);
-                let follows = first.pre_pos() == copy.at
-                    || (first.min_txid <= copy.at.txid && first.max_txid > copy.at.txid);
+                let follows = first.pre_pos() == snapshot.at
+                    || (first.min_txid <= snapshot.at.txid && first.max_txid > snapshot.at.txid);
                 if !follows {
                     return Err(ReceiveError::Protocol(format!(
                         "record {}-{} on a snapshot at {}",
-                        first.min_txid, first.max_txid, copy.at
+                        first.min_txid, first.max_txid, snapshot.at
                     )));
                 }
-                copy.at = last.post_pos();
-                Job::CopyRecords(records)
+                snapshot.at = last.post_pos();
+                Job::SnapshotRecords(records)
             }
         };
         Ok(Some((job, cost, count)))
@@ -293,9 +298,11 @@ fn protocol(why: &str) -> ReceiveError {
 /// One database, for as long as the receiver lives.
 pub(super) struct Lane {
     pub(super) db: DbName,
+    /// Order: after `work`, before `ConnShared::progress`.
     queue: Mutex<Queue>,
+    /// Held during a job. Order: before `queue`, and before every lock that the sink takes.
     work: Mutex<Work>,
-    /// Wakes who waits before he tries again.
+    /// Wakes the task that waits to retry.
     pub(super) attached: Notify,
 }
 
@@ -319,14 +326,14 @@ struct Work {
     retry: Option<(Job, Cover)>,
 }
 
-/// What a job stands for when it is reported done.
+/// The items that a finished job acknowledges.
 #[derive(Debug, Default)]
 struct Cover {
     cost: u64,
     seqs: Vec<u64>,
 }
 
-/// What a worker's caller does with the lane next.
+/// The next step for a lane after a job.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum After {
     Idle,
@@ -344,8 +351,8 @@ impl Lane {
         })
     }
 
-    /// Binds the lane to a new connection. What the old one left is dropped: it will be sent again.
-    /// A connection that is already replaced, and does not know it yet, binds nothing.
+    /// Binds the lane to a new connection, and drops the items of the old one, which are sent
+    /// again. A connection that has already been replaced binds nothing.
     pub(super) fn attach(&self, link: Arc<Link>) {
         let mut queue = self.queue.lock();
         let bound = queue.link.as_ref().map_or(0, |bound| bound.conn.no);
@@ -358,7 +365,8 @@ impl Lane {
         self.attached.notify_one();
     }
 
-    /// Queues an item; true if the lane has to be given to a worker. A connection that was replaced is not heard.
+    /// Queues an item; true if the lane has to be given to a worker. A connection that was replaced
+    /// is not heard.
     pub(super) fn push(&self, link: &Arc<Link>, item: Item) -> bool {
         let mut queue = self.queue.lock();
         if !queue.link.as_ref().is_some_and(|l| Arc::ptr_eq(l, link)) {
@@ -394,7 +402,8 @@ impl Lane {
             _ => false,
         };
         if !is_same {
-            // A new connection: attempts are counted from 0 again, and the copy under way keeps what it has.
+            // A new connection: attempts are counted from 0 again, and the snapshot under way keeps
+            // what it has.
             *work = Work {
                 link: queue.link.clone(),
                 applied: work.applied,
@@ -435,19 +444,23 @@ impl Lane {
     fn run(&self, sink: &dyn Sink, work: &mut Work, job: Job, cover: Cover) -> After {
         if !matches!(
             job,
-            Job::CopyPages(_) | Job::CopyRecords(_) | Job::CopyFinish(_)
-        ) && work.decider.copy.is_none()
+            Job::SnapshotPages(_) | Job::SnapshotRecords(_) | Job::SnapshotFinish(_)
+        ) && work.decider.snapshot.is_none()
         {
             work.writer = None;
         }
         match self.perform(sink, work, &job) {
             Ok(()) => {
-                // What completes a copy is not done before the copy is in place, or we would call ourselves caught up.
-                if let Some(end) = work.decider.take_whole_copy() {
-                    return self.run(sink, work, Job::CopyFinish(end), cover);
+                // The last item of a snapshot is done only once the snapshot is installed.
+                // Otherwise the node would count as caught up too early.
+                if let Some(end) = work.decider.take_whole_snapshot() {
+                    return self.run(sink, work, Job::SnapshotFinish(end), cover);
                 }
-                // What only asks for more, or takes it in, says nothing of whether it can be put in place.
-                if matches!(job, Job::Apply(_) | Job::CopyFinish(_) | Job::Drop { .. }) {
+                // Only a job that changes the database shows that the fault is over.
+                if matches!(
+                    job,
+                    Job::Apply(_) | Job::SnapshotFinish(_) | Job::Drop { .. }
+                ) {
                     work.failures = 0;
                 }
                 self.done(sink, work, &job, cover);
@@ -470,13 +483,13 @@ impl Lane {
             }
             Job::Offer => self.offer(sink, work),
             Job::History(milestones) => sink.history(&self.db, milestones),
-            Job::CopyBegin(start) => {
+            Job::SnapshotBegin(start) => {
                 work.writer = None;
                 work.writer = Some(sink.begin_snapshot(&self.db, *start)?);
             }
-            Job::CopyPages(pages) => writer(work)?.pages(pages.clone())?,
-            Job::CopyRecords(records) => writer(work)?.records(records.clone())?,
-            Job::CopyFinish(end) => {
+            Job::SnapshotPages(pages) => writer(work)?.pages(pages.clone())?,
+            Job::SnapshotRecords(records) => writer(work)?.records(records.clone())?,
+            Job::SnapshotFinish(end) => {
                 let finishing = work.writer.take().ok_or_else(no_writer)?;
                 work.applied = finishing.finish(*end)?;
             }
@@ -485,10 +498,10 @@ impl Lane {
             }
             Job::Decided {
                 sender_epoch,
-                hidden,
+                unconfirmed,
                 took_place,
             } => {
-                work.applied = sink.decided(&self.db, *sender_epoch, *hidden, *took_place)?;
+                work.applied = sink.decided(&self.db, *sender_epoch, *unconfirmed, *took_place)?;
             }
             Job::Unknown => sink.unknown_to_primary(&self.db),
             Job::Nak => {
@@ -505,10 +518,11 @@ impl Lane {
         let is_news = cover.cost > 0
             || matches!(
                 job,
-                Job::Opened | Job::Drop { .. } | Job::Decided { .. } | Job::CopyFinish(_)
+                Job::Opened | Job::Drop { .. } | Job::Decided { .. } | Job::SnapshotFinish(_)
             );
         if is_news {
-            // A store that syncs later has told its subscription, which acks too: ask for the latest of both.
+            // A store that syncs later has told its subscription, which acks too: ask for the
+            // latest of both.
             let applied = || match link.conn.has_durable_changes {
                 true => sink.applied(&self.db),
                 false => work.applied,
@@ -526,9 +540,12 @@ impl Lane {
         cover: Cover,
         e: SinkError,
     ) -> After {
-        let is_copy = matches!(
+        let is_snapshot = matches!(
             job,
-            Job::CopyBegin(_) | Job::CopyPages(_) | Job::CopyRecords(_) | Job::CopyFinish(_)
+            Job::SnapshotBegin(_)
+                | Job::SnapshotPages(_)
+                | Job::SnapshotRecords(_)
+                | Job::SnapshotFinish(_)
         );
         match e {
             SinkError::StaleEpoch { .. } => {
@@ -538,26 +555,28 @@ impl Lane {
                 self.done(sink, work, &Job::Skip, cover);
                 After::Again
             }
-            SinkError::PosMismatch { have, .. } if !is_copy => {
+            SinkError::PosMismatch { have, .. } if !is_snapshot => {
                 tracing::info!(db = %self.db, error = %e, "asking for a difference");
-                // Programs here may have moved it since; what is acknowledged now must not contradict what is asked for.
+                // Programs here may have moved the database. The next acknowledgement must agree
+                // with the requested position.
                 work.applied = sink.applied(&self.db);
                 self.nak(work, have);
                 self.done(sink, work, &Job::Skip, cover);
                 After::Again
             }
-            SinkError::Io { .. } if !is_copy => {
+            SinkError::Io { .. } if !is_snapshot => {
                 work.retry = Some((job, cover));
                 self.pause(work, &e, LAST_RETRY)
             }
             e => {
                 work.writer = None;
-                work.decider.copy = None;
+                work.decider.snapshot = None;
                 let Cover { cost, seqs } = cover;
                 self.done(sink, work, &Job::Skip, Cover { cost, seqs: vec![] });
-                // Until the primary is asked again this database is behind, and the node must not be taken for level.
+                // This database is behind until the primary is asked again, so the node has not
+                // caught up.
                 work.retry = Some((Job::Nak, Cover { cost: 0, seqs }));
-                self.pause(work, &e, LAST_COPY_RETRY)
+                self.pause(work, &e, LAST_SNAPSHOT_RETRY)
             }
         }
     }
@@ -579,7 +598,7 @@ impl Lane {
 
     fn nak(&self, work: &mut Work, have: Pos) {
         work.writer = None;
-        work.decider.copy = None;
+        work.decider.snapshot = None;
         work.decider.generation += 1;
         if let Some(link) = &work.link {
             link.conn.progress.lock().note_nak();
@@ -627,7 +646,7 @@ fn no_writer() -> SinkError {
 
 fn retry_delay(failures: u32) -> Duration {
     let factor = 1_u32 << failures.saturating_sub(1).min(16);
-    FIRST_RETRY.saturating_mul(factor).min(LAST_COPY_RETRY)
+    FIRST_RETRY.saturating_mul(factor).min(LAST_SNAPSHOT_RETRY)
 }
 
 #[cfg(test)]

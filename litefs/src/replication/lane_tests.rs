@@ -43,7 +43,7 @@ fn item(generation: u32, what: What) -> Item {
 }
 
 fn begin(start: u64) -> What {
-    What::CopyBegin(SnapshotStart {
+    What::SnapshotBegin(SnapshotStart {
         sender_epoch: 1,
         start: pos(start),
         page_size: 512,
@@ -67,12 +67,12 @@ fn jobs(decider: &mut Decider, items: Vec<Item>) -> Result<Vec<String>, String> 
     while let Some((job, _, _)) = decider.next_job(&mut queue).map_err(|e| e.to_string())? {
         jobs.push(match job {
             Job::Apply(batch) => format!("apply {}", batch.records.len()),
-            Job::CopyRecords(records) => format!("copy {}", records.len()),
-            Job::CopyPages(pages) => format!("pages {}", pages.len()),
-            Job::CopyBegin(_) => "begin".to_owned(),
+            Job::SnapshotRecords(records) => format!("snapshot {}", records.len()),
+            Job::SnapshotPages(pages) => format!("pages {}", pages.len()),
+            Job::SnapshotBegin(_) => "begin".to_owned(),
             other => format!("{other:?}"),
         });
-        if let Some(end) = decider.take_whole_copy() {
+        if let Some(end) = decider.take_whole_snapshot() {
             jobs.push(format!("finish {}", end.txid.0));
         }
     }
@@ -111,19 +111,25 @@ fn older_generations_are_passed_over_and_newer_ones_refused() {
 }
 
 #[test]
-fn a_copy_takes_the_records_up_to_its_end_and_no_more() {
+fn a_snapshot_takes_the_records_up_to_its_end_and_no_more() {
     let items = vec![
         item(0, begin(5)),
         item(0, pages(&[1, 2])),
         item(0, pages(&[3])),
-        item(0, What::CopyEnd(pos(7))),
+        item(0, What::SnapshotEnd(pos(7))),
         record(0, 6, 6, 10),
         record(0, 7, 8, 10),
         record(0, 9, 9, 10),
     ];
     let got = jobs(&mut Decider::default(), items).unwrap();
     let want = [
-        "begin", "pages 2", "pages 1", "Skip", "copy 2", "finish 8", "apply 1",
+        "begin",
+        "pages 2",
+        "pages 1",
+        "Skip",
+        "snapshot 2",
+        "finish 8",
+        "apply 1",
     ];
     assert_eq!(got.len(), want.len());
     assert_eq!(got[..5], want[..5]);
@@ -132,9 +138,9 @@ fn a_copy_takes_the_records_up_to_its_end_and_no_more() {
 }
 
 #[test]
-fn a_copy_without_records_finishes_at_once_and_one_may_be_given_up() {
+fn a_snapshot_without_records_finishes_at_once_and_one_may_be_given_up() {
     let mut decider = Decider::default();
-    let items = vec![item(0, begin(5)), item(0, What::CopyEnd(pos(5)))];
+    let items = vec![item(0, begin(5)), item(0, What::SnapshotEnd(pos(5)))];
     let got = jobs(&mut decider, items).unwrap();
     assert_eq!(got, ["begin", "Skip", "finish 5"]);
     let items = vec![item(0, begin(5)), item(0, pages(&[1])), record(0, 6, 6, 10)];
@@ -147,19 +153,27 @@ fn a_copy_without_records_finishes_at_once_and_one_may_be_given_up() {
 
 #[test]
 fn frames_that_do_not_belong_are_refused() {
-    let copy = || item(0, begin(5));
+    let snapshot = || item(0, begin(5));
     for items in [
         vec![item(0, pages(&[1]))],
-        vec![item(0, What::CopyEnd(pos(1)))],
-        vec![copy(), item(0, What::CopyEnd(pos(9))), item(0, pages(&[1]))],
+        vec![item(0, What::SnapshotEnd(pos(1)))],
         vec![
-            copy(),
-            item(0, What::CopyEnd(pos(9))),
-            item(0, What::CopyEnd(pos(9))),
+            snapshot(),
+            item(0, What::SnapshotEnd(pos(9))),
+            item(0, pages(&[1])),
         ],
-        vec![copy(), item(0, What::CopyEnd(pos(9))), record(0, 8, 8, 10)],
         vec![
-            copy(),
+            snapshot(),
+            item(0, What::SnapshotEnd(pos(9))),
+            item(0, What::SnapshotEnd(pos(9))),
+        ],
+        vec![
+            snapshot(),
+            item(0, What::SnapshotEnd(pos(9))),
+            record(0, 8, 8, 10),
+        ],
+        vec![
+            snapshot(),
             item(
                 0,
                 What::Pages {
@@ -178,5 +192,5 @@ fn frames_that_do_not_belong_are_refused() {
 #[test]
 fn waits_between_retries_are_bounded() {
     assert_eq!(retry_delay(1), FIRST_RETRY);
-    assert!((1..10_000).all(|n| retry_delay(n) <= LAST_COPY_RETRY));
+    assert!((1..10_000).all(|n| retry_delay(n) <= LAST_SNAPSHOT_RETRY));
 }

@@ -1,4 +1,4 @@
-//! What the databases of one connection of a replica share: its windows, its answers, and how far everything is applied.
+//! The state that the databases of a replica's connection share: windows, answers and progress.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use super::message::Message;
 use super::receive::ReceiveError;
 use crate::db::range::Applied;
 
-/// Bytes of a database not yet done when a record or page batch begins; twice what our own sender allows.
+/// Bytes of a database not yet done when a record or page batch begins; twice what our own sender
+/// allows.
 const MAX_UNFINISHED: u64 = 16 << 20;
 /// Control messages waiting for the writer.
 const MAX_OUTBOX_LEN: usize = 4 * 65536;
@@ -28,8 +29,8 @@ pub(super) struct Link {
     done_bytes: AtomicU64,
 }
 
-/// Bytes of one connection not yet done, parts of records included: our own sender keeps half of the
-/// first term, and has one record above its window at a time.
+/// Bytes of one connection not yet done, parts of records included: our own sender keeps half of
+/// the first term, and has one record above its window at a time.
 const MAX_HELD: u64 = (512 << 20) + super::message::MAX_RECORD_LEN as u64;
 
 impl Link {
@@ -71,18 +72,20 @@ impl Link {
         Ok(())
     }
 
-    /// Acks with what `applied` gives, asked under the outbox's lock so that an older answer never replaces a newer.
+    /// Acks with what `applied` gives, asked under the outbox's lock so that an older answer never
+    /// replaces a newer.
     pub(super) fn ack(&self, applied: impl FnOnce() -> Applied, is_drop: bool) {
         let outbox = &self.conn.outbox;
         outbox.ack(self.stream, &self.done_bytes, is_drop, applied);
     }
 }
 
-/// What the lanes of one connection share.
+/// The state that the lanes of one connection share.
 pub(super) struct ConnShared {
     /// Counts connections of this receiver, from 1.
     pub(super) no: u64,
     pub(super) outbox: Outbox,
+    /// Held during `Sink::heartbeat`. Order: after `Lane::queue`.
     pub(super) progress: Mutex<Progress>,
     pub(super) has_durable_changes: bool,
     held: AtomicU64,
@@ -123,7 +126,8 @@ impl ConnShared {
     }
 
     pub(super) fn finish(&self, sink: &dyn Sink, seqs: &[u64]) {
-        // The lock is held across the call so that marks reach the store in order; the store only notes a number.
+        // The lock is held across the call so that marks reach the store in order; the store only
+        // notes a number.
         let mut progress = self.progress.lock();
         if let Some(now_ms) = progress.finish(seqs) {
             sink.heartbeat(now_ms, true);
@@ -131,7 +135,8 @@ impl ConnShared {
     }
 }
 
-/// Messages on their way to the primary. Acks of a database replace each other, so they are bounded by its databases.
+/// Messages on their way to the primary. Acks of a database replace each other, so they are bounded
+/// by its databases.
 #[derive(Default)]
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
@@ -186,7 +191,7 @@ impl Outbox {
     }
 }
 
-/// Which items are not done, so that the primary's "caught up" counts only once all that came before it is applied.
+/// The unfinished items. The primary's "caught up" counts only once all earlier items are applied.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     next: u64,

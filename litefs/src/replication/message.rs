@@ -1,7 +1,8 @@
-//! What frames mean: one variant per kind, in the types of the domain.
+//! The messages in frames: one variant per kind, in the types of the domain.
 //!
-//! Control payloads are one version byte, then the fields in `wincode` (bincode layout: little-endian, fixed
-//! width, 8-byte lengths). Bulk payloads have fixed headers of their own; docs/formats/stream.md has every byte.
+//! Control payloads are one version byte, then the fields in `wincode` (bincode layout:
+//! little-endian, fixed width, 8-byte lengths). Bulk payloads have fixed headers of their own;
+//! docs/formats/stream.md has every byte.
 
 mod bulk;
 
@@ -37,7 +38,8 @@ pub struct Hello {
     pub cluster_id: Option<String>,
     /// Its identity.
     pub node_id: u64,
-    /// Number drawn at each start of the process: two alive with one `node_id` are told apart by it.
+    /// Number drawn at each start of the process: two alive with one `node_id` are told apart by
+    /// it.
     pub instance: u64,
     /// Its host name.
     pub hostname: String,
@@ -58,7 +60,7 @@ pub struct Welcome {
     pub node_id: u64,
     /// Host name of the primary.
     pub hostname: String,
-    /// Its tenure.
+    /// Its epoch.
     pub epoch: u64,
 }
 
@@ -67,11 +69,11 @@ pub struct Welcome {
 pub struct RecordStart {
     /// See [`Message::Nak`].
     pub generation: u32,
-    /// Tenure of the sender.
+    /// Epoch of the sender.
     pub sender_epoch: u64,
-    /// What the primary asks for with it.
+    /// How the replica must apply it.
     pub wants: Wants,
-    /// What the record is.
+    /// The record's range.
     pub meta: RangeMeta,
     /// Length of the whole LTX file.
     pub ltx_len: u32,
@@ -79,7 +81,7 @@ pub struct RecordStart {
     pub bytes: Bytes,
 }
 
-/// Pages of a copy.
+/// Pages of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageBatch {
     /// See [`Message::Nak`].
@@ -103,26 +105,27 @@ pub enum Message {
     Ack {
         /// Where it is.
         applied: Applied,
-        /// Sum of [`Message::cost`] of this database's frames done with, since the connection began.
+        /// Sum of [`Message::cost`] of this database's frames done with, since the connection
+        /// began.
         done_bytes: u64,
         /// Answers `Drop`.
         is_drop: bool,
     },
-    /// The records in flight do not fit. Both sides number the attempts of a database: frames of an older
-    /// generation are passed over.
+    /// The records in flight do not fit. Both sides number the attempts of a database: frames of an
+    /// older generation are passed over.
     Nak {
         /// The new generation.
         generation: u32,
         /// Where the database is.
         have: Pos,
     },
-    /// How the replica would like its copy.
+    /// How the replica would like its snapshot.
     Offer {
         /// That of the `Ask`.
         generation: u32,
         /// How many page checksums follow, if any.
         checksum_count: Option<u32>,
-        /// Where an earlier copy started, and the first page it lacks.
+        /// Where an earlier snapshot started, and the first page it lacks.
         resume: Option<(Pos, Pgno)>,
     },
     /// Some page checksums.
@@ -168,7 +171,7 @@ pub enum Message {
     SnapshotBegin {
         /// See [`Message::Nak`].
         generation: u32,
-        /// What it is.
+        /// Its description.
         snapshot: SnapshotStart,
     },
     /// See [`PageBatch`].
@@ -177,14 +180,14 @@ pub enum Message {
     SnapshotEnd {
         /// See [`Message::Nak`].
         generation: u32,
-        /// Where the copy is consistent; records up to it follow.
+        /// Where the snapshot is consistent; records up to it follow.
         end: Pos,
     },
     /// The database was dropped.
     Drop {
         /// See [`Message::Nak`].
         generation: u32,
-        /// Tenure of the sender.
+        /// Epoch of the sender.
         sender_epoch: u64,
         /// Position after the drop.
         at: Pos,
@@ -205,21 +208,22 @@ pub enum Message {
         /// Why, for a person.
         why: String,
     },
-    /// Where the primary's history has been, newest first: what of it the replica knows tells where the two part.
+    /// Earlier positions of the primary, newest first. The replica uses them to find where it
+    /// diverged.
     History {
         /// See [`Message::Nak`].
         generation: u32,
         /// At most [`MAX_MILESTONES`].
         milestones: Vec<Milestone>,
     },
-    /// What became of a commit that the replica hides, as its `Ack` says.
+    /// The outcome of the unconfirmed commit that the replica's `Ack` reported.
     Decided {
         /// See [`Message::Nak`].
         generation: u32,
-        /// Tenure of the sender.
+        /// Epoch of the sender.
         sender_epoch: u64,
         /// Where the commit ends.
-        hidden: Pos,
+        unconfirmed: Pos,
         /// A majority has it; otherwise it is not in the primary's history.
         took_place: bool,
     },
@@ -372,9 +376,14 @@ impl Message {
             Message::Decided {
                 generation,
                 sender_epoch,
-                hidden,
+                unconfirmed,
                 took_place,
-            } => body(&(*generation, *sender_epoch, pos_out(*hidden), *took_place)),
+            } => body(&(
+                *generation,
+                *sender_epoch,
+                pos_out(*unconfirmed),
+                *took_place,
+            )),
             Message::Heartbeat {
                 now_ms,
                 is_caught_up,
@@ -496,12 +505,12 @@ fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
         Kind::Bye => Message::Bye { why: fields(b)? },
         Kind::History => decode_history(b)?,
         Kind::Decided => {
-            let (generation, sender_epoch, hidden, took_place) =
+            let (generation, sender_epoch, unconfirmed, took_place) =
                 fields::<(u32, u64, WirePos, bool)>(b)?;
             Message::Decided {
                 generation,
                 sender_epoch,
-                hidden: pos_in(hidden)?,
+                unconfirmed: pos_in(unconfirmed)?,
                 took_place,
             }
         }
@@ -587,7 +596,8 @@ fn body<T>(value: &T) -> Vec<u8>
 where
     T: SchemaWrite<DefaultConfig, Src = T>,
 {
-    // Only a sequence over its preallocation bound can fail here, and every sequence is cut well below it.
+    // Only a sequence over its preallocation bound can fail here, and every sequence is cut well
+    // below it.
     wincode::serialize(value).unwrap_or_else(|e| unreachable!("encode a control frame: {e}"))
 }
 

@@ -1,3 +1,5 @@
+use bytes::Buf;
+
 use super::*;
 use crate::replication::frame::decode_frame;
 
@@ -135,7 +137,7 @@ fn one_of_each() -> Vec<Message> {
         Message::Decided {
             generation: 1,
             sender_epoch: 4,
-            hidden: pos(6, 2),
+            unconfirmed: pos(6, 2),
             took_place: true,
         },
     ]

@@ -1,19 +1,22 @@
-//! Replication: a primary streams page ranges of every database to its replicas over one connection each.
+//! Replication: a primary streams page ranges of every database to its replicas over one connection
+//! each.
 //!
 //! ```text
 //!  store ──Changes──▶ send ──frames──▶ TCP ──▶ receive ──▶ worker of the database ──▶ Sink
 //!  Source ◀─read_after─┘  ◀─────── acks (applied, durable, bytes done) ◀────────────────┘
 //! ```
-//! What each file owns: `frame` the bytes on the wire, `session` every decision (pure), `send` the
-//! primary's side, `receive` the replica's side, `replicas` who has acknowledged what, [`changes`] the
-//! coalescing "database X moved". This file owns the two ports, [`Source`] and [`Sink`], which the store implements.
+//! `frame` has the bytes on the wire, and `session` the sender's decisions. `send` is the primary's
+//! side, and `receive` the replica's. `replicas` tracks the acknowledgements. This file has the two
+//! ports, [`Source`] and [`Sink`], which `cluster::ports` implements.
 //!
-//! What holds:
+//! Invariants:
 //! - INV-REPL-1: a record is applied only on the exact position it was made for; anything else is a
-//!   [`SinkError::PosMismatch`] and becomes a difference, never a guess.
+//!   [`SinkError::PosMismatch`] and becomes a delta snapshot, never a guess.
 //! - INV-REPL-2: a receiver takes nothing from an epoch below the highest it has seen.
-//! - INV-REPL-3: bytes sent and not yet reported done, per database, stay within the window (plus one record).
-//! - INV-REPL-4: a database the primary does not know is reported and kept; only a drop the primary logged removes it.
+//! - INV-REPL-3: bytes sent and not yet reported done, per database, stay within the window (plus
+//!   one record).
+//! - INV-REPL-4: a database the primary does not know is reported and kept; only a drop the primary
+//!   logged removes it.
 //!
 //! Format of the stream: docs/formats/stream.md.
 
@@ -42,15 +45,16 @@ mod stream_tests;
 
 pub use crate::db::log::Milestone;
 
-/// What the primary's log answers to "what comes after this position".
+/// The result of reading the primary's log after a position.
 #[derive(Debug)]
 pub enum Fetch {
-    /// The next ranges, oldest first, at least one. The first may begin at or before the position asked for.
+    /// The next ranges, oldest first, at least one. The first may begin at or before the position
+    /// asked for.
     Records(Vec<LtxRange>),
     /// The position is the newest.
     UpToDate,
-    /// The log cannot lead from the position to the newest: behind retention, ahead of us, or another
-    /// checksum at the same TXID. The text says which, for a person.
+    /// The log cannot lead from the position to the newest: behind retention, ahead of us, or
+    /// another checksum at the same TXID. The text says which, for a person.
     NeedSnapshot {
         /// Why, for logs and `status`.
         why: String,
@@ -60,19 +64,20 @@ pub enum Fetch {
         /// Position after the drop.
         at: Pos,
     },
-    /// Never heard of it. The replica keeps its copy (INV-REPL-4).
+    /// Never heard of it. The replica keeps its snapshot (INV-REPL-4).
     Unknown,
 }
 
 /// How a replica would like to be brought to the primary's state when the log does not reach.
 #[derive(Debug, Default)]
 pub struct SnapshotRequest {
-    /// Page checksums of the replica's own copy, by [`Pgno::index`]; pages equal to ours need not be sent.
-    /// `None` asks for every page. A zero stands for "no such page" (the lock page).
+    /// Page checksums of the replica's own copy, by [`Pgno::index`]; pages equal to ours need not
+    /// be sent. `None` asks for every page. A zero stands for "no such page" (the lock page).
     pub have: Option<Vec<u64>>,
-    /// Where a copy broken off earlier started. Pin that position again if the log still covers it.
+    /// Where a snapshot broken off earlier started. Pin that position again if the log still covers
+    /// it.
     pub resume_at: Option<Pos>,
-    /// Where the replica is: what our history was before is what tells where the two part.
+    /// The replica's position. The primary's history before it shows where the two diverged.
     pub replica_at: Pos,
 }
 
@@ -86,7 +91,7 @@ pub enum SourceError {
     /// Disk failure.
     #[error("{what}")]
     Io {
-        /// What was being done, with the name of the database.
+        /// The failed operation, with the name of the database.
         what: String,
         /// The cause.
         #[source]
@@ -97,7 +102,7 @@ pub enum SourceError {
     Corrupt(String),
 }
 
-/// What the sender needs of the primary's store.
+/// The primary's store, as the sender uses it.
 ///
 /// Calls may block on disk. Each connected replica has one thread of its own that makes them.
 pub trait Source: Send + Sync + 'static {
@@ -105,8 +110,8 @@ pub trait Source: Send + Sync + 'static {
     fn cluster_id(&self) -> String;
     /// Identity of this node.
     fn node_id(&self) -> u64;
-    /// Fencing number of this node's tenure; `None` while it is not the primary.
-    /// Checked before every turn: a sender of an ended tenure closes its streams.
+    /// Fencing number of this node's epoch; `None` while it is not the primary. Checked before
+    /// every turn: a sender of an ended epoch closes its streams.
     fn epoch(&self) -> Option<u64>;
     /// All databases with their newest position.
     fn databases(&self) -> Vec<(DbName, Pos)>;
@@ -117,7 +122,7 @@ pub trait Source: Send + Sync + 'static {
     /// # Errors
     /// A failure concerns this database alone: the sender leaves it and carries on with the others.
     fn read_after(&self, db: &DbName, after: Pos, max_bytes: usize) -> Result<Fetch, SourceError>;
-    /// Opens a fuzzy page copy and pins its start in the log until the reader is dropped.
+    /// Opens a fuzzy snapshot and pins its start in the log until the reader is dropped.
     ///
     /// # Errors
     /// As [`Source::read_after`].
@@ -126,25 +131,27 @@ pub trait Source: Send + Sync + 'static {
         db: &DbName,
         request: SnapshotRequest,
     ) -> Result<Box<dyn SnapshotReader>, SourceError>;
-    /// What replicas are asked for with records of this database.
+    /// Returns how replicas must apply the records of this database.
     fn wants(&self, _db: &DbName) -> Wants {
         Wants::default()
     }
-    /// Whether the commit that ends at `hidden`, which a replica hides, took place: a majority has it, or it is not in this
-    /// history. Nothing as long as neither is known, or if the log leads on from there, which says as much.
-    fn decided(&self, _db: &DbName, _hidden: Pos) -> Option<bool> {
+    /// Returns the outcome of a replica's unconfirmed commit: `true` if a majority has it, `false`
+    /// if it is not in this history. Returns `None` while it is in doubt, or if a later record will
+    /// tell.
+    fn decided(&self, _db: &DbName, _unconfirmed: Pos) -> Option<bool> {
         None
     }
     /// Wall clock for lag, milliseconds since 1970.
     fn now_ms(&self) -> i64;
 }
 
-/// Fuzzy copy of a database's pages.
+/// Reads the pages of a snapshot while the database may change.
 ///
-/// `start` is pinned in the log. Pages are read without SQLite's locks and may be newer than `start`; the copy is
-/// consistent once the records `start+1..=end` are applied on top, `end` being the position when the last page was read.
+/// `start` is pinned in the log. Pages are read without SQLite's locks and may be newer than
+/// `start`; the snapshot is consistent once the records `start+1..=end` are applied on top, `end`
+/// being the position when the last page was read.
 pub trait SnapshotReader: Send {
-    /// Position the copy starts from.
+    /// Position the snapshot starts from.
     fn start(&self) -> Pos;
     /// Bytes per page.
     fn page_size(&self) -> u32;
@@ -154,15 +161,15 @@ pub trait SnapshotReader: Send {
     fn history(&self) -> Vec<Milestone> {
         Vec::new()
     }
-    /// Skips pages before `next`, which an earlier copy from the same start already carried.
+    /// Skips pages before `next`, which an earlier snapshot from the same start already carried.
     fn seek(&mut self, next: Pgno);
-    /// Reads pages in ascending order, about `max_bytes` and at least one; none when done. At last come, ascending
-    /// again each time, pages that were read in the middle of a change, read anew. Lock page and
-    /// (in a difference) equal pages are left out, and so are pages after `page_count`: the records bring those,
-    /// and a copy that went after them might never end.
+    /// Reads about `max_bytes` of pages in ascending order, at least one; none when done. Pages
+    /// that changed while they were read come again at the end, ascending within each call. The
+    /// lock page is left out, as are equal pages in a delta snapshot. The records bring the pages
+    /// after `page_count`, because a snapshot that followed the growth might never end.
     ///
     /// # Errors
-    /// The copy is given up and asked for again.
+    /// The snapshot is given up and asked for again.
     fn next_pages(&mut self, max_bytes: usize) -> Result<Vec<(Pgno, Bytes)>, SourceError>;
     /// Returns `end`, the position by now.
     ///
@@ -174,10 +181,10 @@ pub trait SnapshotReader: Send {
 /// Records of one database, in order, as they came from one primary.
 #[derive(Debug)]
 pub struct Batch {
-    /// Tenure of the primary that sent them (the records' own may be older). Refuse it below the highest seen,
-    /// under the lock that also guards fencing.
+    /// Epoch of the primary that sent them (the records' own may be older). Refuse it below the
+    /// highest seen, under the lock that also guards fencing.
     pub sender_epoch: u64,
-    /// What is asked for with them.
+    /// How the replica must apply them.
     pub wants: Wants,
     /// The ranges; each begins where the one before ended. The first may begin before the replica's
     /// position, if that is inside it: apply what follows, as the pages are whole pages.
@@ -188,18 +195,18 @@ pub struct Batch {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SinkError {
-    /// The database is elsewhere than the record expects: ask for a difference from `have`.
+    /// The database is elsewhere than the record expects: ask for a delta snapshot from `have`.
     #[error("pos mismatch: database at {have}, record expects {want}")]
     PosMismatch {
         /// Where the database is.
         have: Pos,
-        /// What the record expects.
+        /// The position that the record begins at.
         want: Pos,
     },
     /// A newer primary exists: leave this one.
     #[error("stale epoch {sent}: already followed {seen}")]
     StaleEpoch {
-        /// What the sender claims.
+        /// The sender's epoch.
         sent: u64,
         /// Highest seen.
         seen: u64,
@@ -210,7 +217,7 @@ pub enum SinkError {
     /// Disk failure: tried again, ever more rarely, while the other databases go on.
     #[error("{what}")]
     Io {
-        /// What was being done, with the name of the database.
+        /// The failed operation, with the name of the database.
         what: String,
         /// The cause.
         #[source]
@@ -218,9 +225,10 @@ pub enum SinkError {
     },
 }
 
-/// What the receiver needs of the replica's store.
+/// The replica's store, as the receiver uses it.
 ///
-/// Calls block. For one database they come from one worker at a time and in order; for several, in parallel.
+/// Calls block. For one database they come from one worker at a time and in order; for several, in
+/// parallel.
 pub trait Sink: Send + Sync + 'static {
     /// Identity of the cluster this node belongs to, if it has joined one.
     fn cluster_id(&self) -> Option<String>;
@@ -238,7 +246,7 @@ pub trait Sink: Send + Sync + 'static {
     /// # Errors
     /// [`SinkError::StaleEpoch`] if a higher one is known.
     fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError>;
-    /// All databases with the position of the copy here.
+    /// All databases with the position of the snapshot here.
     fn positions(&self) -> Vec<(DbName, Pos)>;
     /// Returns, once, that a database was found damaged. The receiver then connects again, and the
     /// primary learns it from [`Sink::positions`]. Does not block.
@@ -259,7 +267,7 @@ pub trait Sink: Send + Sync + 'static {
     /// # Errors
     /// As [`Sink::apply`].
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError>;
-    /// Hears what [`Source::decided`] said of a commit: if it is hidden here, it is shown or forgotten.
+    /// Takes the outcome from [`Source::decided`], and shows or discards the unconfirmed commit.
     ///
     /// # Errors
     /// As [`Sink::apply`].
@@ -267,25 +275,28 @@ pub trait Sink: Send + Sync + 'static {
         &self,
         db: &DbName,
         _sender_epoch: u64,
-        _hidden: Pos,
+        _unconfirmed: Pos,
         _took_place: bool,
     ) -> Result<Applied, SinkError> {
         Ok(self.applied(db))
     }
-    /// Tells that the primary has never heard of a database held here. It is kept; `status` shows it.
+    /// Tells that the primary has never heard of a database held here. It is kept; `status` shows
+    /// it.
     fn unknown_to_primary(&self, db: &DbName);
-    /// Position, and page checksums by [`Pgno::index`], of the copy here, for a difference instead of a whole
-    /// copy; `None` if there are none to trust. Zero stands for "no such page".
+    /// Position, and page checksums by [`Pgno::index`], of the snapshot here, for a delta snapshot
+    /// instead of a whole snapshot; `None` if there are none to trust. Zero stands for "no such
+    /// page".
     ///
     /// # Errors
-    /// A whole copy is asked for.
+    /// A whole snapshot is asked for.
     fn page_checksums(&self, db: &DbName) -> Result<Option<Vec<u64>>, SinkError>;
-    /// Where a page copy that was broken off can go on: its start, and the first page not yet on disk.
+    /// Where a snapshot that was broken off can go on: its start, and the first page not yet on
+    /// disk.
     fn resume_point(&self, db: &DbName) -> Option<(Pos, Pgno)>;
-    /// Hears where the primary's history has been; a page copy follows. Only notes it.
+    /// Hears where the primary's history has been; a snapshot follows. Only notes it.
     fn history(&self, _db: &DbName, _milestones: &[Milestone]) {}
-    /// Begins a page copy, or goes on with the one of [`Sink::resume_point`] if `snapshot.next` is not the first page.
-    /// A writer dropped before `finish` keeps what it has, for a later resume.
+    /// Begins a snapshot, or goes on with the one of [`Sink::resume_point`] if `snapshot.next` is
+    /// not the first page. A writer dropped before `finish` keeps what it has, for a later resume.
     ///
     /// # Errors
     /// As [`Sink::apply`].
@@ -294,13 +305,15 @@ pub trait Sink: Send + Sync + 'static {
         db: &DbName,
         snapshot: SnapshotStart,
     ) -> Result<Box<dyn SnapshotWriter>, SinkError>;
-    /// Position the copy here is at, and what of it is on disk. Answered from memory.
+    /// Position the snapshot here is at, and what of it is on disk. Answered from memory.
     fn applied(&self, db: &DbName) -> Applied;
-    /// Subscribes to "more of this database is on disk now" for stores that sync after they answered.
+    /// Subscribes to "more of this database is on disk now" for stores that sync after they
+    /// answered.
     fn durable_changes(&self) -> Option<Changes> {
         None
     }
-    /// Takes the primary's clock; `caught_up` when everything it had at that moment has been applied. Only notes it.
+    /// Takes the primary's clock; `caught_up` when everything it had at that moment has been
+    /// applied. Only notes it.
     fn heartbeat(&self, primary_ms: i64, caught_up: bool);
     /// A stream from this primary began.
     fn connected(&self, primary: &PrimaryInfo);
@@ -308,34 +321,35 @@ pub trait Sink: Send + Sync + 'static {
     fn disconnected(&self);
 }
 
-/// Takes a page copy. Nothing of it is visible to readers before `finish`.
+/// Takes a snapshot. Nothing of it is visible to readers before `finish`.
 pub trait SnapshotWriter: Send {
     /// Writes pages, ascending; a page may come again, and then counts as it came last.
     ///
     /// # Errors
-    /// The copy is broken off and asked for again, resumed where possible.
+    /// The snapshot is broken off and asked for again, resumed where possible.
     fn pages(&mut self, pages: Vec<(Pgno, Bytes)>) -> Result<(), SinkError>;
     /// Keeps records after `start`, in order, to be applied on top of the pages.
     ///
     /// # Errors
     /// As [`SnapshotWriter::pages`].
     fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError>;
-    /// Puts the copy in place, records applied, and checks the checksum: the copy is consistent as of
-    /// `end` or, if the last record goes further, its end. Refuses, as [`Sink::apply`] does, if a higher epoch
-    /// than the one the copy began with was seen meanwhile.
+    /// Puts the snapshot in place, records applied, and checks the checksum: the snapshot is
+    /// consistent as of `end` or, if the last record goes further, its end. Refuses, as
+    /// [`Sink::apply`] does, if a higher epoch than the one the snapshot began with was seen
+    /// meanwhile.
     ///
     /// # Errors
     /// As [`SnapshotWriter::pages`].
     fn finish(self: Box<Self>, end: Pos) -> Result<Applied, SinkError>;
 }
 
-/// Who a replica follows.
+/// The primary that a replica follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrimaryInfo {
     /// Identity of the primary.
     pub node_id: u64,
     /// Its host name, as `.primary` shows it.
     pub hostname: String,
-    /// Its tenure.
+    /// Its epoch.
     pub epoch: u64,
 }

@@ -1,8 +1,10 @@
-//! The replica's side of a stream: dials the primary, reads frames, and lets a pool of workers apply them.
+//! The replica's side of a stream: dials the primary, reads frames, and lets a pool of workers
+//! apply them.
 //!
-//! The reader never waits for the store: it sorts frames into lanes (one per database, bounded by the sender's window),
-//! and whichever worker is free empties a lane in batches, one worker at a time per lane. Threads come from
-//! tokio's blocking pool and go back when there is nothing to do, so 1,000 idle databases cost none.
+//! The reader never waits for the store: it sorts frames into lanes (one per database, bounded by
+//! the sender's window), and whichever worker is free empties a lane in batches, one worker at a
+//! time per lane. Threads come from tokio's blocking pool and go back when there is nothing to do,
+//! so 1,000 idle databases cost none.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -35,7 +37,8 @@ const FIRST_RESERVE: usize = 1 << 20;
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
 
-/// Makes connections to a primary, up to the point where frames flow. `api::stream` has the real one.
+/// Makes connections to a primary, up to the point where frames flow. `api::stream` has the real
+/// one.
 pub trait Dial: Send + Sync + 'static {
     /// Connects to the node with this address.
     fn dial<'a>(&'a self, target: &'a str) -> Dialing<'a>;
@@ -50,7 +53,7 @@ pub enum DialError {
     Address {
         /// The address.
         target: String,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
     /// Not reachable.
@@ -69,7 +72,7 @@ pub enum DialError {
         target: String,
         /// HTTP status.
         status: u16,
-        /// What it said.
+        /// The body of the answer.
         body: String,
     },
 }
@@ -178,6 +181,7 @@ pub struct Receiver {
     config: ReceiveConfig,
     instance: u64,
     connections: AtomicU64,
+    /// Order: before `Lane::queue`.
     lanes: Mutex<HashMap<DbName, Arc<Lane>>>,
     workers: Mutex<Workers>,
 }
@@ -210,8 +214,8 @@ impl Receiver {
         })
     }
 
-    /// Follows whichever primary `targets` names, connecting again whenever the stream ends, until the sender of
-    /// `targets` is dropped. A change of target ends the stream at once.
+    /// Follows whichever primary `targets` names, connecting again whenever the stream ends, until
+    /// the sender of `targets` is dropped. A change of target ends the stream at once.
     pub async fn run(self: Arc<Self>, mut targets: watch::Receiver<Option<String>>) {
         let mut attempt = 0;
         loop {
@@ -374,7 +378,7 @@ impl Receiver {
         }
     }
 
-    /// What a worker thread does: one job per lane and turn, until there is none.
+    /// Runs a worker thread: one job per lane in turn, until none is left.
     fn work(self: Arc<Self>) {
         let retire = Retire(&self);
         loop {
@@ -397,7 +401,7 @@ impl Receiver {
                     tokio::spawn(async move {
                         tokio::select! {
                             () = tokio::time::sleep(delay) => {}
-                            // What failed is of the past, and what comes now must not wait for it.
+                            // A new connection must not wait because of a failure on the old one.
                             () = lane.attached.notified() => {}
                         }
                         receiver.schedule(lane);
@@ -408,7 +412,8 @@ impl Receiver {
     }
 }
 
-/// Counts a worker out if the store panics under it; its lane stays out of service, the others go on.
+/// Counts a worker out if the store panics under it; its lane stays out of service, the others go
+/// on.
 struct Retire<'a>(&'a Receiver);
 
 impl Drop for Retire<'_> {
@@ -535,7 +540,7 @@ impl Inbound {
         if let Some((start, _)) = &slot.partial
             && !matches!(message, Message::RecordPart { .. })
         {
-            // A nak on its way made the sender give the record up; what came of it is done with.
+            // A nak made the sender abandon the record, so its received parts count as done.
             let generation = start.generation;
             let held = slot.partial.take().map_or(0, |(_, bytes)| bytes.len());
             self.push(stream, generation, held as u64, What::Unfinished)?;
@@ -565,14 +570,14 @@ impl Inbound {
             Message::SnapshotBegin {
                 generation,
                 snapshot,
-            } => (generation, What::CopyBegin(snapshot)),
+            } => (generation, What::SnapshotBegin(snapshot)),
             Message::Pages(batch) => {
                 slot.link.check_window()?;
                 let page_size = batch.page_size.get();
                 let pages = batch.pages;
                 (batch.generation, What::Pages { page_size, pages })
             }
-            Message::SnapshotEnd { generation, end } => (generation, What::CopyEnd(end)),
+            Message::SnapshotEnd { generation, end } => (generation, What::SnapshotEnd(end)),
             Message::Drop {
                 generation,
                 sender_epoch,
@@ -581,12 +586,12 @@ impl Inbound {
             Message::Decided {
                 generation,
                 sender_epoch,
-                hidden,
+                unconfirmed,
                 took_place,
             } => {
                 let decided = What::Decided {
                     sender_epoch,
-                    hidden,
+                    unconfirmed,
                     took_place,
                 };
                 (generation, decided)
@@ -649,8 +654,9 @@ impl Inbound {
     }
 }
 
-/// The writing half: sends what lanes have to say, at once, and a sign of life by its own clock. An answer to heartbeats
-/// would not do: on a slow link those wait behind data for longer than the primary waits for us.
+/// The writing half: sends what lanes have to say, at once, and a sign of life by its own clock. An
+/// answer to heartbeats would not do: on a slow link those wait behind data for longer than the
+/// primary waits for us.
 async fn write_answers(
     conn: &ConnShared,
     write: &mut (impl tokio::io::AsyncWrite + Unpin),
@@ -725,8 +731,9 @@ fn out_of_place(message: &Message, why: &str) -> FrameError {
     }
 }
 
-/// Returns how long to wait before connecting for the `attempt`th time again: doubling from `initial` to ten
-/// times that, the upper half of it jittered by `random` so that replicas do not come back all at once.
+/// Returns how long to wait before connecting for the `attempt`th time again: doubling from
+/// `initial` to ten times that, the upper half of it jittered by `random` so that replicas do not
+/// come back all at once.
 #[must_use]
 pub fn backoff(attempt: u32, initial: Duration, random: u32) -> Duration {
     let full = initial

@@ -1,8 +1,10 @@
-//! Who follows this node, and what each has acknowledged: for status, metrics, quorum commits and log retention.
+//! The replicas of this node and their acknowledgements, for status, metrics, quorum commits and
+//! log retention.
 //!
-//! A replica stays listed after it leaves, so that retention may favour its return; how long the log waits for it is
-//! the log's own policy. One `NodeId` has one connection (INV-REPL-5): a process that connects again replaces
-//! its older connection, another process with the same id is refused while the first is heard from.
+//! A replica stays listed after it leaves, so that retention may favour its return; how long the
+//! log waits for it is the log's own policy. One `NodeId` has one connection (INV-REPL-5): a
+//! process that connects again replaces its older connection, another process with the same id is
+//! refused while the first is heard from.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -18,9 +20,10 @@ use crate::db::range::Applied;
 /// Departed replicas remembered.
 const MAX_DEPARTED: usize = 256;
 
-/// Told of every ack, on the task that reads it: for commits that wait for a quorum. Must not block.
+/// Told of every ack, on the task that reads it: for commits that wait for a quorum. Must not
+/// block.
 pub trait AckListener: Send + Sync + 'static {
-    /// A replica reports where its copy is, over a stream of this tenure.
+    /// A replica reports where its snapshot is, over a stream of this epoch.
     fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied);
 }
 
@@ -92,7 +95,7 @@ impl Replicas {
         })
     }
 
-    /// Sets who is told of acks; once.
+    /// Sets the listener for acknowledgements. Only the first call counts.
     pub fn set_listener(&self, listener: Arc<dyn AckListener>) {
         let is_first = self.listener.set(listener).is_ok();
         debug_assert!(is_first, "ack listener set twice");
@@ -117,7 +120,8 @@ impl Replicas {
         list
     }
 
-    /// Returns what each replica has of a database, whether it follows now, and when it was last heard.
+    /// Returns what each replica has of a database, whether it follows now, and when it was last
+    /// heard.
     #[must_use]
     pub fn acked(&self, db: &DbName) -> Vec<(u64, Applied, bool, Instant)> {
         let entries = self.entries.lock();

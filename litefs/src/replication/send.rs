@@ -1,8 +1,9 @@
 //! The primary's side of a stream: a thread per replica that writes, a task that reads.
 //!
-//! The thread runs the writing half so that calls into [`Source`] may block it without a hop to another thread: a
-//! change wakes it, it reads the log, it writes to the socket. Replicas are few; databases are many, and share it.
-//! The order of a round is: take acks and changes, decide (`session`), do one turn, write.
+//! The thread runs the writing half so that calls into [`Source`] may block it without a hop to
+//! another thread: a change wakes it, it reads the log, it writes to the socket. Replicas are few;
+//! databases are many, and share it. The order of a round is: take acks and changes, decide
+//! (`session`), do one turn, write.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,7 +23,8 @@ use super::session::{Limits, OutOfStreams, SendSession, Turn};
 use super::{SnapshotReader, SnapshotRequest, Source, SourceError};
 use crate::base::{Changes, DatabaseFilter, DbName, chain};
 
-/// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in the socket.
+/// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
+/// the socket.
 const INBOX_LEN: usize = 256;
 /// Most bytes of pages in one frame, whatever a reader hands out.
 const PAGES_LEN: usize = 1 << 20;
@@ -40,8 +42,8 @@ pub struct SendConfig {
     pub silence: Duration,
     /// A connection that takes no byte for this long is dead.
     pub write_stall: Duration,
-    /// How fast page copies are sent to a replica at most, in bytes a second.
-    pub copy_rate: u64,
+    /// How fast snapshots are sent to a replica at most, in bytes a second.
+    pub snapshot_rate: u64,
 }
 
 impl Default for SendConfig {
@@ -52,25 +54,26 @@ impl Default for SendConfig {
             heartbeat: Duration::from_secs(1),
             silence: Duration::from_secs(5),
             write_stall: Duration::from_secs(5),
-            // Faster than most networks; without a limit, a copy to a near replica took a third of the programs' speed.
-            copy_rate: 256_000_000,
+            // Faster than most networks; without a limit, a snapshot to a near replica took a third
+            // of the programs' speed.
+            snapshot_rate: 256_000_000,
         }
     }
 }
 
-/// Keeps page copies to a rate.
+/// Keeps snapshots to a rate.
 #[derive(Debug)]
 struct Pace {
     /// Bytes a second.
     rate: u64,
-    /// When all that was read so far may have been sent.
+    /// The earliest time at which the rate allows all bytes read so far.
     due: Instant,
 }
 
 impl Pace {
     /// Pauses shorter than this are put off: timers are no more exact.
     const MIN_PAUSE: Duration = Duration::from_millis(2);
-    /// How much time of a copy that was slower than the rate can be made up for.
+    /// How much time of a snapshot that was slower than the rate can be made up for.
     const MAX_CREDIT: Duration = Duration::from_millis(20);
 
     fn new(rate: u64) -> Pace {
@@ -144,7 +147,7 @@ impl Sender {
         })
     }
 
-    /// Returns who follows, and how far.
+    /// Returns the replicas and their positions.
     #[must_use]
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
@@ -188,7 +191,7 @@ impl Sender {
         let writer = Writer {
             wire: WireBuf::default(),
             packer: PagePacker::default(),
-            copies: HashMap::new(),
+            snapshots: HashMap::new(),
             names: Arc::clone(&names),
             epoch: greeting.epoch,
             // Subscribe first, list after: nothing falls between.
@@ -203,7 +206,7 @@ impl Sender {
             write,
             inbox,
             ended: registration.ended.clone(),
-            pace: Pace::new(self.config.copy_rate),
+            pace: Pace::new(self.config.snapshot_rate),
         };
         let done = writer.spawn(greeting.hello.node_id)?;
         let inbound = Inbound {
@@ -374,7 +377,7 @@ struct Writer {
     epoch: u64,
     session: SendSession,
     changes: Changes,
-    copies: HashMap<u16, Box<dyn SnapshotReader>>,
+    snapshots: HashMap<u16, Box<dyn SnapshotReader>>,
     names: Arc<Mutex<Vec<DbName>>>,
     packer: PagePacker,
     wire: WireBuf,
@@ -431,7 +434,8 @@ impl Writer {
             self.session.changed(&db)?;
         }
         let mut beat_at = Instant::now() + period;
-        // A mark is owed until all the primary had at some moment is sent: at the start, and when a beat found work left.
+        // A mark is owed until all the primary had at some moment is sent: at the start, and when a
+        // beat found work left.
         let mut owes_mark = true;
         loop {
             let now_ms = source.now_ms();
@@ -441,7 +445,7 @@ impl Writer {
             while let Ok((stream, message)) = self.inbox.try_recv() {
                 self.take_message(stream, message)?;
             }
-            self.check_tenure()?;
+            self.check_epoch()?;
             let now = Instant::now();
             let turn = self.session.next_turn(now);
             let is_idle = turn.is_none();
@@ -498,14 +502,14 @@ impl Writer {
         Ok(true)
     }
 
-    fn check_tenure(&self) -> Result<(), SendError> {
+    fn check_epoch(&self) -> Result<(), SendError> {
         if self.sender.closing.is_cancelled() {
             return Err(closed("the primary is shutting down"));
         }
         if self.ended.is_cancelled() {
             return Err(closed("a newer connection took over"));
         }
-        // INV-REPL-2, our half: a tenure that ended sends nothing more.
+        // INV-REPL-2, our half: an epoch that ended sends nothing more.
         if self.sender.source.epoch() != Some(self.epoch) {
             return Err(closed("this node's epoch as primary has ended"));
         }
@@ -551,18 +555,22 @@ impl Writer {
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
                 (stream, done)
             }
-            Turn::Decide { stream, db, hidden } => {
-                if let Some(took_place) = source.decided(&db, hidden) {
-                    self.session.decided(stream, hidden, took_place);
+            Turn::Decide {
+                stream,
+                db,
+                unconfirmed,
+            } => {
+                if let Some(took_place) = source.decided(&db, unconfirmed) {
+                    self.session.decided(stream, unconfirmed, took_place);
                 }
                 return;
             }
-            Turn::OpenCopy {
+            Turn::OpenSnapshot {
                 stream,
                 db,
                 request,
                 next,
-            } => (stream, self.open_copy(stream, &db, request, next)),
+            } => (stream, self.open_snapshot(stream, &db, request, next)),
             Turn::ReadPages { stream, max_bytes } => (stream, self.read_pages(stream, max_bytes)),
         };
         if let Err(e) = result {
@@ -570,12 +578,12 @@ impl Writer {
             tracing::warn!(db = db.map(tracing::field::display), error = %chain(&e), "cannot read a database for a replica, trying again");
             self.session.failed(stream, now);
         }
-        for stream in self.session.take_closed_copies() {
-            self.copies.remove(&stream);
+        for stream in self.session.take_closed_snapshots() {
+            self.snapshots.remove(&stream);
         }
     }
 
-    fn open_copy(
+    fn open_snapshot(
         &mut self,
         stream: u16,
         db: &DbName,
@@ -595,7 +603,7 @@ impl Writer {
         let page_size = valid_page_size(&*reader)?;
         tracing::info!(%db, %start, pages = reader.page_count(), %next, is_difference, "snapshot begins");
         self.session.history(stream, reader.history());
-        self.session.copy_opened(
+        self.session.snapshot_opened(
             stream,
             start,
             page_size.get(),
@@ -603,12 +611,12 @@ impl Writer {
             next,
             is_difference,
         );
-        self.copies.insert(stream, reader);
+        self.snapshots.insert(stream, reader);
         Ok(())
     }
 
     fn read_pages(&mut self, stream: u16, max_bytes: usize) -> Result<(), SourceError> {
-        let Some(reader) = self.copies.get_mut(&stream) else {
+        let Some(reader) = self.snapshots.get_mut(&stream) else {
             return Err(SourceError::Corrupt("the snapshot is gone".to_owned()));
         };
         let page_size = valid_page_size(&**reader)?;
@@ -616,7 +624,7 @@ impl Writer {
         self.pace.add(pages.len() * page_size.len(), Instant::now());
         if pages.is_empty() {
             let end = reader.finish()?;
-            self.session.copy_finished(stream, end);
+            self.session.snapshot_finished(stream, end);
             return Ok(());
         }
         let is_ascending = pages.windows(2).all(|w| w[0].0 < w[1].0);
@@ -673,7 +681,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_copies_keep_to_their_rate_and_make_up_for_little() {
+    fn snapshots_keep_to_their_rate_and_make_up_for_little() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut pace = Pace {

@@ -1,16 +1,18 @@
-//! What the primary sends to one replica next: every decision, no I/O.
+//! Decides, without I/O, what the primary sends to one replica next.
 //!
 //! ```text
-//!            changed / nak                 log does not reach
-//!   Live ◀──────────────────▶ (fetch) ─────────────────▶ WantsCopy ──slot free──▶ Asked ──offer──▶ Offered
-//!    ▲                                                                                               │ open
-//!    └──────────── records up to `end` sent ──── Tail ◀──────────── no pages left ──── Copying ◀─────┘
+//! Live ──the log does not reach──▶ WantsSnapshot ──slot free──▶ Asked ──offer──▶ Offered
+//!  ▲                                                                               │ open
+//!  └──── records up to `end` sent ──── Tail ◀──── no pages left ──── Sending ◀─────┘
 //! ```
-//! The shell in `send` takes a [`Turn`], does its I/O, reports the outcome and writes the frames gathered in between.
+//! The shell in `send` takes a [`Turn`], does its I/O, reports the outcome and writes the frames
+//! gathered in between.
 //!
-//! What holds, for every database:
-//! - bytes in flight stay below its window when a turn is given (INV-REPL-3); a record once begun is finished;
-//! - one turn sends at most about `turn_bytes`, then the next database has its turn, so that a copy delays nobody;
+//! Invariants, for every database:
+//! - bytes in flight stay below its window when a turn is given (INV-REPL-3); a record once begun
+//!   is finished;
+//! - one turn sends at most about `turn_bytes`, then the next database has its turn, so that a
+//!   snapshot delays nobody;
 //! - `peer` is where the replica will be once it has applied all that was sent in this generation.
 
 mod snapshots;
@@ -35,8 +37,8 @@ pub struct Limits {
     pub db_window: u64,
     /// Bytes in flight of all; as it fills, each database's own window shrinks, down to one turn.
     pub total_window: u64,
-    /// Page copies at a time.
-    pub max_copies: usize,
+    /// Snapshots at a time.
+    pub max_snapshots: usize,
     /// Pause after the store failed to read a database.
     pub retry_after: Duration,
 }
@@ -47,13 +49,13 @@ impl Default for Limits {
             turn_bytes: 256 << 10,
             db_window: 8 << 20,
             total_window: 256 << 20,
-            max_copies: 4,
+            max_snapshots: 4,
             retry_after: Duration::from_secs(1),
         }
     }
 }
 
-/// What the shell has to do next.
+/// The shell's next task.
 #[derive(Debug)]
 pub enum Turn {
     /// Frames were gathered without I/O.
@@ -69,18 +71,20 @@ pub enum Turn {
         /// How much to read.
         max_bytes: usize,
     },
-    /// Call `open_snapshot`, `seek` to `next` if it starts at the position to resume, then [`SendSession::copy_opened`].
-    OpenCopy {
+    /// Call `open_snapshot`, `seek` to `next` if it starts at the position to resume, then
+    /// [`SendSession::snapshot_opened`].
+    OpenSnapshot {
         /// Stream id.
         stream: u16,
         /// The database.
         db: DbName,
-        /// What the replica would like.
+        /// The replica's request.
         request: SnapshotRequest,
-        /// First page the replica lacks, if the copy is resumed.
+        /// First page the replica lacks, if the snapshot is resumed.
         next: Pgno,
     },
-    /// Call `next_pages`, then [`SendSession::pages`]; if there are none, `finish`, then [`SendSession::copy_finished`].
+    /// Call `next_pages`, then [`SendSession::pages`]; if there are none, `finish`, then
+    /// [`SendSession::snapshot_finished`].
     ReadPages {
         /// Stream id.
         stream: u16,
@@ -93,16 +97,16 @@ pub enum Turn {
         stream: u16,
         /// The database.
         db: DbName,
-        /// Where the commit ends that the replica hides.
-        hidden: Pos,
+        /// The position after the replica's unconfirmed commit.
+        unconfirmed: Pos,
     },
 }
 
-/// How long a replica is left to hide a commit that another may follow, and how rarely it is seen to at least.
+/// The first and the longest pause between checks of a replica's unconfirmed commit.
 const WORD_AFTER: Duration = Duration::from_millis(1);
 const WORD_EVERY: Duration = Duration::from_millis(100);
 
-/// When a replica is told whether the commit that it hides is decided.
+/// The next check of a replica's unconfirmed commit.
 #[derive(Debug, Clone, Copy)]
 struct Word {
     /// Counted from the first turn after the ack.
@@ -124,19 +128,20 @@ pub struct SendSession {
     dbs: Vec<Db>,
     by_name: HashMap<DbName, u16>,
     ready: VecDeque<u16>,
-    wants_copy: VecDeque<u16>,
-    copies: usize,
+    wants_snapshot: VecDeque<u16>,
+    snapshots: usize,
     in_flight: u64,
-    /// The database whose record above the window is not done yet: one at a time, to bound the replica's memory.
+    /// The database whose record above the window is not done yet: one at a time, to bound the
+    /// replica's memory.
     huge: Option<Huge>,
     wants_huge: VecDeque<u16>,
     unsettled: usize,
     nak_count: u64,
     retries: Vec<(Instant, u16)>,
-    /// Databases of which the replica hides a commit.
+    /// Databases with an unconfirmed commit on the replica.
     words: BTreeMap<u16, Word>,
     frames: Vec<(u16, Message)>,
-    closed_copies: Vec<u16>,
+    closed_snapshots: Vec<u16>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -170,10 +175,10 @@ struct Db {
 #[derive(Debug)]
 enum Phase {
     Live,
-    WantsCopy { why: String },
+    WantsSnapshot { why: String },
     Asked,
     Offered(Offer),
-    Copying { start: Pos },
+    Sending { start: Pos },
     Tail { end: Pos },
     Dropping,
     Unknown,
@@ -187,10 +192,10 @@ struct Offer {
 }
 
 impl Phase {
-    fn holds_a_copy_slot(&self) -> bool {
+    fn holds_a_snapshot_slot(&self) -> bool {
         matches!(
             self,
-            Phase::Asked | Phase::Offered(_) | Phase::Copying { .. } | Phase::Tail { .. }
+            Phase::Asked | Phase::Offered(_) | Phase::Sending { .. } | Phase::Tail { .. }
         )
     }
 }
@@ -213,8 +218,8 @@ impl SendSession {
             dbs: Vec::new(),
             by_name: HashMap::new(),
             ready: VecDeque::new(),
-            wants_copy: VecDeque::new(),
-            copies: 0,
+            wants_snapshot: VecDeque::new(),
+            snapshots: 0,
             in_flight: 0,
             huge: None,
             wants_huge: VecDeque::new(),
@@ -223,7 +228,7 @@ impl SendSession {
             retries: Vec::new(),
             words: BTreeMap::new(),
             frames: Vec::new(),
-            closed_copies: Vec::new(),
+            closed_snapshots: Vec::new(),
         };
         for (name, pos) in positions {
             if let Some(stream) = session.open(&name)? {
@@ -296,7 +301,8 @@ impl SendSession {
         Ok(())
     }
 
-    /// Starts a database again from where the replica says it is; from a page copy if that was tried before.
+    /// Starts a database again from where the replica says it is; from a snapshot if that was tried
+    /// before.
     ///
     /// # Errors
     /// `Unexpected` if generations are out of step.
@@ -321,11 +327,11 @@ impl SendSession {
         }
         self.end_huge(stream, done);
         self.nak_count += 1;
-        self.leave_copy(stream);
+        self.leave_snapshot(stream);
         self.at(stream).phase = Phase::Live;
         if was_tried {
             let why = format!("records after {have} did not fit");
-            self.want_copy(stream, why);
+            self.want_snapshot(stream, why);
         }
         self.touch(stream);
         Ok(())
@@ -354,7 +360,7 @@ impl SendSession {
         retries.chain(words).min()
     }
 
-    /// Returns the turn of a replica that has hidden a commit for a while.
+    /// Returns a turn for an unconfirmed commit whose check is due.
     fn word_due(&mut self, now: Instant) -> Option<Turn> {
         let mut due = None;
         for (stream, word) in &mut self.words {
@@ -373,16 +379,16 @@ impl SendSession {
         Some(Turn::Decide {
             stream,
             db: db.name.clone(),
-            hidden: db.acked.durable,
+            unconfirmed: db.acked.durable,
         })
     }
 
-    /// Tells a replica what became of the commit that it hides.
-    pub fn decided(&mut self, stream: u16, hidden: Pos, took_place: bool) {
+    /// Tells a replica the outcome of its unconfirmed commit.
+    pub fn decided(&mut self, stream: u16, unconfirmed: Pos, took_place: bool) {
         let decided = Message::Decided {
             generation: self.at(stream).generation,
             sender_epoch: self.epoch,
-            hidden,
+            unconfirmed,
             took_place,
         };
         self.frames.push((stream, decided));
@@ -413,31 +419,31 @@ impl SendSession {
                     resume_at: offer.resume.map(|(start, _)| start),
                     replica_at: db.peer,
                 };
-                Some(Turn::OpenCopy {
+                Some(Turn::OpenSnapshot {
                     stream,
                     db: db.name.clone(),
                     request,
                     next: offer.resume.map_or(Pgno::ONE, |(_, next)| next),
                 })
             }
-            Phase::Copying { .. } => Some(Turn::ReadPages { stream, max_bytes }),
+            Phase::Sending { .. } => Some(Turn::ReadPages { stream, max_bytes }),
             _ => None,
         }
     }
 
     /// Takes what the log answered, and what replicas are asked for with it.
     pub fn fetched(&mut self, stream: u16, fetch: Fetch, wants: Wants) {
-        let copy_end = match self.at(stream).phase {
+        let snapshot_end = match self.at(stream).phase {
             Phase::Tail { end } => Some(end),
             _ => None,
         };
         match fetch {
             Fetch::Records(records) => self.fetched_records(stream, records, wants),
-            Fetch::NeedSnapshot { why } => self.want_copy(stream, why),
-            Fetch::UpToDate | Fetch::Dropped { .. } | Fetch::Unknown if copy_end.is_some() => {
-                self.want_copy(
+            Fetch::NeedSnapshot { why } => self.want_snapshot(stream, why),
+            Fetch::UpToDate | Fetch::Dropped { .. } | Fetch::Unknown if snapshot_end.is_some() => {
+                self.want_snapshot(
                     stream,
-                    "the log ended before the end of the copy".to_owned(),
+                    "the log ended before the end of the snapshot".to_owned(),
                 );
             }
             Fetch::UpToDate => {}
@@ -469,13 +475,13 @@ impl SendSession {
     fn fetched_records(&mut self, stream: u16, records: Vec<LtxRange>, wants: Wants) {
         let db = self.at(stream);
         if let Err(why) = check_chain(db.peer, &records) {
-            self.want_copy(stream, why);
+            self.want_snapshot(stream, why);
             return;
         }
         db.wants = wants;
         db.is_dirty = true;
         db.backlog.extend(records);
-        // What was read goes out before the next database is read.
+        // Send these records before the next database is read.
         if !db.is_queued {
             db.is_queued = true;
             self.ready.push_front(stream);
@@ -486,8 +492,9 @@ impl SendSession {
     pub fn failed(&mut self, stream: u16, now: Instant) {
         let at = now + self.limits.retry_after;
         if !matches!(self.at(stream).phase, Phase::Tail { .. }) {
-            // A copy that will not end is given up: the log is asked again, and asks for a new one.
-            self.leave_copy(stream);
+            // A snapshot that will not end is given up: the log is asked again, and asks for a new
+            // one.
+            self.leave_snapshot(stream);
         }
         let db = self.at(stream);
         db.is_dirty = true;
@@ -632,7 +639,8 @@ impl SendSession {
         left < max_bytes
     }
 
-    /// Tells whether the first record of the backlog may be sent; a huge one waits for another to be done.
+    /// Tells whether the first record of the backlog may be sent; a huge one waits for another to
+    /// be done.
     fn may_begin(&mut self, stream: u16) -> bool {
         let window = self.limits.db_window;
         let db = self.at(stream);
@@ -654,7 +662,8 @@ impl SendSession {
         }
     }
 
-    /// Learns that the replica cannot apply a database for now: the others wait no longer for a huge record of it.
+    /// Learns that the replica cannot apply a database for now: the others wait no longer for a
+    /// huge record of it.
     pub fn stalled(&mut self, stream: u16) {
         self.end_huge(stream, u64::MAX);
     }
@@ -681,15 +690,16 @@ impl SendSession {
         }
     }
 
-    /// Queues a database for a turn if it has something to do, and keeps the count of unsettled ones.
+    /// Queues a database for a turn if it has something to do, and keeps the count of unsettled
+    /// ones.
     fn touch(&mut self, stream: u16) {
         let has_credit = self.credit(stream).is_some() && !self.wants_huge.contains(&stream);
         let db = self.at(stream);
         let has_work = match &db.phase {
             Phase::Live => db.is_dirty || !db.backlog.is_empty(),
-            Phase::Tail { .. } | Phase::Copying { .. } => true,
+            Phase::Tail { .. } | Phase::Sending { .. } => true,
             Phase::Offered(offer) => offer.missing == 0,
-            Phase::WantsCopy { .. } | Phase::Asked | Phase::Dropping | Phase::Unknown => false,
+            Phase::WantsSnapshot { .. } | Phase::Asked | Phase::Dropping | Phase::Unknown => false,
         };
         let is_settled = matches!(db.phase, Phase::Live | Phase::Unknown) && !has_work;
         let was_settled = std::mem::replace(&mut db.is_settled, is_settled);

@@ -1,4 +1,5 @@
-use ltx::{Checksum, Txid};
+use bytes::Bytes;
+use ltx::{Checksum, PageSize, Txid};
 
 use super::*;
 use crate::db::range::RangeMeta;
@@ -40,7 +41,7 @@ fn limits() -> Limits {
     Limits {
         turn_bytes: 4 * KIB,
         db_window: 16 * KIB as u64,
-        max_copies: 1,
+        max_snapshots: 1,
         ..Limits::default()
     }
 }
@@ -231,7 +232,7 @@ fn nobody_waits_for_a_record_above_the_window_that_is_stuck() {
 }
 
 #[test]
-fn a_nak_starts_again_and_the_same_nak_twice_copies_pages() {
+fn a_nak_starts_again_and_the_same_nak_twice_sends_a_snapshot() {
     let mut s = session(&["a"]);
     fetch_of(&mut s);
     s.fetched(1, Fetch::Records(vec![record(2, 2, 10)]), Wants::default());
@@ -275,7 +276,7 @@ fn what_a_replica_cannot_have_done_is_refused() {
 }
 
 #[test]
-fn a_log_that_does_not_lead_on_becomes_a_copy() {
+fn a_log_that_does_not_lead_on_becomes_a_snapshot() {
     for records in [
         vec![],
         vec![record(3, 3, 10)],
@@ -303,7 +304,7 @@ fn a_log_that_does_not_lead_on_becomes_a_copy() {
 }
 
 /// Drives database 1 from "behind retention" to the end of its pages at `end`, from `start`.
-fn copy(s: &mut SendSession, start: u64, end: u64) {
+fn snapshot(s: &mut SendSession, start: u64, end: u64) {
     assert!(matches!(fetch_of(s), (1, _)));
     let why = "behind".to_owned();
     s.fetched(1, Fetch::NeedSnapshot { why }, Wants::default());
@@ -316,11 +317,11 @@ fn copy(s: &mut SendSession, start: u64, end: u64) {
     );
     s.checksums(1, &[7]).unwrap();
     s.checksums(1, &[8]).unwrap();
-    let Some(Turn::OpenCopy { request, .. }) = s.next_turn(Instant::now()) else {
+    let Some(Turn::OpenSnapshot { request, .. }) = s.next_turn(Instant::now()) else {
         panic!()
     };
     assert_eq!(request.have, Some(vec![7, 8]));
-    s.copy_opened(1, pos(start), 512, 2, Pgno::ONE, true);
+    s.snapshot_opened(1, pos(start), 512, 2, Pgno::ONE, true);
     let page_size = PageSize::new(512).unwrap();
     for n in 1..=2 {
         assert!(matches!(
@@ -334,7 +335,7 @@ fn copy(s: &mut SendSession, start: u64, end: u64) {
         s.next_turn(Instant::now()),
         Some(Turn::ReadPages { .. })
     ));
-    s.copy_finished(1, pos(end));
+    s.snapshot_finished(1, pos(end));
     let want = [
         Kind::SnapshotBegin,
         Kind::Pages,
@@ -345,10 +346,13 @@ fn copy(s: &mut SendSession, start: u64, end: u64) {
 }
 
 #[test]
-fn a_copy_ends_with_the_records_up_to_its_end() {
+fn a_snapshot_ends_with_the_records_up_to_its_end() {
     let mut s = session(&["a"]);
-    copy(&mut s, 5, 7);
-    assert!(s.take_closed_copies().is_empty(), "the start stays pinned");
+    snapshot(&mut s, 5, 7);
+    assert!(
+        s.take_closed_snapshots().is_empty(),
+        "the start stays pinned"
+    );
     assert_eq!(fetch_of(&mut s), (1, pos(5)));
     s.fetched(
         1,
@@ -356,38 +360,38 @@ fn a_copy_ends_with_the_records_up_to_its_end() {
         Wants::default(),
     );
     s.next_turn(Instant::now());
-    assert_eq!(s.take_closed_copies(), [1]);
+    assert_eq!(s.take_closed_snapshots(), [1]);
     assert_eq!(fetch_of(&mut s), (1, pos(8)));
     s.fetched(1, Fetch::UpToDate, Wants::default());
     assert!(s.is_caught_up());
 }
 
 #[test]
-fn a_copy_without_commits_meanwhile_is_done_at_once() {
+fn a_snapshot_without_commits_meanwhile_is_done_at_once() {
     let mut s = session(&["a"]);
-    copy(&mut s, 5, 5);
-    assert_eq!(s.take_closed_copies(), [1]);
+    snapshot(&mut s, 5, 5);
+    assert_eq!(s.take_closed_snapshots(), [1]);
     settle(&mut s);
 }
 
 #[test]
-fn a_copy_whose_records_are_lost_is_asked_for_again() {
+fn a_snapshot_whose_records_are_lost_is_asked_for_again() {
     for lost in [
         Fetch::UpToDate,
         Fetch::Unknown,
         Fetch::NeedSnapshot { why: String::new() },
     ] {
         let mut s = session(&["a"]);
-        copy(&mut s, 5, 7);
+        snapshot(&mut s, 5, 7);
         fetch_of(&mut s);
         s.fetched(1, lost, Wants::default());
         assert_eq!(kinds(&mut s), [(1, Kind::Ask)]);
-        assert_eq!(s.take_closed_copies(), [1]);
+        assert_eq!(s.take_closed_snapshots(), [1]);
     }
 }
 
 #[test]
-fn copies_wait_for_a_slot() {
+fn snapshots_wait_for_a_slot() {
     let mut s = session(&["a", "b"]);
     for stream in [1, 2] {
         fetch_of(&mut s);
@@ -508,18 +512,18 @@ mod model {
                 let records = vec![record(next, next, usize::from(luck) * 100 + 1)];
                 s.fetched(stream, Fetch::Records(records), Wants::default());
             }
-            Turn::OpenCopy { stream, .. } => {
-                s.copy_opened(stream, pos(8), 512, 1, Pgno::ONE, false)
+            Turn::OpenSnapshot { stream, .. } => {
+                s.snapshot_opened(stream, pos(8), 512, 1, Pgno::ONE, false)
             }
             Turn::ReadPages { stream, .. } if luck.is_multiple_of(2) => {
                 let page = Bytes::from(vec![0; 512]);
                 s.pages(stream, PageSize::new(512).unwrap(), vec![(Pgno::ONE, page)]);
             }
-            Turn::ReadPages { stream, .. } => s.copy_finished(stream, pos(9)),
+            Turn::ReadPages { stream, .. } => s.snapshot_finished(stream, pos(9)),
         }
     }
 
-    /// What the replica would answer, but for acks.
+    /// Answers as the replica would, without acks.
     fn answer(s: &mut SendSession, sent: &mut [u64; 3]) {
         for (stream, message) in s.take_frames() {
             sent[usize::from(stream) - 1] += message.cost();
@@ -584,7 +588,7 @@ mod model {
     }
 }
 
-/// A replica that hides a commit is told what became of it, unless another follows.
+/// A replica learns the outcome of an unconfirmed commit, unless another commit follows.
 #[test]
 fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     let mut s = session(&["a"]);
@@ -602,7 +606,7 @@ fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     assert_eq!(s.deadline(), Some(begin + WORD_AFTER));
     let turn = s.next_turn(begin + WORD_AFTER);
     assert!(
-        matches!(turn, Some(Turn::Decide { stream: 1, hidden, .. }) if hidden == pos(2)),
+        matches!(turn, Some(Turn::Decide { stream: 1, unconfirmed, .. }) if unconfirmed == pos(2)),
         "{turn:?}"
     );
     // Not known yet: asked again, ever more rarely.

@@ -231,7 +231,8 @@ async fn a_range_that_overlaps_the_position_is_taken() {
     let primary = Primary::start().await;
     let sink = FakeSink::new(2);
     primary.source.commit("a", &[(1, 1)]);
-    // One process: another with the same node id would be refused until the primary sees the first one gone.
+    // One process: another with the same node id would be refused until the primary sees the first
+    // one gone.
     let receiver = receiver(&sink);
     let following = follow_with(Arc::clone(&receiver), &primary.url());
     converged(&primary, &sink, "a").await;
@@ -245,7 +246,7 @@ async fn a_range_that_overlaps_the_position_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_retention_copies_pages_while_commits_go_on() {
+async fn behind_retention_sends_a_snapshot_while_commits_go_on() {
     let limits = Limits {
         turn_bytes: 4 * PAGE,
         ..Limits::default()
@@ -282,9 +283,9 @@ async fn behind_retention_copies_pages_while_commits_go_on() {
     drop(following);
 }
 
-/// Who is "caught up" has a say in what the next primary begins with.
+/// The next primary may start from the copy of a replica that has caught up.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_is_not_caught_up_while_a_copy_cannot_be_put_in_place() {
+async fn a_replica_is_not_caught_up_while_a_snapshot_cannot_be_put_in_place() {
     let primary = Primary::with(SendConfig {
         heartbeat: Duration::from_millis(1),
         ..SendConfig::default()
@@ -300,7 +301,7 @@ async fn a_replica_is_not_caught_up_while_a_copy_cannot_be_put_in_place() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_diverged_replica_comes_back_by_difference() {
+async fn a_diverged_replica_comes_back_by_a_delta_snapshot() {
     let primary = Primary::start().await;
     let all: Vec<(u32, u8)> = (1..=50).map(|n| (n, 7)).collect();
     primary.source.commit("a", &all);
@@ -315,7 +316,7 @@ async fn a_diverged_replica_comes_back_by_difference() {
     assert_eq!(primary.source.pages_read.load(Ordering::SeqCst), 1);
 }
 
-/// What the log calls a continuation does not fit what the replica has: one try by log, then by pages.
+/// The log's next record does not fit the replica. The sender tries it once, then sends a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_position_that_lies_is_found_out() {
     let primary = Primary::start().await;
@@ -496,7 +497,7 @@ async fn wrong_cluster_stale_epoch_and_own_id_are_refused_with_reasons() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenure_that_ends_closes_its_streams() {
+async fn an_epoch_that_ends_closes_its_streams() {
     let primary = Primary::start().await;
     let sink = FakeSink::new(2);
     let mut following = follow(&sink, &primary.url());
@@ -507,7 +508,8 @@ async fn a_tenure_that_ends_closes_its_streams() {
     assert!(why.contains("epoch as primary"), "{why}");
 }
 
-/// Fencing on the replica's side: a batch from an epoch it has left is refused by the store, and ends the stream.
+/// Fencing on the replica's side: a batch from an epoch it has left is refused by the store, and
+/// ends the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_saw_a_higher_epoch_leaves() {
     let primary = Primary::start().await;
@@ -640,7 +642,7 @@ async fn run_connects_again_and_follows_a_change_of_primary() {
     let running = tokio::spawn(receiver(&sink).run(targets));
     target.send_replace(Some(first.url()));
     converged(&first, &sink, "a").await;
-    // A new tenure of the same node ends the stream; the next begins by itself.
+    // A new epoch of the same node ends the stream; the next begins by itself.
     first.source.epoch.store(2, Ordering::SeqCst);
     first.source.commit("a", &[(1, 2)]);
     converged(&first, &sink, "a").await;

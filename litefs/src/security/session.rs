@@ -22,6 +22,7 @@ pub struct Session {
     own_issuer: Vec<u8>,
     peer: Option<Peer>,
     /// The token of the request that is being answered.
+    /// Order: before `Security::tokens`.
     token: Mutex<Option<Token>>,
     is_stream: AtomicBool,
     began: Instant,

@@ -35,11 +35,11 @@ const ANSWER: Duration = Duration::from_secs(4);
 /// How long a program waits for its commit. It cannot be interrupted meanwhile.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long it may take to come to where the primary is.
-const LEVEL: Duration = Duration::from_secs(5);
-/// How long until what failed is tried again.
+const CATCH_UP: Duration = Duration::from_secs(5);
+/// The pause before a retry.
 const RETRY: Duration = Duration::from_millis(50);
-/// How long one try to fence may take while others wait for their turn.
-const FENCE_TRY: Duration = Duration::from_millis(20);
+/// How long one try to revoke writes may take while other databases wait.
+const REVOKE_TRY: Duration = Duration::from_millis(20);
 /// How long a loan is kept for the next transaction, if no program has the halt lock.
 const IDLE: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_micros(300);
@@ -52,17 +52,20 @@ struct Borrowed {
     id: String,
     epoch: u64,
     until: Mutex<Instant>,
-    /// Where the primary has it. Who sends something holds it.
+    /// The primary's position. A thread holds this lock while it sends. Order: before the locks of
+    /// the database.
     sent: Mutex<Pos>,
     is_over: AtomicBool,
-    /// Programs here have been able to write; and whether they never will (again). Changed with the role locked.
+    /// Programs here have been able to write; and whether they never will (again). Changed with the
+    /// role locked.
     is_open: AtomicBool,
     is_closed: AtomicBool,
-    /// A program has the halt lock. Otherwise it is given back once others want it, or nobody has written for [`IDLE`].
+    /// A program has the halt lock. Otherwise the loan ends when another node wants the database,
+    /// or after [`IDLE`] without a write.
     is_kept: AtomicBool,
     is_wanted: AtomicBool,
     used_at: Mutex<Instant>,
-    /// Wakes who renews it.
+    /// Wakes the task that renews the loan.
     changed: Notify,
 }
 
@@ -82,7 +85,7 @@ impl Borrowed {
     /// Returns whether no program needs it now.
     fn is_spare(&self) -> bool {
         let is_idle = || self.used_at.lock().elapsed() >= IDLE;
-        // Who sends something has it locked.
+        // A thread holds `sent` while it sends.
         self.is_open.load(Ordering::Acquire)
             && !self.is_kept.load(Ordering::Acquire)
             && self.sent.try_lock().is_some()
@@ -90,17 +93,17 @@ impl Borrowed {
     }
 }
 
-/// The primary answers, but somebody else writes the database, or has its halt lock.
+/// The primary answers, but another program writes the database or has its halt lock.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct InUse(String);
 
-/// What the primary said to a transaction.
+/// The primary's answer to a transaction.
 enum Answer {
     Taken,
     /// It will not take place.
     Refused(anyhow::Error),
-    /// Nobody knows yet.
+    /// The transaction is in doubt.
     Unknown(anyhow::Error),
 }
 
@@ -111,7 +114,7 @@ pub(crate) struct Borrower {
     runtime: Handle,
     /// Ends all requests. Session threads outlive the runtime, whose timers panic once it stops.
     pub(crate) stopped: CancellationToken,
-    /// Whom this node follows.
+    /// The address of the node that this one follows.
     target: watch::Sender<Option<String>>,
     borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
     /// Databases that are being borrowed.
@@ -159,7 +162,7 @@ impl Borrower {
         self.borrowed.lock().get(db.name()).cloned()
     }
 
-    /// Returns whether a database is on loan for who has the halt lock.
+    /// Returns whether a database is borrowed for a program with the halt lock.
     pub(super) fn keeps(&self, db: &Db) -> bool {
         self.of(db)
             .is_some_and(|b| b.is_kept.load(Ordering::Acquire))
@@ -214,7 +217,8 @@ impl Borrower {
         loan.map_err(|e| Answer::Unknown(e.into()))
     }
 
-    /// Borrows a database: when this returns, programs here may write it; with `is_kept` until it is given back. Blocks.
+    /// Borrows a database: when this returns, programs here may write it; with `is_kept` until it
+    /// is given back. Blocks.
     ///
     /// # Errors
     /// No primary can be reached, or it does not lend the database now.
@@ -266,7 +270,7 @@ impl Borrower {
             is_closed: AtomicBool::new(false),
             is_kept: AtomicBool::new(is_kept),
             is_wanted: AtomicBool::new(loan.is_wanted),
-            used_at: Mutex::new(Instant::now() + LEVEL),
+            used_at: Mutex::new(Instant::now() + CATCH_UP),
             changed: Notify::new(),
         });
         self.borrowed
@@ -284,7 +288,7 @@ impl Borrower {
     }
 
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
-        let deadline = Instant::now() + LEVEL;
+        let deadline = Instant::now() + CATCH_UP;
         while borrowed.db.logged_pos() != pos {
             ensure!(
                 Instant::now() < deadline && !borrowed.is_over.load(Ordering::Acquire),
@@ -295,7 +299,8 @@ impl Borrower {
         let ports = &self.roles.ports;
         let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
         if ports.node.is_passed_through(&wal) {
-            // What programs commit that have it open already is sent afterwards: should it come to nothing, it is kept.
+            // Programs that already have the WAL open commit first, and the node sends afterwards.
+            // If the primary refuses such a commit, it must be kept as diverged.
             ports.data_dir.set_was_primary(true)?;
             ports.node.role.was_primary.store(true, Ordering::Release);
         }
@@ -313,7 +318,8 @@ impl Borrower {
         Ok(())
     }
 
-    /// Keeps a loan for as long as it is not given back, and ends it here if the primary does not renew it.
+    /// Keeps a loan for as long as it is not given back, and ends it here if the primary does not
+    /// renew it.
     fn renew(&self, borrowed: Arc<Borrowed>) {
         let this = self.this.clone();
         let mut role = self.roles.ports.role.subscribe();
@@ -359,7 +365,7 @@ impl Borrower {
                     .filter(|_| !is_closing)
                     .map(|sent| *sent);
                 if sent.is_some_and(|sent| sent != borrowed.db.log().end_pos()) {
-                    // Of programs whose writes the kernel serves.
+                    // These commits are from programs whose writes the kernel serves.
                     let (this, of) = (this.clone(), borrowed.clone());
                     let sent = tokio::task::spawn_blocking(move || this.send(&of));
                     if let Ok(Answer::Refused(error)) = sent.await {
@@ -404,7 +410,8 @@ impl Borrower {
             .is_some_and(|b| Arc::ptr_eq(b, borrowed))
     }
 
-    /// Takes the right to write from programs here, if they let us. Returns whether they have it no more.
+    /// Takes the right to write from programs here, if they let us. Returns whether they have it no
+    /// more.
     fn try_close(&self, borrowed: &Borrowed) -> bool {
         let db = &borrowed.db;
         // Should this node become the primary, they keep it.
@@ -413,7 +420,7 @@ impl Borrower {
             borrowed.is_closed.store(true, Ordering::Release);
             return true;
         }
-        match db.revoke_writes(FENCE_TRY) {
+        match db.revoke_writes(REVOKE_TRY) {
             Ok(()) => {
                 borrowed.is_closed.store(true, Ordering::Release);
                 db.loan_ended();
@@ -445,7 +452,8 @@ impl Borrower {
             tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
         }
         if *borrowed.sent.lock() != borrowed.db.log().end_pos() {
-            // A new stream begins with where each side is. In this one, its next commits could pass for some that are here.
+            // A new stream begins with where each side is. In this one, its next commits could pass
+            // for some that are here.
             self.target.send_modify(|_| {});
         }
         let name = borrowed.db.name();
@@ -460,14 +468,15 @@ impl Borrower {
         }
     }
 
-    /// Gives a database back, if it is on loan. Blocks until programs here have ended their write transactions.
+    /// Gives a database back, if it is on loan. Blocks until programs here have ended their write
+    /// transactions.
     pub(super) fn give_back(&self, db: &Db) {
         if let Some(borrowed) = self.of(db) {
             self.close(&borrowed);
         }
     }
 
-    /// Sends what the primary lacks: what is logged, then what is held.
+    /// Sends the logged commits that the primary lacks, and then the pending one.
     fn send(&self, borrowed: &Borrowed) -> Answer {
         let mut sent = borrowed.sent.lock();
         loop {
@@ -523,11 +532,12 @@ impl Borrower {
         }
     }
 
-    fn commit_held(&self, db: &Db, pos: Pos) -> anyhow::Result<()> {
+    fn commit_pending(&self, db: &Db, pos: Pos) -> anyhow::Result<()> {
         let borrowed = self.of(db).context("the loan is over")?;
         let done = self.commit_until(&borrowed, Instant::now() + PATIENCE);
         done.and_then(|()| {
-            // Held until it is logged: who is fenced says what it has, and must not add to that.
+            // Keep this lock until the commit is logged. A fenced node has reported its positions,
+            // and they must stay true.
             let seen = self.roles.ports.seen_epoch.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
@@ -561,7 +571,7 @@ impl Loans for Borrower {
 
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
         let pos = db.forwarded_commit().map_or(db.pos(), |(pos, _)| pos);
-        let done = self.commit_held(db, pos);
+        let done = self.commit_pending(db, pos);
         if let Err(why) = &done {
             // Whether it took place is for the primary's stream to say.
             db.refuse_forwarded(before);

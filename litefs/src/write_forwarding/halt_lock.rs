@@ -33,7 +33,8 @@ use crate::db::Db;
 const LOOK: Duration = Duration::from_millis(3);
 /// How long a program has to take a lock that was left to it.
 const HANDOVER: Duration = Duration::from_millis(200);
-/// How long a program waits for a primary. The kernel knows no way to refuse it the lock then, so it gets it, and cannot write.
+/// How long a program waits for a primary. The kernel knows no way to refuse it the lock then, so
+/// it gets it, and cannot write.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How long until a loan that was refused is asked for again.
 const RETRY: Duration = Duration::from_millis(100);
@@ -41,6 +42,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Lock files that programs have open.
 #[derive(Default)]
 pub(super) struct Locks {
+    /// Order: after `Lender::lent`, before `lent`. Never held during a call into the mount.
     open: Mutex<HashMap<DbName, Open>>,
     /// Databases that this node lends, or is about to: the lock is not to be had here.
     lent: Mutex<HashSet<DbName>>,
@@ -55,7 +57,8 @@ struct Open {
     is_watched: bool,
     /// On the primary: the daemon has the lock, for a program of another node.
     is_ours: bool,
-    /// It is the turn of programs here: the lock is left to them once before the database is lent again.
+    /// It is the turn of programs here: the lock is left to them once before the database is lent
+    /// again.
     has_turn: bool,
 }
 
@@ -67,8 +70,8 @@ impl Locks {
         }
     }
 
-    /// Has the lock taken for a program of another node. Returns whether no program here can have it; else it is tried for until
-    /// [`returned`](Locks::returned) is called.
+    /// Has the lock taken for a program of another node. Returns whether no program here can have
+    /// it; else it is tried for until [`returned`](Locks::returned) is called.
     pub(super) fn lend(&self, db: &DbName) -> bool {
         self.lent.lock().insert(db.clone());
         let open = self.open.lock();
@@ -84,7 +87,8 @@ impl Locks {
         }
     }
 
-    /// Says whether the daemon has the lock on the primary. Returns whether it is to have it: who lends goes by that at once.
+    /// Notes whether the daemon has the lock on the primary. The lender relies on that at once.
+    /// Returns whether the daemon should have it.
     fn is_needed(&self, db: &DbName, is_ours: bool) -> bool {
         let mut all = self.open.lock();
         let mut is_lent = self.lent.lock().contains(db);
@@ -103,8 +107,8 @@ impl Locks {
         }
     }
 
-    /// Learns that a program opens one. Returns whether it is the first, and the lock has to be seen to; waits until somebody
-    /// has done that otherwise.
+    /// Notes that a program opens a lock file. Returns `true` for the first one, whose caller must
+    /// watch the lock. Later callers wait until it is watched.
     fn opened(&self, db: &Db) -> bool {
         let mut is_counted = false;
         loop {
@@ -129,17 +133,18 @@ enum Owner {
     /// Left to a program that waited for it, which may not have it yet.
     Offered(Instant),
     Program,
-    /// Everybody's: this node is the primary.
+    /// Any program may take it, because this node is the primary.
     Free,
 }
 
 impl Borrower {
-    /// Sees to it that the lock is ours before the program that opens the file can ask for it.
+    /// Takes the lock before the program that opens the file can ask for it.
     pub(super) fn open_lock(&self, db: &Arc<Db>) {
         if !self.locks.opened(db) {
             return;
         }
-        // Nobody else opens it for the first time meanwhile; and a session thread may wait for the map.
+        // No other thread gets here meanwhile. The map stays unlocked, because a FUSE thread may
+        // need it.
         if let Err(error) = self.watch_lock(db) {
             tracing::error!(db = %db.name(), %error, "cannot watch the halt lock: programs cannot use it to borrow the database");
         }
@@ -186,8 +191,8 @@ impl HaltLock {
         }
     }
 
-    /// Returns whether there is nothing to watch any more, and gives the lock up then: no program has the file open, or the node
-    /// stops.
+    /// Returns whether there is nothing to watch any more, and gives the lock up then: no program
+    /// has the file open, or the node stops.
     fn may_end(&mut self, borrower: &Borrower) -> bool {
         let locks = &borrower.locks;
         let is_stopping = locks.is_stopping.load(Ordering::Acquire);
@@ -202,10 +207,10 @@ impl HaltLock {
             if !is_stopping && !is_closed {
                 return false;
             }
-            // Who opens it from now on waits.
+            // A program that opens the file from now on waits.
             open.is_watched = false;
         }
-        // Not with the map locked: the mount may be asked, and whoever serves it may want the map.
+        // The map must be unlocked: this may call the mount, whose thread may need the map.
         self.unlock();
         let mut all = locks.open.lock();
         if is_stopping
@@ -269,7 +274,7 @@ impl HaltLock {
         }
     }
 
-    /// Looks who has the lock, and does what follows from it.
+    /// Finds the lock's owner, and borrows or returns the database accordingly.
     fn look(&mut self, borrower: &Borrower) {
         if borrower.roles.ports.node.is_primary() {
             return self.look_on_primary(borrower);
@@ -291,7 +296,7 @@ impl HaltLock {
         let since = *self.waits_since.get_or_insert_with(Instant::now);
         if let Err(error) = borrower.borrow(&self.db, true) {
             if error.is::<InUse>() {
-                self.waits_since = None; // a lock may be held for as long as somebody likes
+                self.waits_since = None; // a program may hold the lock for any time
                 return;
             }
             let error = format!("{error:#}");
@@ -314,7 +319,8 @@ impl HaltLock {
     fn take_back(&mut self, borrower: &Borrower) {
         if !self.try_lock() {
             self.owner = Owner::Program;
-            // The loan may have ended with a tenure, or a program may have had the lock when this node was the primary.
+            // The loan may have ended with an epoch, or a program may have had the lock when this
+            // node was the primary.
             if !borrower.keeps(&self.db)
                 && let Err(error) = borrower.borrow(&self.db, true)
             {
@@ -361,7 +367,8 @@ impl HaltLock {
     }
 }
 
-/// Looks for a lock that is waited for, among the lines of `/proc/locks`: `1: -> OFDLCK ADVISORY  WRITE -1 00:2f:7 72 72`.
+/// Looks for a lock that is waited for, among the lines of `/proc/locks`: `1: -> OFDLCK ADVISORY
+/// WRITE -1 00:2f:7 72 72`.
 fn has_waiter(locks: &str, file: &str) -> bool {
     let mut waiting = locks.lines().filter(|line| line.contains("->"));
     waiting.any(|line| line.contains(file))

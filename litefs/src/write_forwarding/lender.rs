@@ -9,7 +9,7 @@ use axum::body::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use super::Tenure;
+use super::LeasedEpoch;
 use super::halt_lock::Locks;
 use crate::api::NodeError;
 use crate::api::loans::{Loan, LoansApi, Taken};
@@ -20,33 +20,35 @@ use crate::db::range::{LtxRange, Wants};
 use crate::db::{Db, DbError, record_from_log};
 use crate::write_forwarding::terms::{self, Answer, Lent};
 
-/// How long a request waits for whoever writes the database.
+/// How long a request waits for the database's current writer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long one try to fence may take while others wait for their turn.
-const FENCE_TRY: Duration = Duration::from_millis(20);
+/// How long one try to revoke writes may take while other databases wait.
+const REVOKE_TRY: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(2);
-/// How long until what failed is tried again.
+/// The pause before a retry.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Lender {
     this: Weak<Lender>,
     roles: Arc<Roles>,
-    tenure: Tenure,
+    leased_epoch: LeasedEpoch,
     runtime: Handle,
+    /// Order: after `taking`, before `wanted`, `Locks::open` and the locks of the databases.
     lent: Mutex<HashMap<DbName, Lent>>,
     /// Databases that are lent and that others want to write.
     wanted: Mutex<HashSet<DbName>>,
-    /// Shared by those who take a commit, until it is in the log: once loans are recalled, none is under way.
+    /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
+    /// it. Order: after `Ports::seen_epoch`, before `lent`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
 }
 
 impl Lender {
-    pub(crate) fn new(roles: Arc<Roles>, tenure: Tenure) -> Arc<Lender> {
+    pub(crate) fn new(roles: Arc<Roles>, leased_epoch: LeasedEpoch) -> Arc<Lender> {
         Arc::new_cyclic(|this| Lender {
             this: this.clone(),
             roles,
-            tenure,
+            leased_epoch,
             runtime: Handle::current(),
             lent: Mutex::default(),
             wanted: Mutex::default(),
@@ -55,13 +57,13 @@ impl Lender {
         })
     }
 
-    fn tenure(&self) -> Option<u64> {
+    fn leased_epoch(&self) -> Option<u64> {
         let ports = &self.roles.ports;
-        (self.tenure)(*ports.seen_epoch.read()).filter(|_| ports.node.takes_writes())
+        (self.leased_epoch)(*ports.seen_epoch.read()).filter(|_| ports.node.takes_writes())
     }
 
     fn epoch(&self) -> Result<u64, NodeError> {
-        self.tenure().ok_or_else(|| NodeError::NotPrimary {
+        self.leased_epoch().ok_or_else(|| NodeError::NotPrimary {
             primary: self.roles.ports.lag.primary_hostname(),
         })
     }
@@ -72,7 +74,7 @@ impl Lender {
             .ok_or_else(|| NodeError::NotFound(name.clone()))
     }
 
-    /// Asks for all that is lent, and waits for a while until it is back: the transactions there can end. Blocks.
+    /// Asks all borrowers to return their databases, and waits at most `patience` for them.
     pub(crate) fn ask_back(&self, patience: Duration) {
         let deadline = Instant::now() + patience;
         loop {
@@ -110,7 +112,7 @@ impl Lender {
         let deadline = Instant::now() + PATIENCE;
         while !db.is_writable() && Instant::now() < deadline {
             if !self.lent.lock().contains_key(db.name()) {
-                return; // a commit is in doubt, or the tenure ends
+                return; // a commit is in doubt, or the epoch ends
             }
             self.wanted.lock().insert(db.name().clone());
             std::thread::sleep(POLL);
@@ -135,7 +137,7 @@ impl Lender {
 
     /// Lends it if its programs let us, within one try.
     fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Option<Loan>, NodeError> {
-        // No tenure begins or ends meanwhile.
+        // No epoch begins or ends meanwhile.
         let _changing = self.roles.changing.lock();
         let epoch = self.epoch()?;
         let now = Instant::now();
@@ -150,7 +152,7 @@ impl Lender {
             Answer::Lend if !self.locks.lend(db.name()) => {
                 return Ok(None);
             }
-            Answer::Lend => match db.lend(FENCE_TRY) {
+            Answer::Lend => match db.lend(REVOKE_TRY) {
                 Ok(()) => {}
                 Err(DbError::Locked { .. }) => return Ok(None),
                 Err(error) => {
@@ -245,7 +247,7 @@ impl LoansApi for Lender {
                 Err(error) => break error,
             }
         };
-        // Nobody lends it meanwhile.
+        // No other thread may lend it meanwhile.
         let _changing = self.roles.changing.lock();
         if !self.is_lent(name) {
             self.locks.returned(name);
@@ -279,7 +281,7 @@ impl LoansApi for Lender {
         let db = self.db(name)?;
         let is_open = self
             .roles
-            .reopen(lent.epoch, || self.tenure(), [&db])
+            .reopen(lent.epoch, || self.leased_epoch(), [&db])
             .map_err(|error| NodeError::Io {
                 what: format!("take {name} back: {}", chain(&error)),
                 source: std::io::Error::from_raw_os_error(error.errno()),
@@ -292,7 +294,7 @@ impl LoansApi for Lender {
                 "the epoch in which {name} was lent may be over"
             )));
         }
-        // Of a tenure that is over the database was taken back with it.
+        // If the epoch is over, the loan has ended with it.
         let mut all = self.lent.lock();
         if all.get(name).is_some_and(|lent| lent.id == id) {
             all.remove(name);
@@ -302,7 +304,7 @@ impl LoansApi for Lender {
         }
         drop(all);
         if is_undecided(node, &db) {
-            node.role.has_doubts.store(true, Ordering::Release); // nobody looked at it while it was lent
+            node.role.has_doubts.store(true, Ordering::Release); // skipped while lent
         }
         Ok(())
     }
@@ -315,9 +317,10 @@ impl LoansApi for Lender {
         })?;
         let ports = &self.roles.ports;
         let pos = {
-            // Held until it is in the log: who is fenced says what it has, and must not add to that.
+            // Keep this lock until the commit is logged. A fenced node has reported its positions,
+            // and they must stay true.
             let seen = ports.seen_epoch.read();
-            let epoch = (self.tenure)(*seen)
+            let epoch = (self.leased_epoch)(*seen)
                 .ok_or_else(|| refused("this node is not the primary any more".into()))?;
             let _taking = self.taking.read();
             let is_good = terms::may_commit(self.lent.lock().get(name), id, epoch, Instant::now());

@@ -1,7 +1,8 @@
 //! Write forwarding: a node that is not the primary borrows a database to write it.
 //!
-//! `lend` is the primary's side and `borrow` the replica's. `halt` turns a lock on `NAME-lock` into
-//! a loan. The invariants are in `db::write_access::loan`, and the user's view is in docs/write-forwarding.md.
+//! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
+//! `NAME-lock` into a loan. The invariants are in `db::write_access::loan`, and the user's view is
+//! in docs/write-forwarding.md.
 
 mod borrower;
 mod halt_lock;
@@ -13,5 +14,5 @@ use std::sync::Arc;
 pub(crate) use borrower::Borrower;
 pub(crate) use lender::Lender;
 
-/// Says in which epoch this node may act as the primary, to who knows the highest epoch seen.
-pub(crate) type Tenure = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;
+/// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
+pub(crate) type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -9,21 +9,21 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a loan is good that is not renewed: for so long nobody writes after the death of a borrower.
+/// How long a loan lasts without renewal. After a borrower's death no program writes for this long.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
-/// What the borrower ends it earlier by.
+/// The borrower ends a loan this much earlier than the primary.
 const MARGIN: Duration = Duration::from_millis(300);
 
 /// A loan as the primary knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lent {
-    /// What the borrower calls it.
+    /// The id that the borrower chose.
     pub(crate) id: String,
     pub(crate) epoch: u64,
     pub(crate) until: Instant,
 }
 
-/// What the primary answers to who asks for a database.
+/// The primary's answer to a request for a loan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// It is free to be lent.
@@ -34,10 +34,11 @@ pub(crate) enum Answer {
     Wait,
 }
 
-/// Decides about a request for a loan called `id`; `lent` is the one there is, `epoch` the tenure of now.
+/// Decides about a request for a loan called `id`; `lent` is the one there is, `epoch` the epoch of
+/// now.
 pub(crate) fn asked(lent: Option<&Lent>, id: &str, epoch: u64, now: Instant) -> Answer {
     match lent {
-        // Those of an older tenure ended with it.
+        // A loan ends with its epoch.
         Some(lent) if lent.epoch == epoch => match may_commit(Some(lent), id, epoch, now) {
             true => Answer::Renew,
             false => Answer::Wait,
@@ -61,7 +62,7 @@ pub(crate) fn borrowed_until(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl.saturating_sub(MARGIN)
 }
 
-/// Returns whether a borrower has to end a loan; `seen` is the newest tenure it knows.
+/// Returns whether a borrower has to end a loan; `seen` is the newest epoch it knows.
 pub(crate) fn is_over(until: Instant, epoch: u64, seen: u64, now: Instant) -> bool {
     now >= until || seen > epoch
 }
@@ -85,11 +86,11 @@ mod tests {
         let late = now + TTL;
         assert_eq!(asked(Some(&a), "a", 5, late), Answer::Wait, "it is over");
         assert_eq!(asked(Some(&a), "b", 5, late), Answer::Wait, "not back yet");
-        assert_eq!(asked(Some(&a), "b", 6, now), Answer::Lend, "a new tenure");
+        assert_eq!(asked(Some(&a), "b", 6, now), Answer::Lend, "a new epoch");
     }
 
     #[test]
-    fn only_the_loan_of_this_tenure_commits() {
+    fn only_the_loan_of_this_epoch_commits() {
         let now = Instant::now();
         let a = lent("a", 5, lent_until(now));
         assert!(may_commit(Some(&a), "a", 5, now));
@@ -107,6 +108,6 @@ mod tests {
         assert!(until < lent_until(heard));
         assert!(!is_over(until, 5, 5, sent));
         assert!(is_over(until, 5, 5, until));
-        assert!(is_over(until, 5, 6, sent), "another tenure began");
+        assert!(is_over(until, 5, 6, sent), "another epoch began");
     }
 }

@@ -245,7 +245,9 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
     );
     let metric = |value: u32| {
         let metrics = node.ask("GET", "/metrics").unwrap();
-        metrics.contains(&format!("litefs_lost_branches{{db=\"a.db\"}} {value}"))
+        ["litefs_diverged_entries", "litefs_lost_branches"]
+            .iter()
+            .all(|name| metrics.contains(&format!("{name}{{db=\"a.db\"}} {value}")))
     };
     assert!(metric(1));
 

@@ -13,20 +13,20 @@ use ltx::{Pos, Txid};
 use super::mutation::mutated;
 use crate::base::DbName;
 
-/// Who has what, in one tenure.
+/// The acknowledgements of one epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
-    /// Tenure of which the rest is.
+    /// Epoch of which the rest is.
     epoch: u64,
-    /// Voters that had all that this tenure began with.
+    /// Voters that have accepted this epoch.
     accepted: BTreeSet<u64>,
     durable: HashMap<DbName, HashMap<u64, Pos>>,
 }
 
 impl Acks {
-    /// Returns those of a tenure, unless it is older than the newest.
+    /// Returns those of an epoch, unless it is older than the newest.
     fn of(&mut self, epoch: u64) -> Option<&mut Acks> {
-        if epoch > self.epoch && mutated!(OldTenureAcks) {
+        if epoch > self.epoch && mutated!(OldEpochAcks) {
             self.epoch = epoch;
         } else if epoch > self.epoch {
             *self = Acks {
@@ -37,14 +37,14 @@ impl Acks {
         (epoch == self.epoch).then_some(self)
     }
 
-    /// Learns that a node has, on disk, all that a tenure began with.
+    /// Notes that a node has accepted an epoch: its disk has everything that the epoch began with.
     pub(crate) fn accepted(&mut self, node: u64, epoch: u64) {
         if let Some(acks) = self.of(epoch) {
             acks.accepted.insert(node);
         }
     }
 
-    /// Learns where a node's copy is on disk, over a stream of a tenure.
+    /// Learns where a node's copy is on disk, over a stream of an epoch.
     pub(crate) fn acked(&mut self, node: u64, epoch: u64, db: &DbName, durable: Pos) {
         if let Some(acks) = self.of(epoch) {
             let of_db = acks.durable.entry(db.clone()).or_default();
@@ -52,11 +52,12 @@ impl Acks {
         }
     }
 
-    /// Returns who has a transaction of the history of a tenure's primary; `here` is that node, if it counts. `is_ours` says
-    /// whether a position is in that history, for those that are not before the transaction.
+    /// Returns the nodes that have a transaction of the primary's history. `here` is the primary,
+    /// if it counts. `is_ours` says whether a position at or after the transaction is in that
+    /// history.
     ///
-    /// Who accepted a tenure may still have another history, of a database that this tenure's primary had not heard of then: one
-    /// that is as long, or longer.
+    /// A node that accepted the epoch may still have another history, even a longer one. This
+    /// happens if the primary did not know the database at that time.
     pub(crate) fn holders(
         &mut self,
         epoch: u64,
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_in_another_tenure_does_not_count() {
+    fn what_was_acknowledged_in_another_epoch_does_not_count() {
         let mut acks = Acks::default();
         let db: DbName = "a.db".parse().unwrap();
         acks.accepted(7, 3);
@@ -107,12 +108,12 @@ mod tests {
         acks.accepted(8, 3);
         acks.acked(8, 3, &db, pos(100));
         let over = who_has(&mut acks, 3, pos(100), Some(1));
-        assert!(over.is_empty(), "a tenure that is over");
+        assert!(over.is_empty(), "an epoch that is over");
         assert_eq!(who_has(&mut acks, 5, pos(100), None), [].into());
     }
 
     #[test]
-    fn a_voter_that_lacks_what_the_tenure_began_with_does_not_count() {
+    fn a_voter_that_lacks_what_the_epoch_began_with_does_not_count() {
         let mut acks = Acks::default();
         let db: DbName = "a.db".parse().unwrap();
         acks.acked(7, 3, &db, pos(100));

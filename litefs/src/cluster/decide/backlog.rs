@@ -14,13 +14,13 @@ use ltx::{Pos, Txid};
 
 use super::mutation::mutated;
 
-/// Those of one database in one tenure, oldest first. Times are since some moment, the same for all.
+/// The tracked commits of one database in one epoch, oldest first. Times count from a fixed moment.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     commits: VecDeque<(Pos, Duration)>,
     /// The last one that was counted.
     last: Txid,
-    /// What came before, uncounted, and may lack a majority.
+    /// The last untracked transaction, while a majority may lack it.
     older: Option<Txid>,
 }
 
@@ -38,7 +38,8 @@ impl Backlog {
         self.commits.push_back((pos, now));
     }
 
-    /// Forgets what a majority `has`, which is asked for a transaction and told which positions are in this history.
+    /// Forgets what a majority `has`, which is asked for a transaction and told which positions are
+    /// in this history.
     pub(crate) fn settle(&mut self, mut has: impl FnMut(Txid, &dyn Fn(Pos) -> bool) -> bool) {
         let commits = &self.commits;
         let is_ours = |pos: Pos| {
@@ -118,7 +119,7 @@ mod tests {
         assert!(backlog.lacks(Txid(100)));
         settle(&mut backlog, pos(100));
         assert!(backlog.is_within(0, 0, at(1)) && !backlog.lacks(Txid(100)));
-        // Commits in between that waited for nobody.
+        // The commits in between were asynchronous.
         backlog.add(pos(103), at(2));
         assert!(!backlog.is_within(500, 9, at(3)));
         settle(&mut backlog, pos(103));

@@ -72,7 +72,7 @@ impl Newcomer {
     }
 }
 
-/// Who begins the cluster, as one of the nodes sees it.
+/// The node that begins the cluster, as one of the nodes sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Beginner {
     /// This node.
@@ -85,7 +85,7 @@ pub(crate) enum Beginner {
     Behind { node: String, db: String },
 }
 
-/// Decides who begins the cluster. `all` has this node, `me`, and each that it reaches.
+/// Decides which node begins the cluster. `all` has this node, `me`, and each node that it reaches.
 pub(crate) fn beginner(me: &str, all: &BTreeMap<String, Newcomer>) -> Beginner {
     let candidates = || all.iter().filter(|(_, node)| node.is_candidate);
     let mut unaware = candidates().filter(|(id, _)| !reaches(id, me, all));
@@ -150,7 +150,7 @@ mod tests {
         lists.iter().map(node).collect()
     }
 
-    /// What a node decides from those that it reaches, which are all that it knows.
+    /// Returns the decision of a node that knows only the nodes that it reaches.
     fn decides(me: &str, all: &BTreeMap<String, Newcomer>) -> Beginner {
         let mut known = all.clone();
         known.retain(|id, _| reaches(me, id, all));

@@ -24,26 +24,27 @@ use crate::base::DbName;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) pos: Pos,
-    /// Tenure of its last transaction, or a later one which had it when it began.
+    /// Epoch of its last transaction, or a later one which had it when it began.
     pub(crate) epoch: u64,
 }
 
 impl Standing {
     fn rank(&self) -> (u64, u64, u64) {
         let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
-        // Two branches that are as long: any order does, as long as all nodes have the same.
+        // For two histories of equal length any order will do, if all nodes use the same.
         let checksum = self.pos.post_apply_checksum.get();
         (epoch, self.pos.txid.0, checksum)
     }
 }
 
-/// What a node said when it was fenced.
+/// A node's answer to a fence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) node: u64,
     pub(crate) accepted_epoch: u64,
     pub(crate) databases: BTreeMap<DbName, Standing>,
-    /// There are others, which it cannot read: what a quorum acknowledged may be on a node that has not answered yet.
+    /// The node has more databases, which it cannot read. Their acknowledged commits may be only on
+    /// a node that has not answered yet.
     pub(crate) is_damaged: bool,
 }
 
@@ -80,7 +81,7 @@ impl Round {
         }
     }
 
-    /// Returns whether one of those who answered cannot read all that it has.
+    /// Returns whether a node that answered has a database that it cannot read.
     pub(crate) fn is_damaged(&self) -> bool {
         self.reports.iter().chain([&self.own]).any(|r| r.is_damaged)
     }
@@ -90,7 +91,7 @@ impl Round {
         self.reports.iter().chain([&self.own]).collect()
     }
 
-    /// Returns who takes nothing older.
+    /// Returns the nodes that refuse older epochs.
     pub(crate) fn granted(&self) -> &BTreeSet<u64> {
         &self.granted
     }
@@ -101,7 +102,7 @@ impl Round {
     }
 }
 
-/// Returns what `own` has to fetch, and from whom.
+/// Returns the databases that `own` has to fetch, each with its source.
 fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     let all = || others.iter().chain([own]);
     let newest = all().map(|r| r.accepted_epoch).max().unwrap_or(0);
@@ -186,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn a_later_tenure_is_right_over_a_longer_history() {
+    fn a_later_epoch_is_right_over_a_longer_history() {
         let own = report(1, 3, &[("a", 3, 100)]);
         assert_eq!(
             fetched(&own, &[report(2, 3, &[("a", 4, 95)])]),
             [("a".into(), 2, 95)],
-            "followed a later tenure"
+            "followed a later epoch"
         );
         assert_eq!(
             fetched(&own, &[report(2, 5, &[("a", 3, 90)])]),

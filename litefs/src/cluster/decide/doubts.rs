@@ -2,7 +2,8 @@
 
 use ltx::Pos;
 
-/// Notes that a database waits for a commit. What it waited for in an older tenure has been decided, and gives way.
+/// Notes that a database waits for a commit. This replaces a commit of an older epoch, which has
+/// been decided.
 pub(crate) fn note<K>(
     doubts: &mut Vec<(K, Pos)>,
     db: K,
@@ -20,10 +21,10 @@ mod tests {
     use super::*;
     use ltx::Txid;
 
-    /// A tenure that ended while it waited, and another of the same node, which began with a later commit in doubt: nobody could write
-    /// any more. (litefs-jepsen, flap+kill-primary, seed 10006.)
+    /// An epoch ends with a commit in doubt, and the node's next epoch begins with a later one.
+    /// Waiting for the first would keep the database read-only for good.
     #[test]
-    fn a_later_tenure_waits_for_its_own_commit() {
+    fn a_later_epoch_waits_for_its_own_commit() {
         let pos = |txid| Pos {
             txid: Txid(txid),
             ..Pos::ZERO

@@ -1,7 +1,7 @@
 //! The order in which a node answers a fence. The winner of an election fences itself the same way.
 //!
 //! ```text
-//! FinishLogged ─▶ RecordEpoch ─▶ StepDown, if primary ─▶ EndBorrowing ─▶ Report ─▶ answer
+//! FinishLogged ─▶ RecordEpoch ─▶ Demote, if primary ─▶ EndBorrowing ─▶ Report ─▶ answer
 //!      └─ the epoch is known ─▶ ReportAndSync ─▶ answer, unless it still has to step down
 //! ```
 //! The report comes last, so no commit of an older epoch is acknowledged after it.
@@ -20,7 +20,7 @@ pub(crate) enum Step {
     /// Write the epoch to disk, and refuse older ones from then on. Fails if a newer one is known.
     RecordEpoch,
     /// Stop being the primary. Programs have this long to end their transactions.
-    StepDown(Duration),
+    Demote(Duration),
     /// Revoke writes to borrowed databases, within this time.
     EndBorrowing(Duration),
     /// Read the positions.
@@ -32,8 +32,8 @@ impl Step {
 
     /// Returns the next step of a fence for `epoch`, or `None` if the last report is the answer.
     ///
-    /// `seen` reads the highest known epoch. `primary` is the epoch in which the node is the primary,
-    /// read after this step.
+    /// `seen` reads the highest known epoch. `primary` is the epoch in which the node is the
+    /// primary, read after this step.
     pub(crate) fn next(
         self,
         epoch: u64,
@@ -45,9 +45,9 @@ impl Step {
             Step::ReportAndSync if primary.is_none_or(|own| own == epoch) => None,
             Step::FinishLogged | Step::ReportAndSync => Some(Step::RecordEpoch),
             Step::RecordEpoch if primary.is_some_and(|own| own < epoch) => {
-                Some(Step::StepDown(FENCE_GRACE))
+                Some(Step::Demote(FENCE_GRACE))
             }
-            Step::RecordEpoch | Step::StepDown(_) => Some(Step::EndBorrowing(FENCE_GRACE)),
+            Step::RecordEpoch | Step::Demote(_) => Some(Step::EndBorrowing(FENCE_GRACE)),
             Step::EndBorrowing(_) => Some(Step::Report),
             Step::Report => None,
         }
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn an_older_primary_steps_down_before_the_report_even_if_it_knows_the_epoch() {
-        let (down, end) = (Step::StepDown(FENCE_GRACE), Step::EndBorrowing(FENCE_GRACE));
+        let (down, end) = (Step::Demote(FENCE_GRACE), Step::EndBorrowing(FENCE_GRACE));
         for (seen, primary, expected) in [
             (4, None, vec![RecordEpoch, end, Report]),
             (4, Some(4), vec![RecordEpoch, down, end, Report]),

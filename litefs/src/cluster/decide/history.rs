@@ -6,25 +6,26 @@ use ltx::Pos;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lead {
     /// It is there.
-    Level,
+    CaughtUp,
     /// By what the log has after its position, if that [`joins`].
     Log,
     /// It is not in this history: only by pages.
-    Copy,
+    Snapshot,
 }
 
 /// Decides by what a replica at `after` is led to `end`.
 pub(crate) fn lead(after: Pos, end: Pos) -> Lead {
     if after == end {
-        Lead::Level
+        Lead::CaughtUp
     } else if after.txid >= end.txid {
-        Lead::Copy
+        Lead::Snapshot
     } else {
         Lead::Log
     }
 }
 
-/// Returns whether a record that begins at `begin` may follow `after`. One that begins before it is judged by who applies it.
+/// Returns whether a record that begins at `begin` may follow `after`. The replica itself checks a
+/// record that begins earlier.
 pub(crate) fn joins(after: Pos, begin: Pos) -> bool {
     begin.txid != after.txid || begin == after
 }

@@ -29,11 +29,9 @@ fn is_majority(set: &BTreeSet<u64>, nodes: &BTreeSet<u64>) -> bool {
 
 /// Returns whether a node has on disk what the primary of an epoch had at some moment.
 ///
-/// A change of the voters needs a majority of the new ones to be level with what was there when
-/// commits began to wait for these too (INV-QUORUM-4): an older commit may be on no more of them
-/// than the primary. Of a database that was removed a node that is new to the cluster never hears,
-/// and lacks nothing.
-pub(crate) fn is_level(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos>) -> bool {
+/// Before the voters change, a majority of the new ones must have all commits that did not wait for
+/// them (INV-QUORUM-4). A new node never hears of a removed database, so it does not need one.
+pub(crate) fn is_caught_up(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos>) -> bool {
     let has = |(db, pos): (&DbName, &Pos)| match report.databases.get(db) {
         Some(standing) => standing.pos.txid >= pos.txid,
         None => pos.post_apply_checksum == Checksum::EMPTY,
@@ -70,9 +68,9 @@ mod tests {
             (&[("a.db", 4)][..], false, false),
             (&[("a.db", 5)][..], true, true),
         ] {
-            assert_eq!(is_level(&report(databases), 3, &removed), with_removed);
-            assert_eq!(is_level(&report(databases), 3, &there), with_there);
+            assert_eq!(is_caught_up(&report(databases), 3, &removed), with_removed);
+            assert_eq!(is_caught_up(&report(databases), 3, &there), with_there);
         }
-        assert!(!is_level(&report(&[]), 4, &removed));
+        assert!(!is_caught_up(&report(&[]), 4, &removed));
     }
 }

@@ -1,4 +1,4 @@
-//! What changes when one of the voters is a witness, which stores no database.
+//! The extra rules for a cluster with a witness, which votes and stores no database.
 //!
 //! A witness acknowledges no commit. So a commit that a majority has is on a node with data in
 //! every other majority too, and a takeover finds it. Commits that did not wait need one more rule.
@@ -62,16 +62,16 @@ impl Floor {
     }
 }
 
-/// Returns whether the voters may become a set of `voter_count`, of which so many have caught up
-/// and so many are witnesses that answer (INV-QUORUM-4).
+/// Returns whether the voters may become a set of `voter_count` nodes (INV-QUORUM-4). `witnesses`
+/// counts only those that answer.
 ///
 /// Together they must be a majority, and every majority must include a node that has caught up.
 pub(crate) fn may_change_voters(caught_up: usize, witnesses: usize, voter_count: usize) -> bool {
     2 * (caught_up + witnesses) > voter_count && 2 * caught_up >= voter_count
 }
 
-/// Returns whether a witness is taken in beside so many other voters. Beside an odd number it
-/// would raise the majority, and the cluster would survive no more failures than before.
+/// Returns whether a witness may join `voter_count` other voters. Beside an odd number it would
+/// raise the majority, and the cluster would survive no more failures than before.
 pub(crate) fn is_useful_beside(voter_count: usize) -> bool {
     voter_count.is_multiple_of(2)
 }

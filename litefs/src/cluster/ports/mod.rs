@@ -32,40 +32,41 @@ pub(crate) struct Ports {
     pub(crate) lag: Arc<Lag>,
     pub(crate) data_dir: DataDir,
     cluster_id: Mutex<Option<String>>,
-    /// Highest epoch seen. Whoever takes something from a primary holds it for reading until that is done, so that nothing
-    /// of an older tenure comes in once a higher one is seen.
+    /// The highest epoch seen. A thread holds the read lock while it applies data of an epoch, so
+    /// nothing older arrives after a fence. Order: after `Roles::changing`, before `Lender::taking`
+    /// and the locks of the databases.
     pub(crate) seen_epoch: RwLock<u64>,
-    /// Tenure of the primary that is followed.
+    /// Epoch of the primary that is followed.
     pub(crate) followed_epoch: AtomicU64,
-    /// Newest tenure of which this node has, on disk, all that its primary began with.
+    /// The newest accepted epoch: this node's disk has everything that its primary began with.
     pub(crate) accepted_epoch: Arc<AtomicU64>,
     is_accepting: Arc<AtomicBool>,
-    /// Tells of each tenure that is accepted.
+    /// Announces each accepted epoch.
     acceptance: watch::Sender<u64>,
     /// Databases to follow.
     filter: DatabaseFilter,
-    /// Where the primary's histories have been, as it said before the page copies that are to come.
+    /// Where the primary's histories have been, as it said before the snapshots that are to come.
     histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
-    /// Page copies that were broken off.
+    /// Snapshots that were broken off.
     paused: Mutex<HashMap<DbName, IncomingSnapshot>>,
     /// There is a database that the primary has not heard of.
     has_own: AtomicBool,
     /// Whether the node has had everything its primary had, once.
     pub(crate) ready: watch::Sender<bool>,
     pub(crate) is_connected: AtomicBool,
-    /// Who is primary, for those who want to be told.
+    /// Announces each change of the primary.
     pub(crate) role: watch::Sender<RoleNow>,
     /// How often this node became primary, or ceased to be.
     pub(crate) role_changes: AtomicU64,
 }
 
-/// Who is primary, as this node knows.
+/// The primary, as far as this node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RoleNow {
     pub(crate) is_primary: bool,
     /// Host name of another node that is followed.
     pub(crate) followed: Option<String>,
-    /// Newest tenure heard of.
+    /// Newest epoch heard of.
     pub(crate) epoch: u64,
 }
 
@@ -130,7 +131,7 @@ impl Ports {
         self.acceptance.subscribe()
     }
 
-    /// Tells of a change.
+    /// Announces a change of the role.
     pub(crate) fn change_role(&self, change: impl FnOnce(&mut RoleNow)) {
         self.role.send_if_modified(|role| {
             let before = role.clone();
@@ -142,8 +143,8 @@ impl Ports {
         });
     }
 
-    /// Returns the databases whose commits should wait and do not: programs opened their WALs before that was decided, and
-    /// have kept them open since.
+    /// Returns the databases whose commits should wait and do not: programs opened their WALs
+    /// before that was decided, and have kept them open since.
     pub(crate) fn unheld(&self) -> Vec<String> {
         let is_unheld = |db: &Arc<Db>| {
             let wal = with_suffix(std::path::Path::new(db.name().as_str()), "-wal");
@@ -174,13 +175,13 @@ impl Ports {
         }
     }
 
-    /// Returns the newest epoch that this node has seen. It waits for nobody: while a copy is put in place, who is about to note a
-    /// newer one waits for that, and everybody who asks in turn for him.
+    /// Returns the newest epoch that this node has seen. It does not queue behind a thread that
+    /// waits to raise the epoch, which can take as long as installing a snapshot.
     pub(crate) fn newest_epoch(&self) -> u64 {
         *self.seen_epoch.read_recursive()
     }
 
-    /// Notes on disk that this node has all that the primary of a tenure began with, unless it has seen a newer one.
+    /// Records on disk that this node has accepted an epoch, unless it has seen a newer one.
     ///
     /// # Errors
     /// Disk.

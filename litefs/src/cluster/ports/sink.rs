@@ -16,7 +16,7 @@ use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
 impl Ports {
-    /// Returns a database that the primary sends; who calls has checked its epoch, and holds that.
+    /// Returns a database that the primary sends. The caller holds the guard from `check_epoch`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
         if self.store.has_broken() && self.store.why_broken(name.as_str()).is_some() {
             let opened = self.store.open_broken(name);
@@ -191,14 +191,14 @@ impl Sink for Ports {
         &self,
         name: &DbName,
         sender_epoch: u64,
-        hidden: Pos,
+        unconfirmed: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
         let _epoch = self.check_epoch(sender_epoch)?;
         let Some(db) = self.store.get(name.as_str()) else {
             return Ok(Applied::default());
         };
-        db.decided(hidden, took_place, Some(sender_epoch))
+        db.decided(unconfirmed, took_place, Some(sender_epoch))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.applied())
     }
@@ -271,8 +271,9 @@ impl Sink for Ports {
             let ended = self.store.ended(name).map(|ended| ended.pos);
             return ended.map_or_else(Applied::default, |pos| Applied { pos, durable: pos });
         };
-        // A commit that waits may be among what is here, and nothing else may come that would be acknowledged.
-        // Who has no vote is not waited for, and never hears of the settings.
+        // A pending commit may already be here, with no later record to trigger its
+        // acknowledgement. Commits do not wait for a node without a vote, which never learns the
+        // settings.
         if self.node.role.is_candidate
             && self.node.gate_of(name).is_some()
             && let Err(error) = db.sync_applied()
@@ -285,7 +286,7 @@ impl Sink for Ports {
     fn heartbeat(&self, primary_ms: i64, caught_up: bool) {
         self.lag.heard(primary_ms, caught_up);
         if caught_up {
-            // What the primary does not know yet may come to have its name there.
+            // The primary may later create a database with the name of one that only this node has.
             if !self.has_own.load(Ordering::Acquire)
                 && self.node.role.was_primary.swap(false, Ordering::AcqRel)
                 && let Err(error) = self.data_dir.set_was_primary(false)

@@ -66,14 +66,14 @@ impl Source for Ports {
             return Ok(Fetch::Unknown);
         }
         let lead = history::lead(after, end);
-        if lead == Lead::Level {
+        if lead == Lead::CaughtUp {
             return Ok(Fetch::UpToDate);
         }
         if db.published().page_count == 0 && db.pos() == end {
             return Ok(Fetch::Dropped { at: end });
         }
         let snapshot = |why: String| Ok(Fetch::NeedSnapshot { why });
-        if lead == Lead::Copy {
+        if lead == Lead::Snapshot {
             return snapshot(format!(
                 "replica is at {after}, which is not in the history that ends at {end}"
             ));
@@ -89,7 +89,8 @@ impl Source for Ports {
                         "replica is at {after}, which is not in this history"
                     ));
                 }
-                // A compacted range does not say of which tenure it is; that of the last is known all the same.
+                // A compacted range does not say of which epoch it is; that of the last is known
+                // all the same.
                 let last = db.log().end().filter(|last| last.max_txid == end.txid);
                 let records = records
                     .into_iter()
@@ -122,7 +123,8 @@ impl Source for Ports {
             .get(name.as_str())
             .ok_or_else(|| SourceError::NotFound(name.clone()))?;
         if db.unconfirmed_pos() == Some(request.replica_at) {
-            // Nobody shows what no majority has; and the copy must not take the replica back (INV-HIDE-4).
+            // The replica shows this commit, so a majority has it. The snapshot must not take the
+            // replica back (INV-HIDE-4).
             let shown = db.decided(request.replica_at, true, None);
             shown.map_err(|e| source_error(name, e))?;
         }
@@ -148,13 +150,14 @@ impl Source for Ports {
         }
     }
 
-    fn decided(&self, name: &DbName, hidden: Pos) -> Option<bool> {
+    fn decided(&self, name: &DbName, unconfirmed: Pos) -> Option<bool> {
         let db = self.store.get(name.as_str())?;
         let end = db.log().end_pos();
         match self.node.gate_of(name) {
-            _ if hidden.txid < end.txid => None, // what follows says so
-            // While a log that could not be synced is opened again, it may lack its end for a moment.
-            _ if hidden != end => (end == db.logged_pos()).then_some(false),
+            _ if unconfirmed.txid < end.txid => None, // the next record tells
+            // While a log that could not be synced is opened again, it may lack its end for a
+            // moment.
+            _ if unconfirmed != end => (end == db.logged_pos()).then_some(false),
             Some(gate) => gate.has(&db, end).then_some(true),
             None => Some(true),
         }
@@ -165,8 +168,8 @@ impl Source for Ports {
     }
 }
 
-/// How long the end of a page copy waits until a majority has it: who takes the copy shows it at once, and may be one of those who are
-/// missing.
+/// How long the end of a snapshot waits for a majority. The replica shows a snapshot at once, but
+/// the majority may need that very replica.
 const DECIDED_WAIT: Duration = Duration::from_millis(100);
 
 struct Reader {
@@ -220,7 +223,7 @@ impl SnapshotReader for Reader {
         let is_undecided = || {
             let gate = self.node.gate_of(&self.name);
             let gate = gate.filter(|gate| self.node.is_primary() && gate.hides(&self.name));
-            // What follows it says that it is.
+            // A later commit confirms this one.
             gate.is_some_and(|gate| self.db.log().end_pos() == end && !gate.has(&self.db, end))
         };
         while is_undecided() && Instant::now() < until {
@@ -289,7 +292,7 @@ mod tests {
 
     /// The replica was told that a majority has the commit; the node that it follows now was not.
     #[test]
-    fn a_page_copy_has_the_hidden_commit_that_its_receiver_has_shown() {
+    fn a_snapshot_has_the_unconfirmed_commit_that_its_receiver_has_shown() {
         let tmp = tempfile::tempdir().unwrap();
         let ports = ports(tmp.path());
         let name: DbName = "a.db".parse().unwrap();
@@ -303,24 +306,24 @@ mod tests {
         let first = record(Pos::ZERO, &page(1));
         let shown = first.meta.post_pos();
         let second = record(shown, &page(2));
-        let hidden = second.meta.post_pos();
+        let unconfirmed = second.meta.post_pos();
         let wants = |hides_last| Wants {
             sync: false,
             hides_last,
         };
         db.apply(&[first], 1, wants(false)).unwrap();
         db.apply(&[second], 1, wants(true)).unwrap();
-        assert_eq!((db.pos(), db.unconfirmed_pos()), (shown, Some(hidden)));
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (shown, Some(unconfirmed)));
 
-        let copy_for = |replica_at| {
+        let snapshot_for = |replica_at| {
             let request = SnapshotRequest {
                 replica_at,
                 ..SnapshotRequest::default()
             };
             ports.open_snapshot(&name, request).unwrap().start()
         };
-        assert_eq!(copy_for(shown), shown, "nobody needs it shown yet");
-        assert_eq!(copy_for(hidden), hidden);
-        assert_eq!((db.pos(), db.unconfirmed_pos()), (hidden, None));
+        assert_eq!(snapshot_for(shown), shown, "nobody needs it shown yet");
+        assert_eq!(snapshot_for(unconfirmed), unconfirmed);
+        assert_eq!((db.pos(), db.unconfirmed_pos()), (unconfirmed, None));
     }
 }

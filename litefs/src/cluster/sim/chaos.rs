@@ -11,15 +11,15 @@ use super::raft::Durability;
 use super::world::{Counts, Id, MACHINE, MS, Us, World};
 use crate::base::DbName;
 
-/// What came of one run.
+/// The result of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// Stands for all that happened, and when.
+    /// A hash of all events and their times.
     pub(crate) trace: u64,
     pub(crate) counts: Counts,
 }
 
-/// What went wrong in a run.
+/// A run that broke a rule.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) seed: u64,
@@ -31,9 +31,9 @@ pub(crate) struct Failure {
 const ROUNDS: u32 = 2;
 /// How long faults go on.
 const CHAOS: Us = 5_000 * MS;
-/// How long a cluster may take, once all is well, until writes are open and all nodes are level.
+/// How long a cluster without faults may take until writes are open and all nodes have caught up.
 const HEAL: Us = 12_000 * MS;
-/// The same where disks stay slow.
+/// How long it may take if disks stay slow.
 const HEAL_SLOWLY: Us = 40_000 * MS;
 
 struct Chaos {
@@ -214,7 +214,7 @@ impl Chaos {
         ids[usize::try_from(i).unwrap_or(0)]
     }
 
-    /// Prefers who matters.
+    /// Picks a node, and prefers the primary.
     fn victim(&mut self) -> Id {
         let mut nodes = self.world.nodes.values();
         let primary = nodes.find(|node| node.is_up && node.process.is_primary);
@@ -412,7 +412,8 @@ impl Chaos {
         }
     }
 
-    /// A machine dies, and comes back with an empty disk: as another node. Only while the others have a quorum's worth of disks.
+    /// A machine dies, and comes back with an empty disk: as another node. Only while the others
+    /// have a quorum's worth of disks.
     fn lose_disk(&mut self) {
         let id = self.victim();
         let is_whole = self.world.nodes.values().all(|node| {
@@ -420,8 +421,8 @@ impl Chaos {
             voters == self.world.ids().into_iter().collect() && node.raft.sets().len() == 1
         });
         let (up, all) = (&self.world.nodes, self.world.nodes.len());
-        let is_level = up.values().filter(|n| n.is_up && n.disk.accepted > 0);
-        if !is_whole || is_level.count() < all {
+        let is_caught_up = up.values().filter(|n| n.is_up && n.disk.accepted > 0);
+        if !is_whole || is_caught_up.count() < all {
             return;
         }
         self.world.note(|| format!("{id} loses its disk"));
@@ -509,8 +510,8 @@ impl Chaos {
                 return;
             }
         }
-        // Nobody writes any more.
-        while !self.is_level() {
+        // No program writes from here on.
+        while !self.is_caught_up() {
             let next = self.world.now + 50 * MS;
             self.world.run_until(next);
             if self.world.failure.is_some() || self.world.now > end + patience {
@@ -556,7 +557,7 @@ impl Chaos {
         (is_whole && self.world.one_in(2)).then_some(id)
     }
 
-    fn is_level(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         let up = self.world.nodes.values().filter(|node| node.is_up);
         let mut primaries = up.filter(|node| node.process.is_primary);
         let Some(primary) = primaries.next() else {

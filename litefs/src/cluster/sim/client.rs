@@ -1,5 +1,5 @@
-//! Programs that commit, and the answers that they get. The steps follow `volume`, `db::quorum_commit::pending` and
-//! `quorum`.
+//! Programs that commit, and the answers that they get. The steps follow `volume`,
+//! `db::quorum_commit::pending` and `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,17 +25,17 @@ pub(crate) struct Committed {
     pub(crate) promise: Promise,
 }
 
-/// For whom a commit waited.
+/// The guarantee with which a commit returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Promise {
     Nobody,
-    /// In this tenure, for all but so many.
+    /// A majority had all commits of this epoch, except those within the bound.
     Bounded {
         epoch: u64,
         ms: u64,
         transactions: u64,
     },
-    /// In this tenure, for a majority.
+    /// In this epoch, for a majority.
     Quorum {
         epoch: u64,
     },
@@ -49,7 +49,7 @@ pub(crate) struct Opened {
     pub(crate) dbs: BTreeMap<DbName, BTreeSet<u64>>,
 }
 
-/// What invariants are told of.
+/// An event that the invariants check.
 #[derive(Debug, Clone)]
 pub(crate) enum News {
     Committed(Committed),
@@ -343,7 +343,7 @@ impl World {
         self.note(|| format!("{db} is removed on {id}"));
     }
 
-    /// What was logged is on disk here.
+    /// Syncs the primary's own log.
     fn sync_own(&mut self, id: Id, no: u64, db: &DbName) {
         if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
             copy.sync();

@@ -58,7 +58,7 @@ impl World {
             Step::RecordEpoch => {
                 return self.answer_fence(id, fence, Err("a newer epoch is known".into()));
             }
-            Step::StepDown(patience) => {
+            Step::Demote(patience) => {
                 return self.demote(id, us(patience), Then::Answer(answering));
             }
             Step::Report => {

@@ -19,13 +19,13 @@ use crate::cluster::decide::witness::may_change_voters;
 pub(crate) struct Change {
     pub(crate) goal: BTreeSet<Id>,
     epoch: u64,
-    /// What the new voters must have on disk.
+    /// The positions that the new voters must have on disk.
     floor: BTreeMap<DbName, Pos>,
     is_begun: bool,
 }
 
 impl World {
-    /// Makes voters of nodes that are level, and goes on with a change that was begun.
+    /// Makes voters of nodes that have caught up, and continues a change that has begun.
     pub(crate) fn take_in(&mut self, id: Id) {
         let process = &self.nodes[&id].process;
         if !process.is_primary {
@@ -91,19 +91,19 @@ impl World {
             }
             return;
         }
-        let mut level = BTreeSet::new();
+        let mut caught_up = BTreeSet::new();
         for other in &change.goal {
             if *other != id && !(self.can_reach(id, *other) && self.can_reach(*other, id)) {
                 continue;
             }
             // Asked as a winner asks, but it syncs before it answers.
             self.node(*other).disk.sync_all();
-            if members::is_level(&self.report(*other), change.epoch, &change.floor) {
-                level.insert(*other);
+            if members::is_caught_up(&self.report(*other), change.epoch, &change.floor) {
+                caught_up.insert(*other);
             }
         }
         let goal = change.goal.clone();
-        if may_change_voters(level.len(), 0, goal.len()) || is_on(Mutant::NoBarrier) {
+        if may_change_voters(caught_up.len(), 0, goal.len()) || is_on(Mutant::NoBarrier) {
             let is_begun = self.raft_change(id, goal);
             self.moment(id, Moment::ChangesVoters);
             self.process(id).change = is_begun.then_some(Change { is_begun, ..change });

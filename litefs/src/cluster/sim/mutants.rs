@@ -13,49 +13,50 @@ use std::cell::Cell;
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mutant {
-    /// A node takes what an older tenure sends.
+    /// A node takes what an older epoch sends.
     LowerEpochTaken,
     /// The first report with a database decides about it, not the most advanced one.
     FirstReport,
-    /// Which tenure a node accepted is not looked at when a copy is chosen, nor the tenure of the last transaction.
+    /// Which epoch a node accepted is not looked at when a copy is chosen, nor the epoch of the
+    /// last transaction.
     TxidOnly,
-    /// As it was: a copy of pages counts as being of the tenure of the log that it replaced.
+    /// A snapshot keeps the epoch of the log that it replaced.
     CopyKeepsEpoch,
-    /// As it was: a compacted range counts as being of the tenure of what came before, also where the history ends.
+    /// A compacted range keeps the epoch of the range before it, even at the end of the history.
     CompactedKeepsEpoch,
-    /// Acknowledgements of an older tenure of the same primary count.
-    OldTenureAcks,
-    /// Acknowledgements count from voters that lack what the tenure began with.
+    /// Acknowledgements of an older epoch of the same primary count.
+    OldEpochAcks,
+    /// Acknowledgements count from voters that lack what the epoch began with.
     UnacceptedCounts,
-    /// As it was: an acknowledgement counts by its TXID, whatever history it is of.
+    /// An acknowledgement counts by its TXID, whatever its history.
     AckByTxid,
-    /// A tenure does not end with its lease.
+    /// An epoch does not end with its lease.
     LeaseIgnored,
-    /// As it was: a tenure is accepted although a newer one has been seen meanwhile.
+    /// A node accepts an epoch although it has seen a newer one.
     AcceptedLate,
-    /// As it was: a commit that was logged after its node was fenced is acknowledged.
+    /// A commit that was logged after the fence is acknowledged.
     CommitAfterFence,
-    /// As it was: a database is given back to its writers although the node was fenced meanwhile.
+    /// A database is reopened although the node was fenced meanwhile.
     ReopenedAfterFence,
-    /// As it was: a winner waits for a position that the other node has left behind, or lost.
+    /// A winner waits for a position that the other node no longer has.
     WaitsForever,
-    /// That a tenure is accepted is told to who led it, whoever was elected meanwhile. Does no harm by itself.
+    /// A node reports an accepted epoch to its primary even after a newer election. Harmless alone.
     ToldToTheOld,
-    /// As it was: that a tenure is accepted is told once, not again after a restart.
+    /// A node does not report its accepted epoch again after a restart.
     ToldOnce,
-    /// As it was: what came as a copy of pages is never acknowledged as being on disk.
+    /// A snapshot is never acknowledged as being on disk.
     CopyNotAcked,
-    /// As it was: what was there before a connection is never acknowledged as being on disk.
+    /// Transactions from before a connection are never acknowledged as being on disk.
     RestartNotAcked,
-    /// As it was: who tried to give the role away does not act any more, although nothing came of it.
+    /// A node gives its role up although the transfer did not begin.
     GivenUpForNothing,
-    /// As it was: what a bound allows begins anew with each tenure, and with each change of the durability.
+    /// The backlog is reset with each epoch, and with each change of the durability.
     BacklogBeginsEmpty,
     /// A bound is not looked at.
     BoundIgnored,
-    /// As it was: voters change whatever the new ones have on disk.
+    /// The voters change before the new ones have caught up.
     NoBarrier,
-    /// The winner asks nobody.
+    /// The winner fences no other node.
     FenceSkipped,
     /// The winner asks, and goes on with what a minority said.
     MinorityFenced,
@@ -67,7 +68,7 @@ pub(crate) enum Mutant {
     OwnLogNotSynced,
     /// The epoch that was accepted is forgotten in a restart.
     AcceptedForgotten,
-    /// A branch that lost is not kept.
+    /// Diverged transactions are not kept.
     BranchDropped,
     /// A machine whose disk was lost comes back as the node it was, vote included.
     EmptyDiskKeepsId,
@@ -84,7 +85,7 @@ pub(crate) const ALL: [Mutant; 31] = [
     Mutant::TxidOnly,
     Mutant::CopyKeepsEpoch,
     Mutant::CompactedKeepsEpoch,
-    Mutant::OldTenureAcks,
+    Mutant::OldEpochAcks,
     Mutant::UnacceptedCounts,
     Mutant::AckByTxid,
     Mutant::LeaseIgnored,

@@ -28,7 +28,7 @@ pub(crate) enum Moment {
     TookPages,
     Accepting,
     AcceptSynced,
-    /// Noted on disk, and nobody told yet.
+    /// The accepted epoch is on disk, and the primary does not know yet.
     Accepted,
     /// A winner was told what is here.
     Fenced,
@@ -60,11 +60,11 @@ const MOMENTS: [Moment; 18] = [
     Moment::ChangesVoters,
 ];
 
-/// What plots are about, as it is counted once they have come to their end.
+/// The names under which finished plots are counted.
 const KINDS: [&str; 7] = [
-    "plot: a record comes after the tenure",
-    "plot: an answer comes after the tenure",
-    "plot: there and back in short tenures",
+    "plot: a record comes after the epoch",
+    "plot: an answer comes after the epoch",
+    "plot: there and back in short epochs",
     "plot: acceptance is slow",
     "plot: a sender goes on",
     "plot: a database of two nodes",
@@ -79,7 +79,7 @@ enum Place {
     Elsewhere,
 }
 
-/// Whom a fault hits.
+/// The nodes that a fault hits.
 #[derive(Debug, Clone, Copy)]
 enum Whom {
     Here,
@@ -103,7 +103,7 @@ enum Strike {
     PartFromHere(Range<Us>),
     /// It can reach the hero only.
     PartFromRest(Range<Us>),
-    /// What it sends over streams waits.
+    /// Its outgoing streams stand still.
     Freeze(Range<Us>),
     Thaw,
     Stall(Thread, Range<Us>),
@@ -120,7 +120,7 @@ struct Scene {
     strikes: Vec<(Whom, Strike)>,
 }
 
-/// What is to happen, scene by scene.
+/// A sequence of scenes.
 #[derive(Debug)]
 pub(crate) struct Plot {
     kind: &'static str,
@@ -160,7 +160,7 @@ impl World {
         let long = 600 * MS..2_500 * MS;
         let kind = usize::try_from(self.random(0..10)).unwrap_or(0);
         let scenes = match kind {
-            // What a primary sent comes once its tenure is over, and so does the answer.
+            // A record and its acknowledgement arrive after the sender's epoch has ended.
             0 => {
                 let wait = 700 * MS..3_000 * MS;
                 let mut late = vec![
@@ -189,7 +189,8 @@ impl World {
                     scene(Fenced, Elsewhere, late),
                 ]
             }
-            // The answer comes late, and the word that its sender has what the tenure began with later still.
+            // The answer comes late, and the word that its sender has what the epoch began with
+            // later still.
             1 => {
                 let note = Strike::Stall(Thread::Accept, 300 * MS..1_500 * MS);
                 vec![
@@ -212,7 +213,8 @@ impl World {
                     ),
                 ]
             }
-            // One primary, a short tenure of another, and the first again: others note none of it in time.
+            // One primary, a short epoch of another, and the first again: others note none of it in
+            // time.
             2 => {
                 self.slow_disks(2_000 * MS..6_000 * MS);
                 let short = 580 * MS..1_000 * MS;
@@ -233,7 +235,7 @@ impl World {
                 self.slow_disks(1_000 * MS..4_000 * MS);
                 vec![scene(Committed, Anywhere, [(Here, self.some_end())])]
             }
-            // Who sends has looked whether it may, and does so much later.
+            // A sender checks its epoch, and sends much later.
             4 => {
                 let late = Strike::Stall(Thread::Sender, 50 * MS..700 * MS);
                 vec![
@@ -340,7 +342,7 @@ impl World {
         );
     }
 
-    /// Lays a plot in which a process dies at some moment, and is back before anybody is elected.
+    /// Lays a plot in which a process dies at some moment, and is back before an election.
     pub(crate) fn plot_short_death(&mut self) {
         let back = 1..60 * MS;
         let moments = [
@@ -419,7 +421,7 @@ impl World {
         Strike::Stall(threads[usize::try_from(i).unwrap_or(0)], MS..longest)
     }
 
-    /// Something that ends a tenure, and not the process.
+    /// Something that ends an epoch, and not the process.
     fn some_rest(&mut self) -> Strike {
         let time = 600 * MS..1_500 * MS;
         match self.one_in(2) {
@@ -428,7 +430,7 @@ impl World {
         }
     }
 
-    /// Something that may end a tenure.
+    /// Something that may end an epoch.
     fn some_end(&mut self) -> Strike {
         let time = match self.random(0..3) {
             0 => MS..100 * MS,

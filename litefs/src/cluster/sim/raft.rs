@@ -15,7 +15,7 @@ use crate::cluster::decide::members::is_quorum;
 /// Voters: two sets while they change.
 pub(crate) type Sets = Vec<BTreeSet<Id>>;
 
-/// Whom commits of a database wait for.
+/// The guarantee that commits of a database wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Durability {
     #[default]
@@ -35,7 +35,7 @@ pub(crate) struct Entry {
     setting: Option<(DbName, Durability)>,
 }
 
-/// What came of a transfer.
+/// The result of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transfer {
     Done,
@@ -50,14 +50,14 @@ pub(crate) enum Transfer {
 pub(crate) struct Raft {
     // Durable.
     pub(crate) term: u64,
-    /// Who votes, as it changed: the last entry counts, committed or not. Settings count once they are committed.
+    /// The last entry names the voters, committed or not. Settings count once they are committed.
     pub(crate) log: Vec<Entry>,
     committed: usize,
     applied: usize,
     settings: BTreeMap<DbName, Durability>,
     // Volatile.
     pub(crate) leader: Option<Id>,
-    /// Whether all that is agreed on has been here once.
+    /// Whether this process has applied all committed entries once.
     knows_settings: bool,
     /// Whether a quorum has the first entry of its term.
     is_ready: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Raft {
     pub(crate) is_lease_stale: bool,
     surrendered: u64,
     lease_from: Option<Us>,
-    /// Until when it votes for nobody, by its clock.
+    /// Until when it refuses to vote, by its clock.
     bound_until: Us,
 }
 
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// What a node does on its own, every few milliseconds.
+    /// Sends heartbeats or campaigns. Runs every few milliseconds.
     pub(crate) fn raft_tick(&mut self, id: Id) {
         let clock = self.clock(id);
         if self.nodes[&id].raft.leader == Some(id) {
@@ -197,7 +197,7 @@ impl World {
             self.nodes[&id].raft.log.clone(),
             self.nodes[&id].raft.committed,
         );
-        // Who gave its lead away and still has it sends what it has, and no heartbeats.
+        // After a failed transfer a leader sends its log, but no heartbeats.
         let is_silent = self.nodes[&id].raft.surrendered == term;
         let mut acked = BTreeSet::from([id]);
         let others: Vec<Id> = self.nodes.keys().copied().filter(|o| *o != id).collect();
@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Begins to change who votes; says whether it could.
+    /// Begins a change of the voters. Returns whether it could.
     pub(crate) fn raft_change(&mut self, id: Id, new: BTreeSet<Id>) -> bool {
         if self.raft_lease(id).is_none() || self.nodes[&id].is_changing_members {
             return false;
@@ -360,7 +360,7 @@ impl World {
         true
     }
 
-    /// Begins to agree on whom commits of a database wait for.
+    /// Proposes a database's durability.
     pub(crate) fn raft_set(&mut self, id: Id, db: &DbName, durability: Durability) {
         if self.raft_lease(id).is_none() {
             return;

@@ -19,7 +19,7 @@ pub(crate) struct Demotion {
     then: Then,
 }
 
-/// What a demotion was for.
+/// The step that follows a demotion.
 #[derive(Debug, Clone)]
 pub(crate) enum Then {
     Nothing,
@@ -44,9 +44,9 @@ impl World {
     }
 
     /// Returns the epoch in which a node may take writes.
-    pub(crate) fn tenure(&self, id: Id) -> Option<u64> {
+    pub(crate) fn leased_epoch(&self, id: Id) -> Option<u64> {
         let node = &self.nodes[&id];
-        epochs::tenure(self.raft_lease(id), node.process.given_up, node.disk.seen)
+        epochs::leased_epoch(self.raft_lease(id), node.process.given_up, node.disk.seen)
     }
 
     /// Takes the right to write from programs; those in a transaction have some time to end it.
@@ -65,7 +65,7 @@ impl World {
     }
 
     pub(crate) fn demote_step(&mut self, id: Id, no: u64) {
-        let is_left = self.fence_all(id);
+        let is_left = self.revoke_all(id);
         let Some(demotion) = self.nodes[&id].process.demotions.get(&no) else {
             return;
         };
@@ -75,29 +75,29 @@ impl World {
         }
         let process = self.process(id);
         let then = process.demotions.remove(&no).map(|d| d.then);
-        let had_left = std::mem::replace(&mut process.unfenced, is_left);
+        let had_left = std::mem::replace(&mut process.has_old_writers, is_left);
         if epochs::must_reconnect(had_left, is_left) {
             self.unfollow(id);
         }
         if is_left {
-            self.count("a program writes on after a tenure");
+            self.count("a program writes on after an epoch");
         }
         if let Some(Then::Answer(answer)) = then {
             self.fence_step_done(id, answer);
         }
     }
 
-    /// Takes each database that nobody writes at the moment; says whether one is left.
-    fn fence_all(&mut self, id: Id) -> bool {
+    /// Revokes writes to each database without a writer. Returns whether one is left.
+    fn revoke_all(&mut self, id: Id) -> bool {
         let names: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
         let mut is_left = false;
         for db in names {
-            is_left |= !self.fence_db(id, &db);
+            is_left |= !self.revoke_db(id, &db);
         }
         is_left
     }
 
-    fn fence_db(&mut self, id: Id, db: &DbName) -> bool {
+    fn revoke_db(&mut self, id: Id, db: &DbName) -> bool {
         let epoch = self.nodes[&id].process.epoch;
         let Some(copy) = self.node(id).disk.dbs.get_mut(db) else {
             return true;
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// The thread that ends a tenure with its lease.
+    /// The thread that ends an epoch with its lease.
     pub(crate) fn guard(&mut self, id: Id) {
         self.cut_off_holders(id);
         let process = &self.nodes[&id].process;
@@ -129,14 +129,14 @@ impl World {
         }
         let is_over =
             |epoch| epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
-        if epochs::must_step_down(self.primary_epoch(id), is_over, process.unfenced) {
+        if epochs::must_step_down(self.primary_epoch(id), is_over, process.has_old_writers) {
             self.demote(id, us(GUARD_GRACE), Then::Nothing);
         } else if process.is_primary && process.has_doubts {
             self.settle_doubts(id);
         }
     }
 
-    /// Sees to commits that did not get their quorum in time.
+    /// Settles commits that did not get their quorum in time.
     fn settle_doubts(&mut self, id: Id) {
         self.process(id).has_doubts = false;
         let in_doubt: Vec<(DbName, Pos)> = self.nodes[&id]
@@ -147,7 +147,7 @@ impl World {
             .map(|(db, copy)| (db.clone(), copy.pos()))
             .collect();
         for (db, pos) in in_doubt {
-            if self.fence_db(id, &db) {
+            if self.revoke_db(id, &db) {
                 doubts::note(&mut self.process(id).doubtful, db, pos, PartialEq::eq);
             } else {
                 self.process(id).has_doubts = true;
@@ -163,7 +163,7 @@ impl World {
             copy.sync();
             let has = !self.nodes[&id].raft.waits(db)
                 || self.majority_has(id, epoch, db, pos.txid, |p| p == *pos, true);
-            if self.tenure(id).is_none() || !has {
+            if self.leased_epoch(id).is_none() || !has {
                 return true;
             }
             self.count("a commit in doubt took place");
@@ -176,10 +176,10 @@ impl World {
         process.doubtful = doubtful;
     }
 
-    /// Gives a database back to its writers in a tenure that goes on.
+    /// Gives a database back to its writers in an epoch that goes on.
     pub(crate) fn reopen(&mut self, id: Id, db: &DbName, epoch: u64, doubt: Option<Pos>) {
         let primary = self.primary_epoch(id);
-        if epochs::may_reopen(epoch, primary, self.tenure(id)) {
+        if epochs::may_reopen(epoch, primary, self.leased_epoch(id)) {
             if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
                 copy.is_primary = true;
             }
@@ -195,7 +195,7 @@ impl World {
                 doubts::note(&mut process.doubtful, db.clone(), pos, PartialEq::eq);
                 process.has_doubts = true;
             }
-            // It begins anew if it does.
+            // A new takeover follows if the lease comes back.
             None => self.demote(id, 0, Then::Nothing),
         }
     }
@@ -233,21 +233,21 @@ impl World {
         };
         let Handoff { to, epoch, .. } = handoff;
         if !self.is_primary_in(id, epoch) {
-            // Its tenure ended meanwhile; what another one opened is not to be closed.
+            // The epoch has ended. Do not close a database that a newer one has opened.
             self.process(id).handoff = None;
             return;
         }
-        if self.fence_all(id) {
+        if self.revoke_all(id) {
             if self.now > handoff.revoke_until {
                 self.take_back(id, epoch);
             }
             return;
         }
         let node = &self.nodes[&id];
-        let is_level = node.disk.dbs.iter().all(|(db, copy)| {
+        let is_caught_up = node.disk.dbs.iter().all(|(db, copy)| {
             copy.log.is_empty() || node.process.replicas.get(&(to, db.clone())) == Some(&copy.pos())
         });
-        if !is_level {
+        if !is_caught_up {
             let drain_until = handoff.drain_until.unwrap_or(self.now + us(DRAIN));
             self.process(id).handoff = Some(Handoff {
                 drain_until: Some(drain_until),
@@ -282,7 +282,7 @@ impl World {
         transfer
     }
 
-    /// Programs write again in a tenure that was not given away after all.
+    /// Programs write again in an epoch that was not given away after all.
     fn take_back(&mut self, id: Id, epoch: u64) {
         self.process(id).handoff = None;
         let names: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
@@ -294,7 +294,7 @@ impl World {
 
     // Acceptance.
 
-    /// Notes, away from the stream, that this node has all that a tenure began with.
+    /// Accepts an epoch in the background.
     pub(crate) fn accept_soon(&mut self, id: Id, epoch: u64) {
         let process = self.process(id);
         process.accepted_from = process.target;
@@ -336,12 +336,12 @@ impl World {
             self.process(id).acceptance = epoch;
             self.moment(id, Moment::Accepted);
         } else {
-            self.count("a tenure ends while it is being accepted");
+            self.count("an epoch ends while it is being accepted");
         }
         self.process(id).is_accepting = false;
     }
 
-    /// Tells the primary of the tenure that was accepted, until it has heard.
+    /// Tells the primary of the epoch that was accepted, until it has heard.
     pub(crate) fn tell_accepted(&mut self, id: Id) {
         let process = &self.nodes[&id].process;
         let raft = &self.nodes[&id].raft;

@@ -12,7 +12,7 @@ use crate::base::DbName;
 pub(crate) struct Tx {
     /// Tells it from all others.
     pub(crate) id: u64,
-    /// Tenure in which it was logged.
+    /// Epoch in which it was logged.
     pub(crate) epoch: u64,
     /// The database is removed; its TXIDs go on if it is made again.
     pub(crate) is_drop: bool,
@@ -20,7 +20,7 @@ pub(crate) struct Tx {
     sum: u64,
 }
 
-/// What becomes of SQLite's lock for writers between two transactions.
+/// The state of SQLite's write lock between two transactions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Lock {
     #[default]
@@ -37,11 +37,12 @@ pub(crate) struct Copy {
     pub(crate) log: Vec<Tx>,
     /// How much of the log survives a power cut.
     pub(crate) synced: usize,
-    /// Tenure of the last transaction, as the log says: zero, or that of an older log, after a copy of pages.
+    /// Epoch of the last transaction, as the log says: zero, or that of an older log, after a
+    /// snapshot.
     pub(crate) label: u64,
     /// Committed by programs, and not captured yet.
     pub(crate) wal: Vec<u64>,
-    /// What this node may say that it has on disk.
+    /// The position that this node may acknowledge as being on disk.
     pub(crate) durable: Pos,
     /// Whether programs may write here.
     pub(crate) is_primary: bool,
@@ -56,7 +57,7 @@ pub(crate) struct Copy {
     pub(crate) is_in_doubt: bool,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) dbs: BTreeMap<DbName, Copy>,
@@ -85,7 +86,7 @@ impl Copy {
         end_of(&self.log)
     }
 
-    /// Returns where it was after so many transactions.
+    /// Returns the position after a transaction.
     pub(crate) fn pos_at(&self, txid: Txid) -> Pos {
         let n = usize::try_from(txid.0).unwrap_or(usize::MAX);
         end_of(&self.log[..n.min(self.log.len())])
@@ -146,8 +147,8 @@ impl Disk {
         self.dbs.values_mut().for_each(Copy::sync);
     }
 
-    /// What a process leaves behind. `cut` says how much of what was not synced goes with it: nothing if only it died.
-    /// Returns what is lost.
+    /// Crashes, and returns the lost transactions. `cut` says how many of the unsynced ones are
+    /// lost.
     pub(crate) fn crash(&mut self, mut cut: impl FnMut(usize) -> usize) -> Vec<u64> {
         let mut lost = Vec::new();
         for copy in self.dbs.values_mut() {

@@ -24,9 +24,9 @@ const BEAT: Us = 100 * MS;
 pub(crate) struct Conn {
     pub(crate) client: Id,
     pub(crate) server: Id,
-    /// What is wanted by who takes over; a follower wants all.
+    /// The databases that a winner fetches. A replica wants all.
     wanted: Option<BTreeSet<DbName>>,
-    /// Tenure on whose behalf the server sends; none before the greeting.
+    /// Epoch on whose behalf the server sends; none before the greeting.
     epoch: Option<u64>,
     /// Where the client is, as far as was sent.
     peer: BTreeMap<DbName, Pos>,
@@ -35,14 +35,14 @@ pub(crate) struct Conn {
     naks_sent: u64,
     beat_at: Us,
     is_right: bool,
-    /// Whether the client has had all that the server has.
+    /// Whether the client has caught up.
     pub(crate) is_all: bool,
     to_server: Way,
     to_client: Way,
     stalls: u32,
 }
 
-/// One direction of a connection: what is sent first comes first.
+/// One direction of a connection. Frames arrive in order.
 #[derive(Debug, Default)]
 struct Way {
     last_at: Us,
@@ -59,7 +59,7 @@ impl Conn {
     }
 }
 
-/// What goes over it.
+/// A message of a stream.
 #[derive(Debug, Clone)]
 pub(crate) enum Frame {
     Hello {
@@ -83,7 +83,7 @@ pub(crate) enum Frame {
         epoch: u64,
         after: Pos,
         txs: Vec<Tx>,
-        /// Tenure of the last; zero where that is not known, after compaction.
+        /// Epoch of the last; zero where that is not known, after compaction.
         label: u64,
         sync: bool,
     },
@@ -193,7 +193,7 @@ impl World {
             false => (server, client),
         };
         if self.cut.contains(&way) {
-            // What comes after it waits too.
+            // Later frames wait too.
             conn.stalls += 1;
             let is_patient = conn.stalls < self.stalls;
             if !is_patient || self.stalls < u32::MAX && self.one_in(60) {
@@ -236,14 +236,14 @@ impl World {
         }
     }
 
-    /// Follows whom Raft says leads, unless this node may lead itself.
+    /// Follows Raft's leader, unless this node may lead itself.
     pub(crate) fn follow(&mut self, id: Id) {
         let node = &self.nodes[&id];
         let process = &node.process;
         if process.is_primary || !process.takeover.is_idle() || !process.demotions.is_empty() {
             return;
         }
-        if self.tenure(id).is_some() {
+        if self.leased_epoch(id).is_some() {
             return;
         }
         let leader = node.raft.leader.filter(|leader| *leader != id);
@@ -273,10 +273,10 @@ impl World {
     }
 
     /// Returns on whose behalf a node sends.
-    fn source_epoch(&self, server: Id, is_lent: bool) -> Option<u64> {
+    fn source_epoch(&self, server: Id, is_fetch: bool) -> Option<u64> {
         let node = self.nodes.get(&server)?;
         let is_primary = node.process.is_primary;
-        match is_lent {
+        match is_fetch {
             false => is_primary.then_some(node.process.epoch),
             true => (node.disk.seen > 0 && !is_primary).then_some(node.disk.seen),
         }
@@ -291,9 +291,9 @@ impl World {
         let (client, server) = (conn.client, conn.server);
         match frame {
             Frame::Hello { seen, positions } => {
-                let is_lent = conn.wanted.is_some();
+                let is_fetch = conn.wanted.is_some();
                 conn.peer = positions;
-                let epoch = self.source_epoch(server, is_lent);
+                let epoch = self.source_epoch(server, is_fetch);
                 let Some(epoch) = epoch.filter(|epoch| epochs::may_take(*epoch, seen)) else {
                     self.break_conn(no);
                     return;
@@ -305,8 +305,8 @@ impl World {
                 self.after(server, 100..MS, What::Pump { conn: no });
             }
             Frame::Ack { db, pos, durable } => {
-                let (epoch, is_lent) = (conn.epoch, conn.wanted.is_some());
-                if let Some(epoch) = epoch.filter(|_| !is_lent) {
+                let (epoch, is_fetch) = (conn.epoch, conn.wanted.is_some());
+                if let Some(epoch) = epoch.filter(|_| !is_fetch) {
                     let process = self.process(server);
                     process.acks.acked(client, epoch, &db, durable);
                     process.replicas.insert((client, db), pos);
@@ -324,14 +324,15 @@ impl World {
         let Some(conn) = self.conns.get(&no) else {
             return;
         };
-        let (server, is_lent) = (conn.server, conn.wanted.is_some());
+        let (server, is_fetch) = (conn.server, conn.wanted.is_some());
         let (wanted, epoch) = (conn.wanted.clone(), conn.epoch);
         let was_right = self.conns[&no].is_right;
-        let is_right = self.source_epoch(server, is_lent) == epoch;
+        let is_right = self.source_epoch(server, is_fetch) == epoch;
         if let Some(conn) = self.conns.get_mut(&no) {
             conn.is_right = is_right;
         }
-        // It looks whether its tenure goes on, and then reads what to send: the tenure may end in between.
+        // It looks whether its epoch goes on, and then reads what to send: the epoch may end in
+        // between.
         if !was_right {
             match is_right {
                 true => self.after(server, 100..MS, What::Pump { conn: no }),
@@ -343,9 +344,9 @@ impl World {
         let theirs: Vec<DbName> = self.conns[&no].peer.keys().cloned().collect();
         let ours: Vec<DbName> = self.nodes[&server].disk.dbs.keys().cloned().collect();
         let is_wanted = |db: &DbName| wanted.as_ref().is_none_or(|w| w.contains(db));
-        let mut is_level = true;
+        let mut is_caught_up = true;
         for db in ours.into_iter().filter(is_wanted) {
-            is_level &= self.lead(no, server, epoch, &db);
+            is_caught_up &= self.lead(no, server, epoch, &db);
         }
         for db in theirs.into_iter().filter(is_wanted) {
             let is_unknown = self.nodes[&server]
@@ -364,7 +365,7 @@ impl World {
         let Some(conn) = self.conns.get_mut(&no) else {
             return;
         };
-        if is_level && now >= conn.beat_at {
+        if is_caught_up && now >= conn.beat_at {
             conn.beat_at = now + BEAT;
             let naks = conn.naks_seen;
             self.push(no, false, Frame::Mark { naks });
@@ -382,12 +383,12 @@ impl World {
         let after = self.conns[&no].peer.get(db).copied().unwrap_or(Pos::ZERO);
         let begin = copy.pos_at(after.txid);
         let lead = match history::lead(after, end) {
-            Lead::Log if !history::joins(after, begin) => Lead::Copy,
+            Lead::Log if !history::joins(after, begin) => Lead::Snapshot,
             other => other,
         };
         let from = usize::try_from(after.txid.0).unwrap_or(usize::MAX);
         let sync = self.nodes[&server].raft.waits(db);
-        if lead == Lead::Level {
+        if lead == Lead::CaughtUp {
             return true;
         }
         let (log, is_reset) = (copy.log.clone(), from < copy.reset_at);
@@ -465,7 +466,7 @@ impl World {
                     process.followed = epoch;
                     process.is_connected = true;
                     process.has_own = false;
-                    process.is_level = false;
+                    process.is_caught_up = false;
                 }
                 let dbs: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
                 for db in dbs {
@@ -496,7 +497,7 @@ impl World {
                     conn.is_all = true;
                 }
                 if is_follower {
-                    self.is_level(id);
+                    self.is_caught_up(id);
                 }
             }
             _ => {}
@@ -523,7 +524,7 @@ impl World {
         sync: bool,
     ) {
         if epoch < self.nodes[&id].disk.seen {
-            self.count("records of an older tenure come");
+            self.count("records of an older epoch come");
         }
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
@@ -533,7 +534,7 @@ impl World {
             return;
         }
         let have = copy.pos();
-        // What is here must be where these begin, or where one of them ends.
+        // The records must begin at this node's position, or one of them must end there.
         let first = usize::try_from(after.txid.0).unwrap_or(usize::MAX);
         let skip = copy.log.len().checked_sub(first);
         let joins = match skip {
@@ -600,7 +601,7 @@ impl World {
         self.ack(id, no, db);
     }
 
-    /// As `Db::apply_drop`: the log begins anew, and the database is gone.
+    /// As `Db::apply_drop`: the log is reset, and the database is gone.
     fn take_drop(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
@@ -633,9 +634,9 @@ impl World {
     }
 
     /// The primary says that this node has all.
-    fn is_level(&mut self, id: Id) {
+    fn is_caught_up(&mut self, id: Id) {
         let node = self.node(id);
-        node.process.is_level = true;
+        node.process.is_caught_up = true;
         if !node.process.has_own {
             node.disk.was_primary = false;
         }

@@ -24,7 +24,7 @@ impl World {
         }
     }
 
-    /// Returns how long a node needs for so many syncs, one after the other.
+    /// Returns how long a node needs for `count` syncs in a row.
     pub(crate) fn syncs_take(&mut self, id: Id, count: u64) -> Us {
         let time = self.nodes[&id].sync_time.clone();
         time.map_or(0, |time| count * self.random(time))

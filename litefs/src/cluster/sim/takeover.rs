@@ -30,7 +30,9 @@ pub(crate) enum Work {
 impl World {
     /// Begins an attempt if this node has the lease and is not the primary yet.
     pub(crate) fn take_over(&mut self, id: Id) {
-        let Some(epoch) = self.tenure(id) else { return };
+        let Some(epoch) = self.leased_epoch(id) else {
+            return;
+        };
         if self.is_primary_in(id, epoch) || !self.nodes[&id].process.takeover.is_idle() {
             return;
         }
@@ -47,7 +49,7 @@ impl World {
     }
 
     pub(crate) fn takeover_event(&mut self, id: Id, attempt: u64, event: Event) {
-        let (now, leased) = (Duration::from_micros(self.clock(id)), self.tenure(id));
+        let (now, leased) = (Duration::from_micros(self.clock(id)), self.leased_epoch(id));
         let process = self.process(id);
         if process.attempt != attempt {
             return;
@@ -163,7 +165,7 @@ impl World {
         };
         let dbs = &self.nodes[&id].disk.dbs;
         let pos_of = |db: &DbName| dbs.get(db).map_or(Pos::ZERO, super::store::Copy::pos);
-        let has_lease = self.tenure(id) == Some(epoch);
+        let has_lease = self.leased_epoch(id) == Some(epoch);
         let result = fetch_outcome(&node.to_string(), stream, has_lease, wanted, pos_of)?;
         if result.is_err() {
             self.count("a fetch fails");
@@ -174,7 +176,7 @@ impl World {
 
     fn open(&mut self, id: Id, epoch: u64) -> bool {
         let seen = self.nodes[&id].disk.seen;
-        if !epochs::may_open(epoch, seen, self.tenure(id)) {
+        if !epochs::may_open(epoch, seen, self.leased_epoch(id)) {
             return false;
         }
         let process = self.process(id);
@@ -182,7 +184,7 @@ impl World {
         process.is_primary = true;
         self.promote_all(id);
         self.client.opened(id, epoch, &self.nodes[&id].disk);
-        self.count("tenures");
+        self.count("epochs");
         self.moment(id, Moment::Opened);
         let positions = self.positions(id);
         self.note(|| format!("{id} opens writes in {epoch}: {positions}"));

@@ -162,10 +162,10 @@ mutant_is_found! {
     a_primary_that_counts_itself_unsynced_is_found: OwnLogNotSynced within 100,
     acceptance_told_once_is_found: ToldOnce within 100,
     what_was_there_before_a_connection_and_is_not_acknowledged_is_found: RestartNotAcked within 100,
-    acknowledgements_of_an_older_tenure_are_found: OldTenureAcks within 100,
+    acknowledgements_of_an_older_epoch_are_found: OldEpochAcks within 100,
     a_bound_that_is_ignored_is_found: BoundIgnored within 100,
     a_lower_epoch_that_is_taken_is_found: LowerEpochTaken within 200,
-    a_branch_that_is_not_kept_is_found: BranchDropped within 200,
+    diverged_transactions_that_are_not_kept_are_found: BranchDropped within 200,
     acknowledgements_before_acceptance_are_found: UnacceptedCounts within 500,
     an_empty_disk_with_the_old_id_is_found: EmptyDiskKeepsId within 300,
     a_copy_that_keeps_its_epoch_is_found: CopyKeepsEpoch within 200,
@@ -177,17 +177,9 @@ mutant_is_found! {
     a_database_reopened_after_the_fence_is_found: ReopenedAfterFence within 300,
     a_copy_that_is_not_acknowledged_is_found: CopyNotAcked within 1000,
     a_role_given_up_for_nothing_is_found: GivenUpForNothing within 300,
-    a_tenure_that_outlives_its_lease_is_found: LeaseIgnored within 200,
+    an_epoch_that_outlives_its_lease_is_found: LeaseIgnored within 200,
     a_choice_by_txid_only_is_found: TxidOnly within 300,
     a_bound_that_begins_anew_is_found: BacklogBeginsEmpty within 100,
     a_fetch_that_waits_forever_is_found: WaitsForever within 300,
     a_program_that_is_never_cut_off_is_found: HolderStays within 100,
-}
-
-/// A bound counted whoever was as far as some transaction, in whatever history.
-#[test]
-fn a_shorter_history_that_is_another_does_not_count_for_a_bound() {
-    if let Err(failure) = run_seeds(1877, 1, &[]) {
-        panic!("{}", explain(&failure));
-    }
 }

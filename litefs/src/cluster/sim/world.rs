@@ -35,15 +35,15 @@ pub(crate) fn us(time: std::time::Duration) -> Us {
     Us::try_from(time.as_micros()).expect("a short time")
 }
 
-/// What a process knows and loses when it dies.
+/// The state that a process loses when it dies.
 #[derive(Debug, Default)]
 pub(crate) struct Process {
     pub(crate) is_primary: bool,
     pub(crate) epoch: u64,
     pub(crate) given_up: u64,
-    pub(crate) unfenced: bool,
+    pub(crate) has_old_writers: bool,
     pub(crate) acks: Acks,
-    /// Of databases with a bound, in one tenure.
+    /// An epoch, and its backlogs of databases with a bound.
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) takeover: Takeover,
     /// Tells the events of the current attempt from those of earlier ones.
@@ -52,7 +52,7 @@ pub(crate) struct Process {
     pub(crate) handoff: Option<Handoff>,
     pub(crate) doubtful: Vec<(DbName, Pos)>,
     pub(crate) has_doubts: bool,
-    /// Whom it follows, and over which connection.
+    /// The node that it follows. `conn` is the connection.
     pub(crate) target: Option<Id>,
     pub(crate) conn: Option<u64>,
     pub(crate) reconnect_at: Us,
@@ -60,11 +60,12 @@ pub(crate) struct Process {
     pub(crate) is_connected: bool,
     pub(crate) has_own: bool,
     /// Whether it has had, over this connection, all there was.
-    pub(crate) is_level: bool,
+    pub(crate) is_caught_up: bool,
     pub(crate) is_accepting: bool,
-    /// Tenure of which others are to be told that it is accepted, and that of which the primary knows.
+    /// Epoch of which others are to be told that it is accepted, and that of which the primary
+    /// knows.
     pub(crate) acceptance: u64,
-    /// Who was followed when it was being accepted.
+    /// The node that it followed while it accepted that epoch.
     pub(crate) accepted_from: Option<Id>,
     pub(crate) told: u64,
     pub(crate) tell_at: Us,
@@ -96,7 +97,7 @@ pub(crate) struct Node {
     pub(crate) is_changing_members: bool,
     /// Threads that the machine does not let run, and until when.
     pub(crate) stalled: BTreeMap<Thread, Us>,
-    /// How long a sync may take, for a commit or for one of the halves of accepting a tenure.
+    /// How long a sync may take, for a commit or for one of the halves of accepting an epoch.
     pub(crate) slow_disk: Us,
     pub(crate) disk: Disk,
     pub(crate) process: Process,
@@ -216,7 +217,7 @@ impl What {
 
 struct Event {
     to: Id,
-    /// Of which run of the process; any if there is none.
+    /// The run of the process that gets it, or `None` for any.
     run: Option<u64>,
     what: What,
 }
@@ -260,7 +261,7 @@ pub(crate) struct World {
     log: Vec<String>,
     tells: bool,
     keeps_log: bool,
-    /// Stands for all that happened.
+    /// A hash of all events.
     pub(crate) trace: u64,
 }
 
@@ -505,7 +506,8 @@ impl World {
         self.queue.insert((at, no), Event { to: id, run, what });
     }
 
-    /// Sends a request or an answer: it may be lost, late, doubled, and come to another run of the process.
+    /// Sends a request or an answer: it may be lost, late, doubled, and come to another run of the
+    /// process.
     pub(crate) fn send(&mut self, from: Id, to: Id, message: Message) {
         let copies = match (
             self.random(0..100) < u64::from(self.lose_percent),
@@ -665,7 +667,7 @@ impl World {
         }
     }
 
-    /// What the loop of a node looks at again and again.
+    /// Runs one round of a node's loops.
     fn tick(&mut self, id: Id) {
         self.raft_tick(id);
         self.take_over(id);

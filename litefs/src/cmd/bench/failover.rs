@@ -1,12 +1,13 @@
-//! `litefs bench failover`: for how long nobody can write when the primary dies, and when it hands over.
+//! `litefs bench failover`: for how long nobody can write when the primary dies, and when it hands
+//! over.
 //!
 //! | what | measured |
 //! |---|---|
 //! | a kill | from SIGKILL of the primary, which is being written, until an INSERT succeeds on a connection that a program on another node had open before |
 //! | a handoff | the longest time in which no writer on any node had a transaction acknowledged, while the role moves |
 //!
-//! At the end every row that was acknowledged is looked for. `quorum` may lose none; the others may lose what
-//! no other node had yet when a primary was killed.
+//! At the end every row that was acknowledged is looked for. `quorum` may lose none; the others may
+//! lose what no other node had yet when a primary was killed.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -124,7 +125,8 @@ fn measure(args: &Args, nodes: &mut Nodes, outcome: &mut Outcome) -> anyhow::Res
     Ok(())
 }
 
-/// Kills the primary while it is written, and returns after how long an open connection elsewhere could write.
+/// Kills the primary while it is written, and returns after how long an open connection elsewhere
+/// could write.
 fn kill(nodes: &mut Nodes, rows: &Arc<Rows>) -> anyhow::Result<Duration> {
     let primary = nodes.primary()?;
     let others: Vec<usize> = (0..nodes.nodes.len()).filter(|i| *i != primary).collect();

@@ -11,17 +11,20 @@ use rusqlite::{Connection, ErrorCode};
 
 use super::is_interrupted;
 
-/// How long a program waits for its turn. A failover or a handoff that takes longer fails its transaction.
+/// How long a program waits for its turn. A failover or a handoff that takes longer fails its
+/// transaction.
 const BUSY: i32 = 30_000;
 
-/// Whether the writers are to end: those that wait for their turn hear it in SQLite's busy handler, which is a mere function.
+/// Whether the writers are to end: those that wait for their turn hear it in SQLite's busy handler,
+/// which is a mere function.
 static QUIT: AtomicBool = AtomicBool::new(false);
 
 fn is_over() -> bool {
     QUIT.load(Ordering::Acquire) || is_interrupted()
 }
 
-/// Looks again after a millisecond. SQLite's own timeout looks ten times a second at last, and that would be measured.
+/// Looks again after a millisecond. SQLite's own timeout looks ten times a second at last, and that
+/// would be measured.
 fn look_again(looks: i32) -> bool {
     std::thread::sleep(Duration::from_millis(1));
     looks < BUSY && !is_over()

@@ -37,7 +37,8 @@ fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Acquire)
 }
 
-/// From now on a signal to stop ends what is waited for, so that what was started is ended in order.
+/// From now on a signal to stop ends what is waited for, so that what was started is ended in
+/// order.
 fn stop_on_signals() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

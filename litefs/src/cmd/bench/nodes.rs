@@ -1,4 +1,5 @@
-//! A throw-away cluster of processes of this very program. Dropping it ends them, unmounts, and removes the files.
+//! A throw-away cluster of processes of this very program. Dropping it ends them, unmounts, and
+//! removes the files.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -83,7 +84,7 @@ impl Nodes {
             return false;
         };
         let vote = |role| matches!(role, NodeRole::Primary | NodeRole::Voter);
-        let is_level = |db: &crate::api::status::DbRow| {
+        let is_caught_up = |db: &crate::api::status::DbRow| {
             db.copies.len() == count
                 && db
                     .copies
@@ -99,7 +100,7 @@ impl Nodes {
                 .count()
                 == count
             && (may_be_empty || !status.databases.is_empty())
-            && status.databases.iter().all(is_level)
+            && status.databases.iter().all(is_caught_up)
     }
 
     /// Waits until all nodes vote and have the same.

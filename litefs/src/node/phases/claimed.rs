@@ -89,7 +89,8 @@ fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
     DataDir::open(&root)
 }
 
-/// Sees to it that no program writes to databases unseen; nothing if it is told to stop while it waits.
+/// Makes sure that no program of a former mount can write. Returns `None` if the node is told to
+/// stop while it waits.
 async fn cut_off_survivors(
     config: &Resolved,
     data_dir: &DataDir,
@@ -162,7 +163,8 @@ async fn cut_off_survivors(
     }
 }
 
-/// Looks whether a mount can be made. That of a killed daemon stays until it can be: programs are to find it or ours.
+/// Looks whether a mount can be made. That of a killed daemon stays until it can be: programs are
+/// to find it or ours.
 fn prepare_mount_point(config: &Resolved) -> anyhow::Result<()> {
     let dir = &config.fuse.dir;
     if !config.fuse.skip_unmount

@@ -16,12 +16,13 @@ use crate::config::{Resolved, Role};
 use crate::node::{api, bare_dir, diverged, upkeep};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
-use crate::write_forwarding::{Borrower, Lender, Tenure};
+use crate::write_forwarding::{Borrower, LeasedEpoch, Lender};
 
 /// How long a node that elects its primary waits at first before it connects to it again.
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
 
-/// How long programs have, when the node stops, to end their transactions in databases that it has on loan.
+/// How long programs have, when the node stops, to end their transactions in databases that it has
+/// on loan.
 const GIVE_BACK: Duration = Duration::from_secs(3);
 
 pub(crate) struct Joined {
@@ -32,7 +33,7 @@ pub(crate) struct Joined {
     pub(super) events: broadcast::Sender<Event>,
     /// The address of the node that the receiver follows.
     pub(super) target: watch::Sender<Option<String>>,
-    pub(super) tenure: Tenure,
+    pub(super) leased_epoch: LeasedEpoch,
     pub(super) lender: Arc<Lender>,
     borrower: Arc<Borrower>,
     receiving: Option<tokio::task::JoinHandle<()>>,
@@ -84,11 +85,11 @@ impl Joined {
             }
             false => None,
         };
-        let tenure: Tenure = match elected.as_ref().map(Elected::election) {
-            Some(election) => Arc::new(move |seen| election.open_tenure(seen)),
+        let leased_epoch: LeasedEpoch = match elected.as_ref().map(Elected::election) {
+            Some(election) => Arc::new(move |seen| election.open_epoch(seen)),
             None => Arc::new(move |_| ports.primary_epoch()),
         };
-        let lender = Lender::new(roles.clone(), tenure.clone());
+        let lender = Lender::new(roles.clone(), leased_epoch.clone());
         let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
         let _ = roles.loans.set(borrower.clone());
         let _ = node.hooks.loans.set(borrower.clone());
@@ -98,7 +99,7 @@ impl Joined {
             replicas,
             events,
             target,
-            tenure,
+            leased_epoch,
             lender,
             borrower,
             receiving: None,
@@ -111,7 +112,8 @@ impl Joined {
         self.elected.as_ref().map(Elected::election)
     }
 
-    /// Starts to follow, to act on elections, and to maintain the databases. The API must be served.
+    /// Starts to follow, to act on elections, and to maintain the databases. The API must be
+    /// served.
     pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
         let (ports, role) = (&self.roles.ports, config.lease.role);
         if !matches!(role, Role::Primary | Role::Witness) {

@@ -112,7 +112,8 @@ impl Mounted {
                 tracing::error!(db = %db.name(), error = chain(&error), "close");
             }
         }
-        // Who has a database open would make its next journal in the bare directory, and commit where nobody sees it.
+        // A program with an open database would create its next journal in the bare directory. Its
+        // commit would not be captured.
         if let Some(mounted) = self.mount
             && mounted.unmount(!is_in_use).context("unmount")?
         {

@@ -39,7 +39,7 @@ impl Opened {
         tracing::info!(addr = %listener.local_addr()?, "http api");
 
         let last_session = data_dir.last_session();
-        // Who is to be elected first finds what its last tenure left behind.
+        // A former primary opens as one, to capture the last commits of its epoch.
         let opens_as_primary = match role {
             Role::Primary => true,
             Role::Replica | Role::Witness => false,
@@ -97,7 +97,8 @@ impl Opened {
 
     /// Syncs every database, and records a clean end. Blocks.
     ///
-    /// Call it only after `Mounted::stop` has closed the databases. Without it, the next start recovers as after a crash.
+    /// Call it only after `Mounted::stop` has closed the databases. Without it, the next start
+    /// recovers as after a crash.
     pub(crate) fn stop(self, is_primary: bool) -> anyhow::Result<()> {
         let Opened {
             node,

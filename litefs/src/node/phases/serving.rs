@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Joined;
 use crate::api::Server;
-use crate::cluster::fetch::Lent;
+use crate::cluster::fetch::FetchSource;
 use crate::config::{Resolved, Role};
 use crate::net::LocalClients;
 use crate::node::api::Api;
@@ -51,7 +51,7 @@ impl Serving {
         let sender = Sender::new(ports.clone(), replicas.clone(), send_config());
         let for_winner = elected.as_ref().map(|_| {
             let readers = Replicas::new(ports.node.history.clone());
-            Sender::new(Arc::new(Lent(ports.clone())), readers, send_config())
+            Sender::new(Arc::new(FetchSource(ports.clone())), readers, send_config())
         });
         let api = Arc::new(Api {
             ports: ports.clone(),
@@ -61,7 +61,7 @@ impl Serving {
             replicas: replicas.clone(),
             events: joined.events.clone(),
             election: joined.election(),
-            tenure: joined.tenure.clone(),
+            leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
         let desk = status::Desk::new(
@@ -87,12 +87,13 @@ impl Serving {
             .with_net(dialer.clone(), listeners.local);
         let (stop_http, http_stopped) = oneshot::channel::<()>();
         let http = {
-            let lost = crate::api::lost::router(Arc::new(diverged::Lost(ports.clone())));
+            let diverged =
+                crate::api::diverged::router(Arc::new(diverged::Diverged(ports.clone())));
             let desk = crate::api::status::router(Arc::new(desk));
             let mut router = server
                 .router()
                 .merge(desk)
-                .merge(lost)
+                .merge(diverged)
                 .merge(crate::api::loans::router(lender.clone()))
                 .merge(front.router());
             if let Some(elected) = elected {
@@ -114,7 +115,8 @@ impl Serving {
         }
     }
 
-    /// Returns loans and hands the role over while other nodes can reach this one, then closes the port.
+    /// Returns loans and hands the role over while other nodes can reach this one, then closes the
+    /// port.
     pub(crate) async fn stop(self, config: &Resolved, joined: &Joined) {
         let Serving {
             front,
@@ -134,7 +136,7 @@ impl Serving {
         }
         sender.close();
         let _ = stop_http.send(());
-        // Those that were cut off are in the log.
+        // The proxy logs the clients that it cuts off.
         let _ = clients.await;
         if let Err(error) = http.await {
             tracing::warn!(%error, "http server");

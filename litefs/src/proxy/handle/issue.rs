@@ -29,9 +29,9 @@ impl Proxy {
         if !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms) {
             return upgrade::pass(inbound, answer, None);
         }
-        let tenure = self.node.tenure();
+        let leased_epoch = self.node.leased_epoch();
         let mut is_misnamed = false;
-        if tenure.is_some() {
+        if leased_epoch.is_some() {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
             let mut names = self.positions.names(filter, only);
             if is_write && let Some(all) = self.positions.all_if_misnamed(filter, &names) {
@@ -41,9 +41,9 @@ impl Proxy {
             self.positions.capture(&names).await;
         }
         let here = self.here(caller);
-        let mut token = self.advanced(caller, &here, tenure);
+        let mut token = self.advanced(caller, &here, leased_epoch);
         if is_misnamed {
-            token.rest = token.rest.max(tenure.map(Moment::now));
+            token.rest = token.rest.max(leased_epoch.map(Moment::now));
         }
         let token = self.shortened(token, is_write);
         let token = token.as_ref().unwrap_or(caller);
@@ -74,18 +74,18 @@ impl Proxy {
     }
 
     /// Combines what the client had seen with the positions of this node.
-    fn advanced(&self, caller: &Token, here: &Token, tenure: Option<u64>) -> Token {
+    fn advanced(&self, caller: &Token, here: &Token, leased_epoch: Option<u64>) -> Token {
         let mut token = caller.clone();
         for (db, seen) in here.iter() {
             let epoch = caller.get(db).and_then(|seen| seen.epoch);
-            match tenure.is_some() && epoch <= tenure {
+            match leased_epoch.is_some() && epoch <= leased_epoch {
                 true => token.set(db.clone(), *seen), // INV-PROXY-3
                 false => token.advance(db.clone(), *seen),
             }
         }
-        if let Some(epoch) = tenure {
+        if let Some(epoch) = leased_epoch {
             // A position that the primary does not have belongs to diverged transactions.
-            token.retain(|db, seen| self.positions.has_one(db, seen) || seen.epoch > tenure);
+            token.retain(|db, seen| self.positions.has_one(db, seen) || seen.epoch > leased_epoch);
             if let Some(rest) = token.rest.as_mut().filter(|rest| rest.epoch == epoch) {
                 *rest = Moment::now(epoch).min(*rest);
             }
@@ -100,7 +100,7 @@ impl Proxy {
         if left_out.is_empty() {
             return Some(token);
         }
-        let moment = match self.node.tenure() {
+        let moment = match self.node.leased_epoch() {
             Some(epoch) => Some(Moment::now(epoch)),
             None => self.confirm.moment_after(&left_out),
         };

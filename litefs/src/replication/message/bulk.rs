@@ -96,7 +96,8 @@ pub(super) fn decode_bulk(frame: Frame) -> Result<Message, String> {
     }
 }
 
-/// Encodes pages as the payload of a `Pages` frame, compressed if that is worth it; returns the flags.
+/// Encodes pages as the payload of a `Pages` frame, compressed if that is worth it; returns the
+/// flags.
 pub(super) fn put_pages(head: &mut BytesMut, batch: &PageBatch, try_lz4: bool) -> u8 {
     let page_len = batch.page_size.len();
     let data_len = batch.pages.len() * page_len;
@@ -165,7 +166,8 @@ fn decode_pages(flags: u8, mut b: Bytes) -> Result<PageBatch, String> {
     })
 }
 
-/// Encodes pages, trying LZ4 as long as it pays: after a batch that did not shrink, the next few are sent as they are.
+/// Encodes pages, trying LZ4 as long as it pays: after a batch that did not shrink, the next few
+/// are sent as they are.
 #[derive(Debug, Default)]
 pub struct PagePacker {
     skip: u8,

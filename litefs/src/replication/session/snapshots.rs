@@ -50,7 +50,7 @@ impl SendSession {
                 *missing -= sums.len();
             }
             // The offer they belong to was overtaken by a nak.
-            Phase::Live | Phase::WantsCopy { .. } => {}
+            Phase::Live | Phase::WantsSnapshot { .. } => {}
             _ => {
                 let why = format!("{}: {} more than offered", db.name, sums.len());
                 return Err(unexpected(Kind::Checksums, why));
@@ -60,7 +60,7 @@ impl SendSession {
         Ok(())
     }
 
-    /// Says where this history has been; a copy is announced next.
+    /// Says where this history has been; a snapshot is announced next.
     pub fn history(&mut self, stream: u16, mut milestones: Vec<Milestone>) {
         milestones.truncate(MAX_MILESTONES);
         let generation = self.at(stream).generation;
@@ -71,8 +71,8 @@ impl SendSession {
         self.frames.push((stream, history));
     }
 
-    /// Announces a copy.
-    pub fn copy_opened(
+    /// Announces a snapshot.
+    pub fn snapshot_opened(
         &mut self,
         stream: u16,
         start: Pos,
@@ -83,7 +83,7 @@ impl SendSession {
     ) {
         let sender_epoch = self.epoch;
         let db = self.at(stream);
-        db.phase = Phase::Copying { start };
+        db.phase = Phase::Sending { start };
         let begin = Message::SnapshotBegin {
             generation: db.generation,
             snapshot: SnapshotStart {
@@ -99,7 +99,7 @@ impl SendSession {
         self.touch(stream);
     }
 
-    /// Sends pages of a copy, all of `page_size` bytes.
+    /// Sends pages of a snapshot, all of `page_size` bytes.
     pub fn pages(&mut self, stream: u16, page_size: PageSize, pages: Vec<(Pgno, Bytes)>) {
         let batch = PageBatch {
             generation: self.at(stream).generation,
@@ -110,10 +110,10 @@ impl SendSession {
         self.touch(stream);
     }
 
-    /// Ends a copy; its reader stays open until the records up to `end` are sent.
-    pub fn copy_finished(&mut self, stream: u16, end: Pos) {
+    /// Ends a snapshot; its reader stays open until the records up to `end` are sent.
+    pub fn snapshot_finished(&mut self, stream: u16, end: Pos) {
         let db = self.at(stream);
-        if let Phase::Copying { start } = db.phase {
+        if let Phase::Sending { start } = db.phase {
             db.peer = start;
             db.is_dirty = true;
             db.phase = Phase::Tail { end };
@@ -126,50 +126,50 @@ impl SendSession {
     }
 
     /// Takes the streams whose snapshot reader is no longer needed.
-    pub fn take_closed_copies(&mut self) -> Vec<u16> {
-        std::mem::take(&mut self.closed_copies)
+    pub fn take_closed_snapshots(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.closed_snapshots)
     }
 
-    /// Lets go of a copy once the records up to its end are sent.
+    /// Releases a snapshot once the records up to its end are sent.
     pub(super) fn end_tail(&mut self, stream: u16) {
         let db = self.at(stream);
         if matches!(db.phase, Phase::Tail { end } if db.peer.txid >= end.txid) {
-            self.leave_copy(stream);
+            self.leave_snapshot(stream);
             self.at(stream).phase = Phase::Live;
         }
     }
 
-    pub(super) fn want_copy(&mut self, stream: u16, why: String) {
-        self.leave_copy(stream);
+    pub(super) fn want_snapshot(&mut self, stream: u16, why: String) {
+        self.leave_snapshot(stream);
         let db = self.at(stream);
-        db.phase = Phase::WantsCopy { why };
+        db.phase = Phase::WantsSnapshot { why };
         db.backlog.clear();
         db.offset = 0;
-        self.wants_copy.push_back(stream);
-        self.grant_copies();
+        self.wants_snapshot.push_back(stream);
+        self.grant_snapshots();
     }
 
-    pub(super) fn leave_copy(&mut self, stream: u16) {
-        if self.at(stream).phase.holds_a_copy_slot() {
+    pub(super) fn leave_snapshot(&mut self, stream: u16) {
+        if self.at(stream).phase.holds_a_snapshot_slot() {
             self.at(stream).phase = Phase::Live;
-            self.copies -= 1;
-            self.closed_copies.push(stream);
-            self.grant_copies();
+            self.snapshots -= 1;
+            self.closed_snapshots.push(stream);
+            self.grant_snapshots();
         }
     }
 
-    fn grant_copies(&mut self) {
-        while self.copies < self.limits.max_copies {
-            let Some(stream) = self.wants_copy.pop_front() else {
+    fn grant_snapshots(&mut self) {
+        while self.snapshots < self.limits.max_snapshots {
+            let Some(stream) = self.wants_snapshot.pop_front() else {
                 return;
             };
             let db = self.at(stream);
             // A database that left the queue by another way is passed over.
-            if let Phase::WantsCopy { why } = &mut db.phase {
+            if let Phase::WantsSnapshot { why } = &mut db.phase {
                 let why = std::mem::take(why);
                 let generation = db.generation;
                 db.phase = Phase::Asked;
-                self.copies += 1;
+                self.snapshots += 1;
                 self.frames.push((stream, Message::Ask { generation, why }));
             }
         }

@@ -44,8 +44,8 @@ async fn pass(
     passed
 }
 
-/// Cuts the stream after n bytes, for every n of a session with a difference, records and acks, then lets it
-/// connect again with what it has: it must end where the primary is.
+/// Cuts the stream after n bytes, for every n of a session with a delta snapshot, records and acks,
+/// then lets it connect again with what it has: it must end where the primary is.
 async fn cut_everywhere(cuts_replies: bool) {
     let limits = Limits {
         turn_bytes: PAGE,
@@ -66,7 +66,8 @@ async fn cut_everywhere(cuts_replies: bool) {
     let mut resumed = 0;
     let mut length = 0;
     for limit in 0.. {
-        // Another identity each time: the primary may not have noticed yet that the one before is gone.
+        // Another identity each time: the primary may not have noticed yet that the one before is
+        // gone.
         let sink = FakeSink::new(2 + limit as u64);
         let receiver = receiver(&sink);
         let (relay_address, relaying) = relay(primary.address, cuts_replies, limit).await;

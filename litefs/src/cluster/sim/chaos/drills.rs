@@ -1,5 +1,5 @@
-//! Scripted failovers in which a single rule protects a commit. Random faults set these up only once
-//! in hundreds of seeds. The seed still decides the times, the nodes and the work.
+//! Scripted failovers in which a single rule protects a commit. Random faults set these up only
+//! once in hundreds of seeds. The seed still decides the times, the nodes and the work.
 
 use super::Chaos;
 use crate::cluster::sim::plots::Moment;
@@ -45,7 +45,8 @@ impl Chaos {
         self.pass(FAILOVER);
     }
 
-    /// Cuts the primary's power while a minority lags, and lets only that minority campaign. Returns the other replicas.
+    /// Cuts the primary's power while a minority lags, and lets only that minority campaign.
+    /// Returns the other replicas.
     fn fail_over_to_laggard(&mut self, primary: Id) -> Vec<Id> {
         let mut lagging = self.world.ids();
         lagging.retain(|id| *id != primary);
@@ -63,7 +64,8 @@ impl Chaos {
         ahead
     }
 
-    /// Two primaries in turn create the same database, and die before they send it. The first one acknowledges its own copy to the second.
+    /// Two primaries in turn create the same database, and die before they send it. The first one
+    /// acknowledges its own copy to the second.
     fn create_twice(&mut self, first: Id) {
         self.create_unsent(first);
         if let Some(second) = self.find_primary() {

@@ -16,8 +16,8 @@ use crate::cluster::sim::world::{MS, Us, World};
 pub(super) struct Bounded {
     /// When each commit returned, and how long the clock of its node had stood still by then.
     returned_at: BTreeMap<u64, (Us, Us)>,
-    /// What returned in a tenure, and how many of the last may be lost.
-    tenures: BTreeMap<(DbName, u64), (Vec<u64>, u64)>,
+    /// The commits that returned in an epoch, and how many of the last may be lost.
+    epochs: BTreeMap<(DbName, u64), (Vec<u64>, u64)>,
     opened: Vec<Opened>,
 }
 
@@ -69,7 +69,7 @@ impl Bounded {
     }
 
     fn check_loss(&self, world: &World, opened: &Opened) -> Result<(), String> {
-        for ((db, epoch), (ids, most)) in &self.tenures {
+        for ((db, epoch), (ids, most)) in &self.epochs {
             if *epoch >= opened.epoch {
                 continue;
             }
@@ -106,7 +106,7 @@ impl Invariant for Bounded {
                     } = commit.promise
                     {
                         let key = (commit.db.clone(), epoch);
-                        let (ids, most) = self.tenures.entry(key).or_default();
+                        let (ids, most) = self.epochs.entry(key).or_default();
                         ids.push(commit.id);
                         *most = transactions;
                         let late: Vec<&Opened> =

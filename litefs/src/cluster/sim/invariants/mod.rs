@@ -22,7 +22,8 @@ pub(crate) trait Invariant {
     }
 }
 
-/// Returns all rules. That a healed cluster opens writes in time is looked at by `chaos`, which knows since when.
+/// Returns all rules. That a healed cluster opens writes in time is looked at by `chaos`, which
+/// knows since when.
 pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_primary::OnePrimary::default()),

@@ -14,16 +14,16 @@ pub(super) struct NoSilentFork {
     committed_by: BTreeMap<u64, Id>,
 }
 
-/// Returns of which tenure's history a node has all.
+/// Returns of which epoch's history a node has all.
 fn history_of(node: &Node) -> Option<u64> {
     let process = &node.process;
-    let is_level = process.is_connected
-        && process.is_level
+    let is_caught_up = process.is_connected
+        && process.is_caught_up
         && !process.has_own
         && node.disk.accepted == process.followed;
     match process.is_primary {
         true => Some(process.epoch),
-        false => is_level.then_some(process.followed),
+        false => is_caught_up.then_some(process.followed),
     }
 }
 

@@ -17,7 +17,8 @@ pub(super) struct OnePrimary {
 impl Invariant for OnePrimary {
     fn check(&mut self, world: &World) -> Result<(), String> {
         for news in &world.client.news {
-            // Again by the same node: its lease ended, and came back before anybody else was elected.
+            // The same node may open an epoch twice, if its lease comes back before another
+            // election.
             if let News::Opened(opened) = news
                 && let Some(other) = self.owners.insert(opened.epoch, opened.node)
                 && other != opened.node
@@ -29,15 +30,15 @@ impl Invariant for OnePrimary {
         let mut primary = None;
         for (id, node) in world.nodes.iter().filter(|(_, node)| node.is_up) {
             let process = &node.process;
-            // What goes on when a lease ends, a guard ends; it may be some milliseconds late, a stopped one more.
+            // Only a node with a lease counts. The lease guard steps down a little later.
             if process.is_primary
                 && !node.raft.is_lease_stale
-                && world.tenure(*id) == Some(process.epoch)
+                && world.leased_epoch(*id) == Some(process.epoch)
                 && let Some(other) = primary.replace(*id)
             {
                 return Err(format!("{other} and {id} have writes open"));
             }
-            let is_settled = process.demotions.is_empty() && !process.unfenced;
+            let is_settled = process.demotions.is_empty() && !process.has_old_writers;
             if !process.is_primary
                 && is_settled
                 && let Some((db, _)) = node.disk.dbs.iter().find(|(_, copy)| copy.is_primary)

@@ -45,14 +45,14 @@ pub struct Listing {
 /// Some transactions that were captured as one.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct RangeSummary {
     /// First transaction, 16 hex digits.
     pub first: String,
     /// Last transaction.
     pub last: String,
     /// How many.
     pub tx_count: u64,
-    /// Tenure in which they were committed; zero if that is not known.
+    /// Epoch in which they were committed; zero if that is not known.
     pub epoch: u64,
     /// When the last was captured, milliseconds since 1970.
     pub when_ms: i64,
@@ -71,15 +71,16 @@ pub struct Detail {
     /// What `GET /v1/lost` says of it.
     #[serde(flatten)]
     pub summary: Summary,
-    /// What was lost, oldest first, as far as the log had it. The first may begin before the histories part.
-    pub records: Vec<Record>,
+    /// What was lost, oldest first, as far as the log had it. The first may begin before the
+    /// histories part.
+    pub records: Vec<RangeSummary>,
     /// Pages in which the database is another now, if that was asked for and can be told.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub differing_pages: Option<Vec<u32>>,
 }
 
 /// What the routes need of the node. Calls may block.
-pub trait LostApi: Send + Sync + 'static {
+pub trait DivergedApi: Send + Sync + 'static {
     /// All entries.
     ///
     /// # Errors
@@ -107,7 +108,7 @@ pub trait LostApi: Send + Sync + 'static {
     fn discard(&self, id: &str) -> Result<String, NodeError>;
 }
 
-type Node = Arc<dyn LostApi>;
+type Node = Arc<dyn DivergedApi>;
 
 /// Makes the routes.
 pub fn router(node: Node) -> Router {
