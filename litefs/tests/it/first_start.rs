@@ -1,6 +1,8 @@
 //! Nodes that are started for the first time, with lists of peers that differ: one cluster comes of
 //! it, or a reason.
 
+use std::process::Command;
+
 use crate::harness::{Node, Options, free_ports, wait_for};
 
 /// A node that names those at some ports of this machine.
@@ -78,4 +80,42 @@ fn a_node_whose_peers_are_of_two_clusters_says_so_and_joins_neither() {
         between.log().contains("members of two clusters")
     });
     assert!(!between.log().contains(": ready "));
+}
+
+#[test]
+fn a_start_that_fails_after_the_mount_unmounts_and_ends_its_session() {
+    let dir = testkit::fixture!();
+    let mut node = node(dir.path(), "alone", free_ports(1)[0], &[]);
+    node.launch();
+    node.open("a.db")
+        .execute_batch("CREATE TABLE t(x)")
+        .unwrap();
+    node.stop();
+    let (raft, aside) = (node.data().join("raft"), node.data().join("raft.aside"));
+    let moves = |from, to| {
+        assert!(
+            Command::new("mv")
+                .arg(from)
+                .arg(to)
+                .status()
+                .unwrap()
+                .success()
+        )
+    };
+    moves(&raft, &aside);
+    std::fs::write(&raft, "not a directory").unwrap();
+
+    node.spawn();
+    wait_for("the start to fail", || node.has_ended());
+    assert!(node.log().contains("open the files of the election"));
+    assert!(!node.path("a.db").exists());
+    let session = std::fs::read_to_string(node.data().join("session")).unwrap();
+    assert!(session.contains(r#""is_clean":true"#), "{session}");
+
+    std::fs::remove_file(&raft).unwrap();
+    moves(&aside, &raft);
+    node.launch();
+    node.open("a.db")
+        .execute_batch("INSERT INTO t VALUES(1)")
+        .unwrap();
 }
