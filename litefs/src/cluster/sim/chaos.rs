@@ -63,8 +63,8 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
         world.start(id);
     }
     world.raft_form(&(1..=n).collect(), &durabilities);
-    world.short_logs = if world.one_in(3) { 4 } else { 25 };
-    world.compactions = if world.one_in(3) { 2 } else { 10 };
+    world.net.short_logs = if world.one_in(3) { 4 } else { 25 };
+    world.net.compactions = if world.one_in(3) { 2 } else { 10 };
     // Slow disks leave time for fewer epochs and commits, so most seeds go without them.
     let has_everyday_faults = seed % 3 == 1;
     world.client.has_returning_values = has_everyday_faults;
@@ -85,7 +85,7 @@ pub(crate) fn failover(seed: u64, sync_time: Us) -> Us {
     let primary = chaos.wait_for_primary();
     chaos.pass(500 * MS);
     for node in chaos.world.nodes.values_mut() {
-        node.sync_time = Some(sync_time..sync_time + 1);
+        node.delays.sync_time = Some(sync_time..sync_time + 1);
     }
     let time = chaos.world.random(500 * MS..1_000 * MS);
     chaos.pass(time);
@@ -289,7 +289,7 @@ impl Chaos {
     fn fast_syncs(&mut self) {
         self.world.note(|| "all disks are fast".to_owned());
         for node in self.world.nodes.values_mut() {
-            node.sync_time = None;
+            node.delays.sync_time = None;
         }
     }
 
@@ -380,10 +380,10 @@ impl Chaos {
                     continue;
                 }
                 if both != 1 {
-                    self.world.cut.insert((*a, *b));
+                    self.world.net.cut.insert((*a, *b));
                 }
                 if both != 2 {
-                    self.world.cut.insert((*b, *a));
+                    self.world.net.cut.insert((*b, *a));
                 }
             }
         }
@@ -394,15 +394,15 @@ impl Chaos {
         self.world.note(|| format!("heal, partly {is_partly}"));
         let keep = self.world.random(0..u64::MAX);
         let is_kept = |(a, b): &(u64, u64)| is_partly && keep >> ((a * 7 + b) % 64) & 1 == 1;
-        self.world.cut.retain(is_kept);
+        self.world.net.cut.retain(is_kept);
     }
 
     fn slow_net(&mut self) {
         let i = self.world.random(0..4);
         let slowest = [1, 10, 45, 90][usize::try_from(i).unwrap_or(0)] * MS;
-        self.world.delay = 100..slowest;
-        self.world.lose_percent = u32::try_from(self.world.random(0..20)).unwrap_or(0);
-        self.world.double_percent = u32::try_from(self.world.random(0..20)).unwrap_or(0);
+        self.world.net.delay = 100..slowest;
+        self.world.net.lose_percent = u32::try_from(self.world.random(0..20)).unwrap_or(0);
+        self.world.net.double_percent = u32::try_from(self.world.random(0..20)).unwrap_or(0);
     }
 
     fn hand_over(&mut self) {
@@ -467,10 +467,10 @@ impl Chaos {
         self.world.note(|| "peace".to_owned());
         self.is_peace = true;
         self.world.end_plots();
-        self.world.cut.clear();
-        self.world.delay = 100..MS;
-        self.world.lose_percent = 0;
-        self.world.double_percent = 0;
+        self.world.net.cut.clear();
+        self.world.net.delay = 100..MS;
+        self.world.net.lose_percent = 0;
+        self.world.net.double_percent = 0;
         self.due.clear();
         let gone = self.gone_for_good();
         for id in self.world.ids() {
@@ -487,7 +487,7 @@ impl Chaos {
             .world
             .nodes
             .values()
-            .any(|node| node.sync_time.is_some());
+            .any(|node| node.delays.sync_time.is_some());
         let patience = if is_slow { HEAL_SLOWLY } else { HEAL };
         let end = self.world.now + patience;
         let before = self.world.client.committed.len();

@@ -231,7 +231,7 @@ impl World {
         }
         // Its own sync comes first; the others have it on its way already.
         let usual = if self.one_in(8) { 150 * MS } else { 3 * MS };
-        let slow = usual.max(self.nodes[&id].slow_disk);
+        let slow = usual.max(self.nodes[&id].delays.slow_disk);
         let sync = self.syncs_take(id, u64::from(bound.is_none()));
         self.after(id, sync + 50..sync + slow, What::Waits { no });
     }
@@ -243,7 +243,7 @@ impl World {
             copy.is_in_doubt = true;
             copy.writer = None;
         }
-        self.process(id).has_doubts = true;
+        self.process(id).commits.has_doubts = true;
     }
 
     pub(crate) fn wait_for_others(&mut self, id: Id, no: u64) {
@@ -294,7 +294,7 @@ impl World {
     /// Whether what a majority lacks is within a bound.
     fn is_within(&mut self, id: Id, epoch: u64, db: &DbName, pos: Pos, bound: (u64, u64)) -> bool {
         let now = Duration::from_micros(self.clock(id));
-        let (of, mut backlogs) = std::mem::take(&mut self.process(id).backlogs);
+        let (of, mut backlogs) = std::mem::take(&mut self.process(id).commits.backlogs);
         if of != epoch {
             backlogs.clear();
         }
@@ -302,7 +302,7 @@ impl World {
         backlog.add(pos, now);
         backlog.settle(|txid, is_ours| self.majority_has(id, epoch, db, txid, is_ours, true));
         let is_within = backlog.is_within(bound.0, bound.1, now);
-        self.process(id).backlogs = (epoch, backlogs);
+        self.process(id).commits.backlogs = (epoch, backlogs);
         is_within || is_on(Mutant::BoundIgnored)
     }
 
@@ -365,6 +365,7 @@ impl World {
         let here = is_here.then_some(id);
         let holders = self
             .process(id)
+            .commits
             .acks
             .holders(epoch, db, txid, is_ours, here);
         let node = &self.nodes[&id];

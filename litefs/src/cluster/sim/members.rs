@@ -85,7 +85,7 @@ impl World {
             return;
         }
         if change.is_begun {
-            if !self.nodes[&id].is_changing_members {
+            if !self.nodes[&id].raft_loop.is_changing_members {
                 self.count("changes of the voters");
                 self.process(id).change = None;
             }

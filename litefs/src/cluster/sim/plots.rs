@@ -543,7 +543,7 @@ impl World {
             }
             Strike::Freeze(time) => {
                 for other in self.ids() {
-                    self.frozen.insert((machine, other % MACHINE));
+                    self.net.frozen.insert((machine, other % MACHINE));
                 }
                 self.relief(time, Relief::Thaw(machine));
             }
@@ -551,7 +551,7 @@ impl World {
             Strike::Stall(thread, time) => {
                 let thread = *thread;
                 let until = self.now + self.random(time.clone());
-                self.node(id).stalled.insert(thread, until);
+                self.node(id).delays.stalled.insert(thread, until);
             }
             Strike::BeginWrites(time) => {
                 let dbs: Vec<_> = node.disk.dbs.keys().cloned().collect();
@@ -562,7 +562,7 @@ impl World {
             }
             Strike::BreakStreams => self.reset_streams(id),
             Strike::SlowDisk(slowest, time) => {
-                node.slow_disk = *slowest;
+                node.delays.slow_disk = *slowest;
                 self.relief(time, Relief::FastDisk(id));
             }
         }
@@ -574,12 +574,12 @@ impl World {
             .filter(|other| *other != machine)
             .flat_map(|other| [(machine, other), (other, machine)])
             .collect();
-        self.cut.extend(&pairs);
+        self.net.cut.extend(&pairs);
         self.relief(time, Relief::Join(pairs));
     }
 
     fn thaw(&mut self, machine: u64) {
-        self.frozen.retain(|(from, _)| *from != machine);
+        self.net.frozen.retain(|(from, _)| *from != machine);
     }
 
     fn relief(&mut self, time: &Range<Us>, relief: Relief) {
@@ -593,10 +593,12 @@ impl World {
         match relief {
             Relief::Start(id) if self.nodes.contains_key(&id) => self.start(id),
             Relief::Resume(id) if self.nodes.contains_key(&id) => self.set_paused(id, false, false),
-            Relief::FastDisk(id) if self.nodes.contains_key(&id) => self.node(id).slow_disk = 0,
+            Relief::FastDisk(id) if self.nodes.contains_key(&id) => {
+                self.node(id).delays.slow_disk = 0
+            }
             Relief::Start(_) | Relief::Resume(_) | Relief::FastDisk(_) => {}
             Relief::Join(pairs) => pairs.iter().for_each(|pair| {
-                self.cut.remove(pair);
+                self.net.cut.remove(pair);
             }),
             Relief::Thaw(machine) => self.thaw(machine),
         }
@@ -605,14 +607,14 @@ impl World {
     /// Ends all plots, and what they did.
     pub(crate) fn end_plots(&mut self) {
         self.plots.clear();
-        self.frozen.clear();
+        self.net.frozen.clear();
         self.long_writes_until = 0;
         while let Some((_, relief)) = self.reliefs.pop_first() {
             self.relieve(relief);
         }
         for node in self.nodes.values_mut() {
-            node.stalled.clear();
-            node.slow_disk = 0;
+            node.delays.stalled.clear();
+            node.delays.slow_disk = 0;
         }
     }
 }

@@ -176,15 +176,15 @@ impl World {
     pub(crate) fn raft_tick(&mut self, id: Id) {
         let clock = self.clock(id);
         if self.nodes[&id].raft.leader == Some(id) {
-            if clock >= self.nodes[&id].raft_due {
+            if clock >= self.nodes[&id].raft_loop.due {
                 self.heartbeat(id);
-                self.node(id).raft_due = clock + us(Timing::default().heartbeat);
+                self.node(id).raft_loop.due = clock + us(Timing::default().heartbeat);
             }
             return;
         }
-        let due = self.nodes[&id].raft.bound_until + self.nodes[&id].raft_patience;
+        let due = self.nodes[&id].raft.bound_until + self.nodes[&id].raft_loop.patience;
         if clock >= due {
-            self.node(id).raft_patience = self.election_timeout();
+            self.node(id).raft_loop.patience = self.election_timeout();
             self.node(id).raft.bound_until = clock.max(self.nodes[&id].raft.bound_until);
             self.campaign(id, false);
         }
@@ -250,7 +250,7 @@ impl World {
                     setting: None,
                 });
             } else {
-                self.node(id).is_changing_members = false;
+                self.node(id).raft_loop.is_changing_members = false;
             }
         }
     }
@@ -314,7 +314,7 @@ impl World {
             sets,
             setting: None,
         });
-        node.raft_due = due;
+        node.raft_loop.due = due;
         true
     }
 
@@ -341,7 +341,7 @@ impl World {
 
     /// Begins a change of the voters. Returns whether it could.
     pub(crate) fn raft_change(&mut self, id: Id, new: BTreeSet<Id>) -> bool {
-        if self.raft_lease(id).is_none() || self.nodes[&id].is_changing_members {
+        if self.raft_lease(id).is_none() || self.nodes[&id].raft_loop.is_changing_members {
             return false;
         }
         let raft = &mut self.node(id).raft;
@@ -355,7 +355,7 @@ impl World {
             sets: vec![now, new.clone()],
             setting: None,
         });
-        self.node(id).is_changing_members = true;
+        self.node(id).raft_loop.is_changing_members = true;
         self.note(|| format!("{id} makes {new:?} the voters"));
         true
     }

@@ -131,14 +131,14 @@ impl World {
             |epoch| epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
         if epochs::must_step_down(self.primary_epoch(id), is_over, process.has_old_writers) {
             self.demote(id, us(GUARD_GRACE), Then::Nothing);
-        } else if process.is_primary && process.has_doubts {
+        } else if process.is_primary && process.commits.has_doubts {
             self.settle_doubts(id);
         }
     }
 
     /// Settles commits that did not get their quorum in time.
     fn settle_doubts(&mut self, id: Id) {
-        self.process(id).has_doubts = false;
+        self.process(id).commits.has_doubts = false;
         let in_doubt: Vec<(DbName, Pos)> = self.nodes[&id]
             .disk
             .dbs
@@ -148,13 +148,18 @@ impl World {
             .collect();
         for (db, pos) in in_doubt {
             if self.revoke_db(id, &db) {
-                doubts::note(&mut self.process(id).doubtful, db, pos, PartialEq::eq);
+                doubts::note(
+                    &mut self.process(id).commits.doubtful,
+                    db,
+                    pos,
+                    PartialEq::eq,
+                );
             } else {
-                self.process(id).has_doubts = true;
+                self.process(id).commits.has_doubts = true;
             }
         }
         let epoch = self.nodes[&id].process.epoch;
-        let mut doubtful = std::mem::take(&mut self.process(id).doubtful);
+        let mut doubtful = std::mem::take(&mut self.process(id).commits.doubtful);
         doubtful.retain(|(db, pos)| {
             if !self.is_primary_in(id, epoch) || self.nodes[&id].disk.dbs[db].pos() != *pos {
                 return false;
@@ -172,8 +177,8 @@ impl World {
             false
         });
         let process = self.process(id);
-        process.has_doubts |= !doubtful.is_empty();
-        process.doubtful = doubtful;
+        process.commits.has_doubts |= !doubtful.is_empty();
+        process.commits.doubtful = doubtful;
     }
 
     /// Gives a database back to its writers in an epoch that goes on.
@@ -192,8 +197,13 @@ impl World {
             // Its lease may come back.
             Some(pos) => {
                 let process = self.process(id);
-                doubts::note(&mut process.doubtful, db.clone(), pos, PartialEq::eq);
-                process.has_doubts = true;
+                doubts::note(
+                    &mut process.commits.doubtful,
+                    db.clone(),
+                    pos,
+                    PartialEq::eq,
+                );
+                process.commits.has_doubts = true;
             }
             // A new takeover follows if the lease comes back.
             None => self.demote(id, 0, Then::Nothing),
@@ -245,7 +255,8 @@ impl World {
         }
         let node = &self.nodes[&id];
         let is_caught_up = node.disk.dbs.iter().all(|(db, copy)| {
-            copy.log.is_empty() || node.process.replicas.get(&(to, db.clone())) == Some(&copy.pos())
+            copy.log.is_empty()
+                || node.process.commits.replicas.get(&(to, db.clone())) == Some(&copy.pos())
         });
         if !is_caught_up {
             let drain_until = handoff.drain_until.unwrap_or(self.now + us(DRAIN));
@@ -297,16 +308,16 @@ impl World {
     /// Accepts an epoch in the background.
     pub(crate) fn accept_soon(&mut self, id: Id, epoch: u64) {
         let process = self.process(id);
-        process.accepted_from = process.target;
+        process.accept.accepted_from = process.stream.target;
         let node = &self.nodes[&id];
         if node.disk.accepted >= epoch {
             // After a restart: the primary may never have heard of it.
             if node.disk.accepted == epoch && !is_on(Mutant::ToldOnce) {
-                self.process(id).acceptance = epoch;
+                self.process(id).accept.acceptance = epoch;
             }
             return;
         }
-        if std::mem::replace(&mut self.process(id).is_accepting, true) {
+        if std::mem::replace(&mut self.process(id).accept.is_accepting, true) {
             return;
         }
         let slow = self.accepting_takes(id);
@@ -325,7 +336,7 @@ impl World {
 
     fn accepting_takes(&mut self, id: Id) -> Us {
         let usual = if self.one_in(4) { 150 * MS } else { 5 * MS };
-        usual.max(self.nodes[&id].slow_disk)
+        usual.max(self.nodes[&id].delays.slow_disk)
     }
 
     pub(crate) fn accept_written(&mut self, id: Id, epoch: u64) {
@@ -333,22 +344,22 @@ impl World {
         let may = epochs::may_accept(epoch, disk.seen);
         if may {
             disk.accepted = disk.accepted.max(epoch);
-            self.process(id).acceptance = epoch;
+            self.process(id).accept.acceptance = epoch;
             self.moment(id, Moment::Accepted);
         } else {
             self.count("an epoch ends while it is being accepted");
         }
-        self.process(id).is_accepting = false;
+        self.process(id).accept.is_accepting = false;
     }
 
     /// Tells the primary of the epoch that was accepted, until it has heard.
     pub(crate) fn tell_accepted(&mut self, id: Id) {
         let process = &self.nodes[&id].process;
         let raft = &self.nodes[&id].raft;
-        let epoch = process.acceptance;
+        let epoch = process.accept.acceptance;
         let is_old = is_on(Mutant::ToldToTheOld);
         let leader = if is_old {
-            process.accepted_from
+            process.accept.accepted_from
         } else {
             raft.leader
         };
@@ -356,11 +367,15 @@ impl World {
             return;
         };
         let is_over = raft.term > epoch && !is_old;
-        if epoch == 0 || process.told >= epoch || is_over || self.now < process.tell_at {
+        if epoch == 0
+            || process.accept.told >= epoch
+            || is_over
+            || self.now < process.accept.tell_at
+        {
             return;
         }
         let run = self.nodes[&id].run;
-        self.process(id).tell_at = self.now + us(RETRY);
+        self.process(id).accept.tell_at = self.now + us(RETRY);
         let node = id;
         let message = super::world::Message::Accepted { epoch, node, run };
         self.send(id, leader, message);

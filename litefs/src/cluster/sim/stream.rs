@@ -143,7 +143,7 @@ impl World {
 
     /// Sends a frame, after those before it.
     fn push(&mut self, no: u64, to_server: bool, frame: Frame) {
-        let delay = self.random(self.delay.clone());
+        let delay = self.random(self.net.delay.clone());
         let now = self.now;
         let Some(conn) = self.conns.get_mut(&no) else {
             return;
@@ -192,11 +192,11 @@ impl World {
             true => (client, server),
             false => (server, client),
         };
-        if self.cut.contains(&way) {
+        if self.net.cut.contains(&way) {
             // Later frames wait too.
             conn.stalls += 1;
-            let is_patient = conn.stalls < self.stalls;
-            if !is_patient || self.stalls < u32::MAX && self.one_in(60) {
+            let is_patient = conn.stalls < self.net.stalls;
+            if !is_patient || self.net.stalls < u32::MAX && self.one_in(60) {
                 self.break_conn(no);
                 return;
             }
@@ -204,7 +204,7 @@ impl World {
             self.at(at, id, what);
             return;
         }
-        if self.frozen.contains(&way) {
+        if self.net.frozen.contains(&way) {
             let (at, id, what) = late(self.now + 2 * MS, frame);
             self.at(at, id, what);
             return;
@@ -229,10 +229,10 @@ impl World {
     pub(crate) fn broken(&mut self, id: Id, no: u64) {
         let again = self.now + self.random(10 * MS..100 * MS);
         let process = self.process(id);
-        if process.conn == Some(no) {
-            process.conn = None;
-            process.is_connected = false;
-            process.reconnect_at = again;
+        if process.stream.conn == Some(no) {
+            process.stream.conn = None;
+            process.stream.is_connected = false;
+            process.stream.reconnect_at = again;
         }
     }
 
@@ -248,26 +248,26 @@ impl World {
         }
         let leader = node.raft.leader.filter(|leader| *leader != id);
         if let Some(leader) = leader
-            && process.target != Some(leader)
+            && process.stream.target != Some(leader)
         {
             self.unfollow(id);
-            self.process(id).target = Some(leader);
+            self.process(id).stream.target = Some(leader);
         }
         let process = &self.nodes[&id].process;
-        if let Some(target) = process.target
-            && process.conn.is_none()
-            && self.now >= process.reconnect_at
+        if let Some(target) = process.stream.target
+            && process.stream.conn.is_none()
+            && self.now >= process.stream.reconnect_at
         {
             let conn = self.connect(id, target, None);
-            self.process(id).conn = Some(conn);
+            self.process(id).stream.conn = Some(conn);
         }
     }
 
     pub(crate) fn unfollow(&mut self, id: Id) {
         let process = self.process(id);
-        process.target = None;
-        process.is_connected = false;
-        if let Some(conn) = process.conn.take() {
+        process.stream.target = None;
+        process.stream.is_connected = false;
+        if let Some(conn) = process.stream.conn.take() {
             self.break_conn(conn);
         }
     }
@@ -308,8 +308,8 @@ impl World {
                 let (epoch, is_fetch) = (conn.epoch, conn.wanted.is_some());
                 if let Some(epoch) = epoch.filter(|_| !is_fetch) {
                     let process = self.process(server);
-                    process.acks.acked(client, epoch, &db, durable);
-                    process.replicas.insert((client, db), pos);
+                    process.commits.acks.acked(client, epoch, &db, durable);
+                    process.commits.replicas.insert((client, db), pos);
                 }
             }
             Frame::Nak { db, have } => {
@@ -393,7 +393,7 @@ impl World {
         }
         let (log, is_reset) = (copy.log.clone(), from < copy.reset_at);
         // The log may not reach back so far.
-        let is_short = lead == Lead::Log && (is_reset || self.one_in(self.short_logs));
+        let is_short = lead == Lead::Log && (is_reset || self.one_in(self.net.short_logs));
         let (frame, peer) = match lead {
             _ if log.last().is_some_and(|last| last.is_drop) => {
                 let frame = Frame::Dropped {
@@ -408,7 +408,7 @@ impl World {
                 let peer = end_of(&log[..from + txs.len()]);
                 let own = self.nodes[&server].disk.dbs[db].label;
                 let knows_end = peer == end && !is_on(Mutant::CompactedKeepsEpoch);
-                let label = match (self.one_in(self.compactions), txs.last()) {
+                let label = match (self.one_in(self.net.compactions), txs.last()) {
                     (true, _) if knows_end => own,
                     (true, _) | (_, None) => 0,
                     (false, Some(last)) => last.epoch,
@@ -451,7 +451,7 @@ impl World {
 
     fn at_client(&mut self, id: Id, no: u64, frame: Frame) {
         let is_follower = self.conns[&no].wanted.is_none();
-        if is_follower && self.nodes[&id].process.conn != Some(no) {
+        if is_follower && self.nodes[&id].process.stream.conn != Some(no) {
             self.break_conn(no);
             return;
         }
@@ -463,10 +463,10 @@ impl World {
                 }
                 if is_follower {
                     let process = self.process(id);
-                    process.followed = epoch;
-                    process.is_connected = true;
-                    process.has_own = false;
-                    process.is_caught_up = false;
+                    process.stream.followed = epoch;
+                    process.stream.is_connected = true;
+                    process.stream.has_own = false;
+                    process.stream.is_caught_up = false;
                 }
                 let dbs: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
                 for db in dbs {
@@ -487,7 +487,7 @@ impl World {
             } => self.take_records(id, no, db, epoch, after, &txs, label, sync),
             Frame::Pages { db, epoch, log } => self.take_pages(id, no, &db, epoch, log),
             Frame::Dropped { db, epoch, log } => self.take_drop(id, no, &db, epoch, log),
-            Frame::Unknown if is_follower => self.process(id).has_own = true,
+            Frame::Unknown if is_follower => self.process(id).stream.has_own = true,
             Frame::Unknown => {}
             Frame::Mark { naks } => {
                 if naks != self.conns[&no].naks_sent {
@@ -636,11 +636,11 @@ impl World {
     /// The primary says that this node has all.
     fn is_caught_up(&mut self, id: Id) {
         let node = self.node(id);
-        node.process.is_caught_up = true;
-        if !node.process.has_own {
+        node.process.stream.is_caught_up = true;
+        if !node.process.stream.has_own {
             node.disk.was_primary = false;
         }
-        let followed = node.process.followed;
+        let followed = node.process.stream.followed;
         self.accept_soon(id, followed);
     }
 }

@@ -20,13 +20,13 @@ impl World {
             let is_slow = id == one || shape == 2 || shape == 1 && self.one_in(2);
             let time = is_slow.then_some(longest / 2..longest);
             self.note(|| format!("syncs of {id} take {time:?} us"));
-            self.node(id).sync_time = time;
+            self.node(id).delays.sync_time = time;
         }
     }
 
     /// Returns how long a node needs for `count` syncs in a row.
     pub(crate) fn syncs_take(&mut self, id: Id, count: u64) -> Us {
-        let time = self.nodes[&id].sync_time.clone();
+        let time = self.nodes[&id].delays.sync_time.clone();
         time.map_or(0, |time| count * self.random(time))
     }
 

@@ -42,16 +42,45 @@ pub(crate) struct Process {
     pub(crate) epoch: u64,
     pub(crate) given_up: u64,
     pub(crate) has_old_writers: bool,
-    pub(crate) acks: Acks,
-    /// An epoch, and its backlogs of databases with a bound.
-    pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
+    pub(crate) commits: Commits,
     pub(crate) takeover: Takeover,
     /// Tells the events of the current attempt from those of earlier ones.
     pub(crate) attempt: u64,
     pub(crate) demotions: BTreeMap<u64, Demotion>,
     pub(crate) handoff: Option<Handoff>,
+    pub(crate) stream: Following,
+    pub(crate) accept: Accepting,
+    pub(crate) change: Option<Change>,
+}
+
+/// A primary's knowledge of which nodes have its commits.
+#[derive(Debug, Default)]
+pub(crate) struct Commits {
+    pub(crate) acks: Acks,
+    /// An epoch, and its backlogs of databases with a bound.
+    pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) doubtful: Vec<(DbName, Pos)>,
     pub(crate) has_doubts: bool,
+    /// Where replicas said they are.
+    pub(crate) replicas: BTreeMap<(Id, DbName), Pos>,
+}
+
+/// A replica's progress in accepting an epoch, and in reporting that.
+#[derive(Debug, Default)]
+pub(crate) struct Accepting {
+    pub(crate) is_accepting: bool,
+    /// Epoch of which others are to be told that it is accepted, and that of which the primary
+    /// knows.
+    pub(crate) acceptance: u64,
+    /// The node that it followed while it accepted that epoch.
+    pub(crate) accepted_from: Option<Id>,
+    pub(crate) told: u64,
+    pub(crate) tell_at: Us,
+}
+
+/// A replica's stream from its primary.
+#[derive(Debug, Default)]
+pub(crate) struct Following {
     /// The node that it follows. `conn` is the connection.
     pub(crate) target: Option<Id>,
     pub(crate) conn: Option<u64>,
@@ -61,17 +90,6 @@ pub(crate) struct Process {
     pub(crate) has_own: bool,
     /// Whether it has had, over this connection, all there was.
     pub(crate) is_caught_up: bool,
-    pub(crate) is_accepting: bool,
-    /// Epoch of which others are to be told that it is accepted, and that of which the primary
-    /// knows.
-    pub(crate) acceptance: u64,
-    /// The node that it followed while it accepted that epoch.
-    pub(crate) accepted_from: Option<Id>,
-    pub(crate) told: u64,
-    pub(crate) tell_at: Us,
-    pub(crate) change: Option<Change>,
-    /// Where replicas said they are.
-    pub(crate) replicas: BTreeMap<(Id, DbName), Pos>,
 }
 
 /// A machine that has a disk.
@@ -89,19 +107,31 @@ pub(crate) struct Node {
     stopped_at: Option<Us>,
     /// How long that clock stood still before.
     pub(crate) stood_still: Us,
+    pub(crate) delays: Delays,
+    pub(crate) raft: Raft,
+    pub(crate) raft_loop: RaftLoop,
+    pub(crate) disk: Disk,
+    pub(crate) process: Process,
+    backlog: VecDeque<What>,
+}
+
+/// The timers of Raft's model, and its change of the voters.
+#[derive(Debug)]
+pub(crate) struct RaftLoop {
+    pub(crate) due: Us,
+    pub(crate) patience: Us,
+    pub(crate) is_changing_members: bool,
+}
+
+/// The faults that make a machine slow.
+#[derive(Debug)]
+pub(crate) struct Delays {
     /// How long each sync takes, if the disk is slow.
     pub(crate) sync_time: Option<Range<Us>>,
-    pub(crate) raft: Raft,
-    pub(crate) raft_due: Us,
-    pub(crate) raft_patience: Us,
-    pub(crate) is_changing_members: bool,
     /// Threads that the machine does not let run, and until when.
     pub(crate) stalled: BTreeMap<Thread, Us>,
     /// How long a sync may take, for a commit or for one of the halves of accepting an epoch.
     pub(crate) slow_disk: Us,
-    pub(crate) disk: Disk,
-    pub(crate) process: Process,
-    backlog: VecDeque<What>,
 }
 
 /// A request to another node, or its answer.
@@ -233,10 +263,7 @@ pub(crate) struct World {
     next_no: u64,
     pub(crate) nodes: BTreeMap<Id, Node>,
     pub(crate) conns: BTreeMap<u64, Conn>,
-    /// Pairs of machines between which nothing comes through.
-    pub(crate) cut: BTreeSet<(u64, u64)>,
-    /// Pairs of machines between which streams stand still, in this direction; nothing is lost.
-    pub(crate) frozen: BTreeSet<(u64, u64)>,
+    pub(crate) net: Network,
     pub(crate) plots: Vec<Plot>,
     /// Moments of the step that is being done, and where.
     moments: Vec<(Id, Moment)>,
@@ -245,15 +272,6 @@ pub(crate) struct World {
     pub(crate) long_writes_until: Us,
     /// Whether plots stop whole machines, and not only their processes.
     pub(crate) stops_machines: bool,
-    pub(crate) delay: Range<Us>,
-    pub(crate) lose_percent: u32,
-    /// How often a stream may stall before it breaks.
-    pub(crate) stalls: u32,
-    pub(crate) double_percent: u32,
-    /// One in how many times the log does not reach back to where a replica is.
-    pub(crate) short_logs: u64,
-    /// One in how many times what is sent is compacted.
-    pub(crate) compactions: u64,
     pub(crate) client: Client,
     pub(crate) counts: Counts,
     invariants: Vec<Box<dyn Invariant>>,
@@ -265,6 +283,24 @@ pub(crate) struct World {
     pub(crate) trace: u64,
 }
 
+/// The faults of requests and streams.
+#[derive(Debug)]
+pub(crate) struct Network {
+    /// Pairs of machines between which nothing comes through.
+    pub(crate) cut: BTreeSet<(u64, u64)>,
+    /// Pairs of machines between which streams stand still, in this direction; nothing is lost.
+    pub(crate) frozen: BTreeSet<(u64, u64)>,
+    pub(crate) delay: Range<Us>,
+    pub(crate) lose_percent: u32,
+    /// How often a stream may stall before it breaks.
+    pub(crate) stalls: u32,
+    pub(crate) double_percent: u32,
+    /// One in how many times the log does not reach back to where a replica is.
+    pub(crate) short_logs: u64,
+    /// One in how many times what is sent is compacted.
+    pub(crate) compactions: u64,
+}
+
 impl World {
     pub(crate) fn new(seed: u64, keeps_log: bool) -> World {
         World {
@@ -274,19 +310,21 @@ impl World {
             next_no: 0,
             nodes: BTreeMap::new(),
             conns: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            frozen: BTreeSet::new(),
+            net: Network {
+                cut: BTreeSet::new(),
+                frozen: BTreeSet::new(),
+                delay: 100..1_000,
+                lose_percent: 0,
+                stalls: 200,
+                double_percent: 0,
+                short_logs: 25,
+                compactions: 10,
+            },
             plots: Vec::new(),
             moments: Vec::new(),
             reliefs: BTreeMap::new(),
             long_writes_until: 0,
             stops_machines: false,
-            delay: 100..1_000,
-            lose_percent: 0,
-            stalls: 200,
-            double_percent: 0,
-            short_logs: 25,
-            compactions: 10,
             client: Client::default(),
             counts: Counts::new(),
             invariants: invariants::all(),
@@ -378,13 +416,17 @@ impl World {
             ppm,
             stopped_at: None,
             stood_still: 0,
-            sync_time: None,
+            delays: Delays {
+                sync_time: None,
+                stalled: BTreeMap::new(),
+                slow_disk: 0,
+            },
             raft: Raft::default(),
-            raft_due: 0,
-            raft_patience: self.election_timeout(),
-            is_changing_members: false,
-            stalled: BTreeMap::new(),
-            slow_disk: 0,
+            raft_loop: RaftLoop {
+                due: 0,
+                patience: self.election_timeout(),
+                is_changing_members: false,
+            },
             disk: Disk::default(),
             process: Process::default(),
             backlog: VecDeque::new(),
@@ -401,7 +443,7 @@ impl World {
         node.is_up = true;
         node.is_paused = false;
         node.is_frozen = false;
-        node.stalled.clear();
+        node.delays.stalled.clear();
         node.run += 1;
         node.process = Process {
             epoch: node.disk.seen,
@@ -409,7 +451,7 @@ impl World {
         };
         node.disk.recover();
         node.raft.restart(clock);
-        node.is_changing_members = false;
+        node.raft_loop.is_changing_members = false;
         self.after(id, 1..20 * MS, What::Tick);
         self.after(id, 1..5 * MS, What::Guard);
         self.note(|| format!("start {id}"));
@@ -510,19 +552,19 @@ impl World {
     /// process.
     pub(crate) fn send(&mut self, from: Id, to: Id, message: Message) {
         let copies = match (
-            self.random(0..100) < u64::from(self.lose_percent),
-            self.random(0..100) < u64::from(self.double_percent),
+            self.random(0..100) < u64::from(self.net.lose_percent),
+            self.random(0..100) < u64::from(self.net.double_percent),
         ) {
             (true, _) => 0,
             (false, false) => 1,
             (false, true) => 2,
         };
         for _ in 0..copies {
-            if self.cut.contains(&(from % MACHINE, to % MACHINE)) {
+            if self.net.cut.contains(&(from % MACHINE, to % MACHINE)) {
                 return;
             }
-            let mut at = self.now + self.random(self.delay.clone());
-            if self.double_percent > 0 && self.one_in(10) {
+            let mut at = self.now + self.random(self.net.delay.clone());
+            if self.net.double_percent > 0 && self.one_in(10) {
                 at += self.random(0..300 * MS);
             }
             let no = self.no();
@@ -540,7 +582,7 @@ impl World {
 
     /// Says whether one message of Raft's arrives.
     pub(crate) fn comes_through(&mut self, from: Id, to: Id) -> bool {
-        self.can_reach(from, to) && self.random(0..100) >= u64::from(self.lose_percent)
+        self.can_reach(from, to) && self.random(0..100) >= u64::from(self.net.lose_percent)
     }
 
     pub(crate) fn can_reach(&self, from: Id, to: Id) -> bool {
@@ -549,7 +591,7 @@ impl World {
                 .get(id)
                 .is_some_and(|node| node.is_up && !node.is_paused)
         };
-        runs(&from) && runs(&to) && !self.cut.contains(&(from % MACHINE, to % MACHINE))
+        runs(&from) && runs(&to) && !self.net.cut.contains(&(from % MACHINE, to % MACHINE))
     }
 
     /// Lets time pass; stops at the first rule that is broken.
@@ -580,7 +622,9 @@ impl World {
                 node.backlog.push_back(what);
                 continue;
             }
-            let stalled = what.thread().and_then(|thread| node.stalled.get(&thread));
+            let stalled = what
+                .thread()
+                .and_then(|thread| node.delays.stalled.get(&thread));
             if let Some(until) = stalled.copied().filter(|until| self.now < *until) {
                 let no = self.no();
                 self.queue.insert((until, no), Event { to, run, what });
@@ -655,12 +699,12 @@ impl World {
             Message::Fence(fence) => self.asked_to_fence(id, fence),
             Message::Takeover { attempt, event } => self.takeover_event(id, attempt, *event),
             Message::Accepted { epoch, node, run } => {
-                self.process(id).acks.accepted(node, epoch);
+                self.process(id).commits.acks.accepted(node, epoch);
                 self.send(id, node, Message::AcceptedHeard { epoch, run });
             }
             Message::AcceptedHeard { epoch, run } => {
                 if self.nodes[&id].run == run {
-                    let told = &mut self.process(id).told;
+                    let told = &mut self.process(id).accept.told;
                     *told = epoch.max(*told);
                 }
             }

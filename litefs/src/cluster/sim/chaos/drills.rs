@@ -30,7 +30,7 @@ impl Chaos {
             }
             // The best copy has come in compacted ranges.
             2 => {
-                self.world.compactions = 1;
+                self.world.net.compactions = 1;
                 self.fail_over_to_laggard(primary);
             }
             // A power cut takes the commits that a node has just reported.
@@ -53,13 +53,14 @@ impl Chaos {
         let ahead = lagging.split_off(lagging.len() / 2);
         self.pass(400 * MS);
         self.world
+            .net
             .frozen
             .extend(lagging.iter().map(|id| (primary, *id)));
         self.pass(300 * MS);
         self.world
             .note(|| format!("power cut of {primary}, while {lagging:?} lag"));
         self.world.kill(primary, true);
-        self.world.frozen.clear();
+        self.world.net.frozen.clear();
         self.stall(&ahead, Thread::Loop);
         ahead
     }
@@ -79,19 +80,20 @@ impl Chaos {
         world.raft_set(primary, db, Durability::Quorum);
         world.run_until(world.now + 800 * MS);
         world
+            .net
             .frozen
             .extend(world.ids().into_iter().map(|id| (primary, id)));
         world.write(primary, db, MS);
         world.run_until(world.now + 200 * MS);
         world.note(|| format!("kill {primary}, before it sends {db}"));
         world.kill(primary, false);
-        world.frozen.clear();
+        world.net.frozen.clear();
     }
 
     fn stall(&mut self, ids: &[Id], thread: Thread) {
         let until = self.world.now + FAILOVER;
         for id in ids {
-            self.world.node(*id).stalled.insert(thread, until);
+            self.world.node(*id).delays.stalled.insert(thread, until);
         }
     }
 }

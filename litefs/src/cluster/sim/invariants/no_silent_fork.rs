@@ -17,13 +17,13 @@ pub(super) struct NoSilentFork {
 /// Returns of which epoch's history a node has all.
 fn history_of(node: &Node) -> Option<u64> {
     let process = &node.process;
-    let is_caught_up = process.is_connected
-        && process.is_caught_up
-        && !process.has_own
-        && node.disk.accepted == process.followed;
+    let is_caught_up = process.stream.is_connected
+        && process.stream.is_caught_up
+        && !process.stream.has_own
+        && node.disk.accepted == process.stream.followed;
     match process.is_primary {
         true => Some(process.epoch),
-        false => is_caught_up.then_some(process.followed),
+        false => is_caught_up.then_some(process.stream.followed),
     }
 }
 
