@@ -38,7 +38,7 @@ use crate::replication::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
-/// How long voters to be may take to have what is committed.
+/// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
 pub(super) const POLL: Duration = Duration::from_millis(1);
 
@@ -56,7 +56,7 @@ pub(crate) struct Election {
     waits: Arc<Measured>,
     /// The address of the node that the receiver follows.
     pub(crate) target: watch::Sender<Option<String>>,
-    /// Epoch of which this node has given the role away, or is about to.
+    /// The last epoch in which this node gave its role away, or began to.
     given_up: AtomicU64,
     /// Raft says nothing to this node any more: it was removed, and follows without a vote.
     pub(crate) outsider: AtomicBool,
@@ -129,7 +129,7 @@ impl Election {
             .filter(|epoch| self.is_primary_in(*epoch))
     }
 
-    /// Adds what is to be watched of elections and commits that wait. Blocks for a moment.
+    /// Adds the metrics of the lease and of pending commits. Blocks for a moment.
     pub(crate) fn metrics(&self, text: &mut MetricsText) {
         let left = self.lease().map_or(0.0, |lease| {
             let left = lease.until.saturating_duration_since(Instant::now());
@@ -198,7 +198,7 @@ impl Election {
         }
     }
 
-    /// Whether what Raft last said here is of no use any more.
+    /// Returns whether this node was removed, which makes its view of Raft outdated.
     pub(crate) fn is_outsider(&self) -> bool {
         self.outsider.load(Ordering::Acquire)
     }

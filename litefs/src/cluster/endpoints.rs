@@ -22,7 +22,7 @@ use crate::api::cluster::{
 use crate::config::NodeUrl;
 use crate::replication::Sink;
 
-/// How long until this node itself goes by what was agreed on.
+/// How long this node may take to apply an agreed setting.
 const SETTLE: Duration = Duration::from_millis(500);
 /// How long a promotion may take.
 const PROMOTE: Duration = Duration::from_secs(10);
@@ -433,7 +433,7 @@ impl ClusterApi for Cluster {
                 Some(db) => view.state.databases.get(db).copied() == value,
                 None => view.state.durability == value.unwrap_or_default(),
             });
-            // If another has it set otherwise meanwhile, that is what is in force.
+            // A later request may have changed the setting again.
             let _ = tokio::time::timeout(SETTLE, is_known).await;
             self.election.ports.warn_of_unheld();
             Ok(self.election.ports.unheld())
@@ -462,7 +462,7 @@ impl ClusterApi for Cluster {
             let set = consensus::Command::SetPreferredRegion(region.clone());
             cluster.propose(set).await.map_err(raft_error)?;
             let is_known = views.wait_for(|view| view.state.preferred_region == region);
-            // If another has it set otherwise meanwhile, that is what is in force.
+            // A later request may have changed the setting again.
             let _ = tokio::time::timeout(SETTLE, is_known).await;
             Ok(())
         })

@@ -66,7 +66,7 @@ impl Election {
                 .end()
                 .map_or(0, |end| match pos == Some(end.pos()) {
                     true => end.epoch,
-                    // The log is of a copy that the files do not have.
+                    // The log belongs to a snapshot that is not in the files.
                     false => end.epoch.min(accepted),
                 });
             let standing = Standing { pos: pos?, epoch };

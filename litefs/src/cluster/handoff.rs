@@ -23,7 +23,7 @@ impl Election {
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
     ///
     /// # Errors
-    /// Says why this node is the primary still.
+    /// The handoff failed, and the error says why.
     pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
         // The handoff goes on even if the client disconnects, because writers wait until it ends.
         let this = self.clone();

@@ -94,7 +94,7 @@ impl Election {
                     continue;
                 }
             }
-            // With what was captured while it was taken from its writers.
+            // This includes the commits that were captured while writes were revoked.
             let pos = db.logged_pos();
             tracing::warn!(db = %db.name(), %pos, "a commit is in doubt; the database is read-only until a quorum has it");
             doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);

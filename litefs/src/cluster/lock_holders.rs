@@ -44,7 +44,7 @@ pub(crate) struct Holders {
 #[derive(Debug, Default)]
 struct Held {
     looked: Option<Instant>,
-    /// Nothing as long as the program may be in a transaction.
+    /// `None` while the program may be in an ordinary transaction.
     since: Option<Instant>,
     stamp: Option<FileStamp>,
     tried: Option<Instant>,

@@ -21,7 +21,7 @@ use crate::api::cluster::{
 use crate::api::status::NodeStatus;
 use crate::net::{Dialer, Pool};
 
-/// How long a node may take to answer that is asked for what it knows.
+/// How long a node may take to answer a simple request.
 const ASK: Duration = Duration::from_secs(2);
 /// How long a node may take for its status. A user waits for the answers of all nodes.
 const STATUS: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ struct Late {
     told: Option<Instant>,
 }
 
-/// One of Raft's calls; it is dropped at the time at which an answer is of no use any more.
+/// One of Raft's calls. Raft drops it when the answer is too late.
 struct Call {
     peers: Peers,
     to: NodeId,

@@ -111,7 +111,7 @@ impl PrimaryPrograms {
         }
     }
 
-    /// Has the proxy hold new requests for the next primary, and waits for the running ones.
+    /// Makes the proxy hold new requests for the next primary, and waits for the running ones.
     async fn finish_requests(&self) {
         self.holds_requests.send_replace(true);
         // A stream of events never ends by itself.

@@ -73,7 +73,7 @@ impl Quorum {
         })
     }
 
-    /// Has commits wait for a majority of these voters too (INV-QUORUM-4).
+    /// Makes commits wait for a majority of these voters too (INV-QUORUM-4).
     pub(crate) fn expect_voters(&self, voters: Option<BTreeSet<NodeId>>) {
         *self.coming.lock() = voters;
     }
@@ -159,8 +159,8 @@ impl CommitGate for Quorum {
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
         let snapshot_time = Duration::from_secs_f64(snapshot_len as f64 / SLOWEST);
         let begin = Instant::now();
-        // After it was logged: if this node was fenced before, it has said what it has, without
-        // this.
+        // Check the role after logging. An earlier fence has reported a position without this
+        // commit.
         let primary = self.node.is_primary().then_some(epoch);
         if !epochs::may_commit(epoch, primary) {
             return false;
@@ -171,11 +171,11 @@ impl CommitGate for Quorum {
             Durability::Bounded { ms, transactions } => Some((ms, transactions)),
             Durability::Quorum => None,
         };
-        // The others have it on its way already. A bound is about what they have.
+        // The commit is already on its way to the replicas. A bound needs no sync here.
         let here = bound.is_some() || self.is_synced(db);
         let mut known = self.known.lock();
         loop {
-            // Never those of an older epoch of this node: they may be of a history that lost.
+            // Acknowledgements of an older epoch do not count: their history may have diverged.
             let may_return = match bound {
                 None => {
                     let acks = &mut known.acks;

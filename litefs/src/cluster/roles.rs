@@ -213,7 +213,7 @@ impl Roles {
         all.push(db.clone());
     }
 
-    /// Opens for writing what could not be opened, if it is time to try again.
+    /// Tries again to open the databases that stayed read-only, if that is due.
     pub(crate) fn open_left(&self, epoch: u64, leased_epoch: impl Fn() -> Option<u64>) {
         let all = match &mut *self.closed.lock() {
             Some((at, all)) if *at <= Instant::now() => {
@@ -451,8 +451,8 @@ pub(crate) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
         .is_some_and(|(unconfirmed, gate)| !gate.has(db, unconfirmed))
 }
 
-/// Fences databases, each as soon as it can be had, while the epoch goes on. Returns one that
-/// cannot be had within `patience`.
+/// Revokes writes to each database as soon as it is free, while the epoch lasts. Fails with a
+/// database that stays locked for `patience`.
 fn revoke_each(
     dbs: &[Arc<Db>],
     patience: Duration,

@@ -200,8 +200,8 @@ impl Election {
         running.await.unwrap_or_default()
     }
 
-    /// Takes note of databases that were removed before this node could hear of them: there is
-    /// nothing to fetch. Their names go on after the positions that they had.
+    /// Records databases that were removed before this node heard of them, and returns the others.
+    /// A new database of such a name continues after the recorded position.
     fn note_removed(&self, epoch: u64, wanted: Vec<Wanted>) -> anyhow::Result<Vec<Wanted>> {
         let is_removed = |w: &Wanted| {
             let is_new_here = self.ports.logged_pos(&w.db) == Pos::ZERO;

@@ -140,7 +140,7 @@ impl Elected {
         self.election.clone()
     }
 
-    /// Returns what says whether other nodes may need this one's vote, now or once it has one.
+    /// Returns a check of whether other nodes may need this node's vote, now or later.
     pub(crate) fn vote_is_needed(&self) -> impl Fn() -> bool + Send + 'static {
         let election = self.election.clone();
         let peers = &self.config.lease.election.peers;

@@ -1,4 +1,5 @@
-//! `fuse.replica-wal`: when a replica serves a database in a rollback mode through a WAL (adr/0002).
+//! `fuse.replica-wal`: when a replica serves a database in a rollback mode through a WAL
+//! (adr/0002).
 
 use super::ConfigError;
 

@@ -86,7 +86,7 @@ pub struct SnapshotStart {
     /// First page that may follow.
     pub next: Pgno,
     /// This is a delta snapshot: it leaves out the pages that the replica has.
-    pub is_difference: bool,
+    pub is_delta: bool,
 }
 
 /// The most positions that one `History` holds.

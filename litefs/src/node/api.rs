@@ -295,7 +295,7 @@ impl NodeApi for Api {
         }
         let existed = target.metadata().is_ok_and(|m| m.len() > 0);
         if let (false, Some(dir)) = (target.exists(), target.parent()) {
-            // Not ours, but of those whose programs are to use it.
+            // The owner must be the user of the programs, not the daemon.
             let made = File::create(&target).map_err(io)?;
             owner::as_directory(&made, dir).map_err(io)?;
         }

@@ -117,8 +117,9 @@ impl ProxyNode for Proxied {
             });
         };
         let mut at = db.published();
-        if let Some(hidden) = at.unconfirmed.filter(|_| self.ports.node.is_primary()) {
-            at.pos = hidden; // a client may have been told of it: who asks waits until it `is_seen`
+        if let Some(unconfirmed) = at.unconfirmed.filter(|_| self.ports.node.is_primary()) {
+            // A client may know of this commit. Its request waits until `is_seen`.
+            at.pos = unconfirmed;
         }
         // Where the log is ahead of what readers see, its last transaction joins what they see:
         // that is of the same history.

@@ -199,7 +199,7 @@ struct Found {
     databases: BTreeMap<String, DbStanding>,
 }
 
-/// Puts together what this node knows and what the nodes at these addresses answered.
+/// Combines this node's status with the answers from these addresses.
 fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String>)>) -> Status {
     let is_ours = |s: &NodeStatus| {
         own.cluster_id.is_none() || s.cluster_id.is_none() || s.cluster_id == own.cluster_id

@@ -601,7 +601,7 @@ impl Sink for SinkPort {
                 );
                 partial.pages
             }
-            _ if start.is_difference => {
+            _ if start.is_delta => {
                 let of_db = state.dbs.get(db).map(|d| d.pages.clone());
                 of_db.unwrap_or_default()
             }

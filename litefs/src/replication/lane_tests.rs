@@ -49,7 +49,7 @@ fn begin(start: u64) -> What {
         page_size: 512,
         page_count: 9,
         next: Pgno::ONE,
-        is_difference: false,
+        is_delta: false,
     })
 }
 

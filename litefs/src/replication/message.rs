@@ -365,7 +365,7 @@ impl Message {
                 s.page_size,
                 s.page_count,
                 s.next.get(),
-                s.is_difference,
+                s.is_delta,
             )),
             Message::SnapshotEnd { generation, end } => body(&(*generation, pos_out(*end))),
             Message::Drop {
@@ -575,7 +575,7 @@ fn decode_offer(b: &[u8]) -> Result<Message, String> {
 }
 
 fn decode_snapshot_begin(b: &[u8]) -> Result<Message, String> {
-    let (generation, sender_epoch, start, page_size, page_count, next, is_difference) =
+    let (generation, sender_epoch, start, page_size, page_count, next, is_delta) =
         fields::<(u32, u64, WirePos, u32, u32, u32, bool)>(b)?;
     page_size_in(page_size)?;
     let snapshot = SnapshotStart {
@@ -584,7 +584,7 @@ fn decode_snapshot_begin(b: &[u8]) -> Result<Message, String> {
         page_size,
         page_count,
         next: pgno_in(next)?,
-        is_difference,
+        is_delta,
     };
     Ok(Message::SnapshotBegin {
         generation,

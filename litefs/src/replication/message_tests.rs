@@ -98,7 +98,7 @@ fn one_of_each() -> Vec<Message> {
                 page_size: 512,
                 page_count: 3,
                 next: Pgno::ONE,
-                is_difference: true,
+                is_delta: true,
             },
         },
         Message::Pages(PageBatch {

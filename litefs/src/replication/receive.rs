@@ -140,7 +140,7 @@ pub enum ReceiveError {
     /// This node needs pages again that it had.
     #[error("a database on this node is damaged, and is fetched again")]
     Damaged,
-    /// The primary is of another cluster.
+    /// The primary belongs to another cluster.
     #[error(
         "primary {hostname:?} belongs to cluster {theirs}, this node to {ours}; \
          to move it there, start it on an empty data directory"
@@ -442,7 +442,7 @@ struct Inbound {
 struct Stream {
     lane: Arc<Lane>,
     link: Arc<Link>,
-    /// A record of which parts are still to come.
+    /// A record that has arrived in part.
     partial: Option<(RecordStart, BytesMut)>,
 }
 

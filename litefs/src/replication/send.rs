@@ -590,7 +590,7 @@ impl Writer {
         request: SnapshotRequest,
         next: Pgno,
     ) -> Result<(), SourceError> {
-        let is_difference = request.have.is_some();
+        let is_delta = request.have.is_some();
         let resume_at = request.resume_at;
         let mut reader = self.sender.source.open_snapshot(db, request)?;
         let start = reader.start();
@@ -601,7 +601,7 @@ impl Writer {
             Pgno::ONE
         };
         let page_size = valid_page_size(&*reader)?;
-        tracing::info!(%db, %start, pages = reader.page_count(), %next, is_difference, "snapshot begins");
+        tracing::info!(%db, %start, pages = reader.page_count(), %next, is_delta, "snapshot begins");
         self.session.history(stream, reader.history());
         self.session.snapshot_opened(
             stream,
@@ -609,7 +609,7 @@ impl Writer {
             page_size.get(),
             reader.page_count(),
             next,
-            is_difference,
+            is_delta,
         );
         self.snapshots.insert(stream, reader);
         Ok(())

@@ -276,7 +276,7 @@ async fn behind_retention_sends_a_snapshot_while_commits_go_on() {
     *primary.source.on_read_pages.lock() = None;
     converged(&primary, &sink, "a").await;
     assert_eq!(sink.snapshots().len(), 1);
-    assert!(!sink.snapshots()[0].is_difference);
+    assert!(!sink.snapshots()[0].is_delta);
     primary.source.commit("a", &[(3, 3)]);
     converged(&primary, &sink, "a").await;
     assert_eq!(sink.snapshots().len(), 1);
@@ -312,7 +312,7 @@ async fn a_diverged_replica_comes_back_by_a_delta_snapshot() {
     sink.plant("a", 2, theirs);
     let _following = follow(&sink, &primary.url());
     converged(&primary, &sink, "a").await;
-    assert!(sink.snapshots()[0].is_difference);
+    assert!(sink.snapshots()[0].is_delta);
     assert_eq!(primary.source.pages_read.load(Ordering::SeqCst), 1);
 }
 

@@ -75,7 +75,7 @@ impl Borrowed {
         self.changed.notify_one();
     }
 
-    /// Learns whether others want it.
+    /// Notes whether other programs wait for the database.
     fn heard(&self, is_wanted: bool) {
         if is_wanted && !self.is_wanted.swap(true, Ordering::AcqRel) {
             self.changed.notify_one();

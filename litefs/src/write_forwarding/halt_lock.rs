@@ -29,7 +29,7 @@ use crate::base::DbName;
 use crate::base::files::with_suffix;
 use crate::db::Db;
 
-/// How often it is looked whether something has changed, while a program has the file open.
+/// How often the lock is checked while a program has the file open.
 const LOOK: Duration = Duration::from_millis(3);
 /// How long a program has to take a lock that was left to it.
 const HANDOVER: Duration = Duration::from_millis(200);
@@ -63,7 +63,7 @@ struct Open {
 }
 
 impl Locks {
-    /// Learns that a program has closed one.
+    /// Notes that a program has closed a lock file.
     pub(super) fn closed(&self, db: &Db) {
         if let Some(open) = self.open.lock().get_mut(db.name()) {
             open.handle_count = open.handle_count.saturating_sub(1);
@@ -78,7 +78,7 @@ impl Locks {
         open.get(db).is_none_or(|open| open.is_ours)
     }
 
-    /// Has the lock left to programs here.
+    /// Leaves the lock to this node's programs.
     pub(super) fn returned(&self, db: &DbName) {
         let mut all = self.open.lock();
         self.lent.lock().remove(db);
@@ -99,7 +99,7 @@ impl Locks {
         is_lent
     }
 
-    /// Has all threads end, and waits for them.
+    /// Ends all `halt` threads, and waits for them.
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         while !self.open.lock().is_empty() {

@@ -124,7 +124,7 @@ impl Lender {
         self.lent.lock().contains_key(name)
     }
 
-    /// Has a database given back as soon as no program with the halt lock needs it.
+    /// Asks the borrower to return a database once no program there has the halt lock.
     pub(super) fn want(&self, name: &DbName) {
         if self.is_lent(name) {
             self.wanted.lock().insert(name.clone());
@@ -331,7 +331,7 @@ impl LoansApi for Lender {
             meta.epoch = epoch;
             let gate = ports.node.gate_of(name);
             let wants = Wants {
-                // As safe as what SQLite syncs here, or as a majority, whose wait syncs it.
+                // Sync as SQLite would. With `quorum`, the wait for a majority syncs instead.
                 sync: !gate.is_some_and(|gate| gate.hides(name)),
                 hides_last: gate.is_some_and(|gate| gate.hides(name)),
             };

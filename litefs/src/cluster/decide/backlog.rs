@@ -25,7 +25,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Learns of a commit.
+    /// Tracks a commit.
     pub(crate) fn add(&mut self, pos: Pos, now: Duration) {
         if pos.txid <= self.last {
             return;
@@ -86,7 +86,7 @@ mod tests {
         }
     }
 
-    /// Has it settled by a majority that has all up to a position.
+    /// Settles the backlog with a majority at this position.
     fn settle(backlog: &mut Backlog, by: Pos) {
         backlog.settle(|txid, is_ours| by.txid >= txid && is_ours(by));
     }

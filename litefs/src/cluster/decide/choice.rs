@@ -65,7 +65,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// Begins with what the winner itself has, which takes nothing older any more.
+    /// Begins with the winner's own report.
     pub(crate) fn new(own: Report) -> Round {
         Round {
             granted: BTreeSet::from([own.node]),
@@ -74,7 +74,7 @@ impl Round {
         }
     }
 
-    /// Takes in what another node said when it was fenced.
+    /// Adds another node's report.
     pub(crate) fn heard(&mut self, report: Report) {
         if self.granted.insert(report.node) {
             self.reports.push(report);
@@ -213,7 +213,7 @@ mod tests {
         let own = report(2, 5, &[("a", 5, 10)]);
         let same = report(1, 5, &[("a", 5, 10)]);
         assert_eq!(fetched(&own, std::slice::from_ref(&same)), []);
-        // Behind in what it accepted, but with the same copy.
+        // This node accepted an older epoch, but has the same copy.
         let own = report(2, 4, &[("a", 5, 10), ("mine", 4, 1)]);
         assert_eq!(fetched(&own, &[same]), []);
     }

@@ -7,13 +7,13 @@ use ltx::Pos;
 pub(crate) enum Lead {
     /// It is there.
     CaughtUp,
-    /// By what the log has after its position, if that [`joins`].
+    /// It needs the records after its position, if the first one [`joins`].
     Log,
-    /// It is not in this history: only by pages.
+    /// It has diverged, and needs a snapshot.
     Snapshot,
 }
 
-/// Decides by what a replica at `after` is led to `end`.
+/// Decides how a replica at `after` catches up to `end`.
 pub(crate) fn lead(after: Pos, end: Pos) -> Lead {
     if after == end {
         Lead::CaughtUp

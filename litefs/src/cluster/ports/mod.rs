@@ -154,7 +154,7 @@ impl Ports {
         unheld.map(|db| db.name().to_string()).collect()
     }
 
-    /// Says so in the log.
+    /// Logs the databases that `unheld` returns.
     pub(crate) fn warn_of_unheld(&self) {
         let unheld = self.unheld();
         if !unheld.is_empty() {

@@ -39,7 +39,7 @@ impl Ports {
         }
     }
 
-    /// Does so once, away from the stream, which waits for no disk.
+    /// Accepts an epoch in the background, so that the stream does not wait for the disk.
     fn accept_soon(&self, epoch: u64) {
         let accepted = self.accepted_epoch.load(Ordering::Acquire);
         if accepted == epoch {
@@ -257,7 +257,7 @@ impl Sink for Ports {
             _ => IncomingSnapshot::begin(db.clone(), &s, page_size, history)
                 .map_err(|e| sink_error(name, e))?,
         };
-        tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_difference, next = %s.next, "snapshot begins");
+        tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_delta, next = %s.next, "snapshot begins");
         Ok(Box::new(Writer {
             ports: self.this.clone(),
             sender_epoch: s.sender_epoch,

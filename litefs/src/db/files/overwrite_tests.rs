@@ -134,7 +134,7 @@ fn a_transaction_of_the_primary_keeps_the_file_that_it_writes_over() {
 
 #[test]
 fn a_page_copy_keeps_the_file_that_it_writes_over() {
-    for is_difference in [false, true] {
+    for is_delta in [false, true] {
         let fixture = Fixture::new();
         fixture.replace();
         let page = page(7);
@@ -148,7 +148,7 @@ fn a_page_copy_keeps_the_file_that_it_writes_over() {
             page_size: PageSize::DEFAULT.get(),
             page_count: 1,
             next: Pgno::ONE,
-            is_difference,
+            is_delta,
         };
         let copy = IncomingSnapshot::begin(fixture.db(), &snapshot, PageSize::DEFAULT, Vec::new());
         let mut copy = copy.unwrap();

@@ -33,7 +33,7 @@ pub struct IncomingSnapshot {
     start: Pos,
     page_size: PageSize,
     page_count: u32,
-    is_difference: bool,
+    is_delta: bool,
     /// The sender's epoch, and positions of its history, newest first.
     sender_epoch: u64,
     history: Vec<Milestone>,
@@ -71,7 +71,7 @@ impl IncomingSnapshot {
             start: snapshot.start,
             page_size,
             page_count: snapshot.page_count,
-            is_difference: snapshot.is_difference,
+            is_delta: snapshot.is_delta,
             sender_epoch: snapshot.sender_epoch,
             history,
             file,
@@ -84,7 +84,7 @@ impl IncomingSnapshot {
     #[must_use]
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
         let next = self.sums.last_key_value().map_or(1, |(p, _)| p.get() + 1);
-        (self.records.is_empty() && !self.is_difference).then_some((self.start, Pgno::new(next)?))
+        (self.records.is_empty() && !self.is_delta).then_some((self.start, Pgno::new(next)?))
     }
 
     /// Resumes an interrupted snapshot, possibly from another sender.
@@ -190,7 +190,7 @@ impl IncomingSnapshot {
             Some(r) => (r.meta.commit, r.meta.post_pos(), r.meta.timestamp_ms),
             None => (self.page_count, self.start, crate::base::clock::wall_ms()),
         };
-        let mut sums = if self.is_difference && inner.page_size == Some(self.page_size) {
+        let mut sums = if self.is_delta && inner.page_size == Some(self.page_size) {
             inner.checksums.clone()
         } else {
             PageChecksums::new(self.page_size)
@@ -253,7 +253,7 @@ impl IncomingSnapshot {
             wal: None,
         };
         let is_other_size = inner.page_size.is_some_and(|size| size != self.page_size);
-        let is_whole = is_other_size || !(self.is_difference || inner.has_readers());
+        let is_whole = is_other_size || !(self.is_delta || inner.has_readers());
         if is_whole {
             db.node
                 .disk

@@ -122,7 +122,7 @@ impl Mounted {
         } else if node.role.forwards_writes
             && let Some(connection) = self.connection
         {
-            // Locks are ours to serve, and closing what we have open there would wait for us.
+            // This process serves the locks, so closing its own files in the mount would deadlock.
             fuse::abort_connection(connection).context("end the mount")?;
         }
         release_bare(node);

@@ -79,7 +79,7 @@ impl SendSession {
         page_size: u32,
         page_count: u32,
         next: Pgno,
-        is_difference: bool,
+        is_delta: bool,
     ) {
         let sender_epoch = self.epoch;
         let db = self.at(stream);
@@ -92,7 +92,7 @@ impl SendSession {
                 page_size,
                 page_count,
                 next,
-                is_difference,
+                is_delta,
             },
         };
         self.frames.push((stream, begin));
