@@ -254,6 +254,14 @@ pub trait Volume: Send + Sync + 'static {
         false
     }
 
+    /// Returns the mode for a file that an open creates, given the mode that the caller asked for.
+    fn creation_mode(&self, _request: &OpenRequest<'_>, mode: u32) -> u32 {
+        mode
+    }
+
+    /// Learns that the mode or the owner of a file has changed. It must not use the mount.
+    fn permissions_changed(&self, _path: &Path) {}
+
     /// Decides how to serve a file, or refuses.
     ///
     /// # Errors

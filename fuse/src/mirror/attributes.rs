@@ -54,6 +54,7 @@ impl<V: Volume> Shared<V> {
                     }
                 })?;
             }
+            self.volume.permissions_changed(&path);
         }
         if let Some(size) = c.size {
             let op = Op::Truncate { path: &path, size };

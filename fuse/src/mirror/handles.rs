@@ -74,6 +74,7 @@ impl<V: Volume> Shared<V> {
             flags,
             caller,
         };
+        let mode = self.volume.creation_mode(&request, mode);
         if flags & libc::O_EXCL == 0 && self.volume.opens_once_made(&request) {
             self.make_only(&request, mode)?;
             // The kernel looks the name up again, and opens what it finds.

@@ -11,8 +11,10 @@ pub mod history;
 pub mod lag;
 pub(crate) mod mutants;
 pub(crate) mod parallel;
+mod permissions;
 
 pub use changes::{ChangeHub, Changes};
 pub use db_filter::{DatabaseFilter, DbPattern};
 pub use db_name::{DbName, DbNameError, MAX_DB_NAME_LEN};
 pub use error_text::chain;
+pub use permissions::Permissions;

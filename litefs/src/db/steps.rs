@@ -14,6 +14,7 @@ crate::base::disk::steps! {
     APPLY_FILE_CUT = "apply.file:cut",
     APPLY_REMOVE = "apply.remove:file",
     APPLY_CREATE = "apply.create:rename",
+    PERMISSIONS = "permissions",
     APPLY_KEEP_ASIDE = "apply.keep_aside:rename",
     COPY_LOGGED = "copy:logged",
     COPY_WRITTEN = "copy:written",

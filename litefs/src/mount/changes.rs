@@ -76,14 +76,7 @@ impl LiteVolume {
                 }
             }
             Op::Rename { from, to, exchange } => self.before_rename(from, to, *exchange)?,
-            Op::Link { from, .. }
-                if self
-                    .store
-                    .at(from)
-                    .is_some_and(|db| db.published().page_count > 0) =>
-            {
-                return Err(Errno::EPERM);
-            }
+            Op::Link { from, .. } if self.store.at(from).is_some() => return Err(Errno::EPERM),
             _ => {}
         }
         Ok(Flow::Proceed)
@@ -202,6 +195,7 @@ impl LiteVolume {
             // Another program happens to use SQLite's suffixes.
             return Ok(None);
         }
+        self.refuse_hard_linked(main)?;
         self.store.get_or_create(&name).map(Some).map_err(|error| {
             tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so its writes are refused");
             Errno::from_i32(error.errno())

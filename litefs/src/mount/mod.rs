@@ -20,6 +20,7 @@ mod changes;
 mod commits;
 mod names;
 mod new_database;
+mod rules;
 pub mod watcher;
 
 use std::ffi::OsString;
@@ -585,6 +586,14 @@ impl fuse::Volume for LiteVolume {
                 .at(request.path)
                 .is_some_and(|db| db.has_pages_now() != Some(false) && !db.is_writable())
             && !self.is_own(request.caller)
+    }
+
+    fn creation_mode(&self, request: &OpenRequest<'_>, mode: u32) -> u32 {
+        self.narrow_mode(request, mode)
+    }
+
+    fn permissions_changed(&self, path: &Path) {
+        self.publish_permissions(path);
     }
 
     fn opens_once_made(&self, request: &OpenRequest<'_>) -> bool {

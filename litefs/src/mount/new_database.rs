@@ -27,7 +27,7 @@ impl LiteVolume {
             && !self.is_own(request.caller)
             && (self.store.at(path)).is_none_or(|db| db.published().page_count == 0)
             && match std::fs::symlink_metadata(self.node.dirs.files.join(path)) {
-                Ok(m) => m.is_file() && m.len() == 0,
+                Ok(m) => m.is_file() && m.len() == 0 && !self.store.is_hard_linked(path),
                 Err(_) => request.create,
             }
     }

@@ -23,6 +23,9 @@ enum Owner {
 impl Store {
     /// Takes note of what was written at a path, if that is a database which is not the cluster's.
     pub fn note_local(&self, relative: &Path) {
+        if self.report_if_unfit(relative) {
+            return;
+        }
         match self.owner_of(relative) {
             Owner::NotLocal => return,
             Owner::Unknown => {

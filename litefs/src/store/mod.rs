@@ -14,6 +14,7 @@ pub(crate) mod original;
 pub mod rekey;
 mod removed;
 mod retire;
+mod unreplicated;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -60,6 +61,8 @@ pub struct Store {
     local: Mutex<BTreeSet<PathBuf>>,
     /// Files that may be such databases: they were being written when that was to be found out.
     unsettled: Mutex<BTreeSet<PathBuf>>,
+    /// Paths that other nodes do not get. A leaf lock.
+    unreplicated: Mutex<unreplicated::Findings>,
     /// The files are found; programs come from now on.
     is_open: AtomicBool,
 }
@@ -86,6 +89,7 @@ impl Store {
             broken: RwLock::default(),
             local: Mutex::default(),
             unsettled: Mutex::default(),
+            unreplicated: Mutex::default(),
             is_open: AtomicBool::new(false),
         };
         let metas = &store.node.dirs.metas;
@@ -346,6 +350,9 @@ impl Store {
 
     /// Makes a database of a file that has become one; returns it if it is one.
     pub fn adopt(&self, relative: &Path) -> Option<Arc<Db>> {
+        if self.report_if_unfit(relative) {
+            return None;
+        }
         let name: DbName = relative.to_str()?.parse().ok()?;
         if let Some(db) = self.dbs.read().get(&name) {
             return Some(db.clone());

@@ -26,10 +26,12 @@ impl Store {
     /// Disk; they stay as they are, and this can be tried again.
     pub fn retire(&self, now_ms: i64, age: Duration) -> Result<(), DbError> {
         let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let is_old = |ended: &Ended| now_ms.saturating_sub(ended.when_ms) > age_ms;
+        let is_old = |when_ms: i64| now_ms.saturating_sub(when_ms) > age_ms;
         let mut old: Vec<(DbName, Ended)> = Vec::new();
         for db in self.all() {
-            old.extend(db.remains().filter(is_old).map(|e| (db.name().clone(), e)));
+            // The pages of an announced database are on their way, and need its permissions.
+            let is_over = |e: &Ended| is_old(e.when_ms) && db.announced_ms().is_none_or(is_old);
+            old.extend(db.remains().filter(is_over).map(|e| (db.name().clone(), e)));
         }
         if old.is_empty() {
             return Ok(());

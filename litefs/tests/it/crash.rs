@@ -800,6 +800,22 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
     ),
     ("lost.", "needs another history; it::lost cuts there"),
     (
+        "permissions",
+        "needs a private database; it::permissions cuts there",
+    ),
+    (
+        "store.name:",
+        "needs a damaged name; the next start repeats the repair",
+    ),
+    (
+        "store.discard",
+        "removes a directory without data, after a failure",
+    ),
+    (
+        "original.adopt:",
+        "needs a data directory of LiteFS 0.5; the next start begins again",
+    ),
+    (
         "store.give_up",
         "needs a database that cannot be opened; it::recovery cuts there",
     ),
@@ -852,6 +868,22 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
         "needs another history; the tests of the log cut there",
     ),
     ("lost.", "needs another history; it::lost cuts there"),
+    (
+        "permissions",
+        "needs a private database; it::permissions cuts there",
+    ),
+    (
+        "store.name:",
+        "needs a damaged name; the next start repeats the repair",
+    ),
+    (
+        "store.discard",
+        "removes a directory without data, after a failure",
+    ),
+    (
+        "original.adopt:",
+        "needs a data directory of LiteFS 0.5; the next start begins again",
+    ),
     (
         "store.give_up",
         "needs a database that cannot be opened; it::recovery cuts there",

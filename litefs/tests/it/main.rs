@@ -34,6 +34,7 @@ mod new_databases;
 mod nobody;
 mod nodes;
 mod old_kernels;
+mod permissions;
 mod power;
 mod programs;
 mod proxy;
@@ -48,6 +49,7 @@ mod slow_disks;
 mod stand_ins;
 mod survivors;
 mod tools;
+mod unreplicated;
 mod upgrade;
 mod witness;
 

@@ -17,6 +17,7 @@ pub(super) mod overwrite;
 pub(crate) mod owner;
 pub mod paths;
 pub(super) mod stamp;
+pub(super) mod private;
 pub(super) mod view;
 
 use std::fs::File;

@@ -33,37 +33,50 @@ pub(crate) fn can_bypass_mount(files: &Path) -> bool {
 /// Gives a database's companion, open in the mount, the database's owner and mode, as SQLite does.
 pub(in crate::db) fn as_database(companion: &File, main: &Path) -> io::Result<()> {
     let main = main.metadata()?;
-    give(companion, &main, main.mode() & 0o777)
+    give(companion, ids(&main), main.mode() & 0o777)
 }
 
-/// Gives a new database the owner and mode of the file whose place it takes, else those of its
-/// directory.
+/// Gives a new database, built in the directory of its log, the owner and mode of the file that it
+/// replaces. The first file gets those of its directory, or the primary's if it is private.
 pub(in crate::db) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()> {
-    let made = File::open(made)?;
-    match main.metadata() {
-        Ok(replaced) => give(&made, &replaced, replaced.mode() & 0o777),
-        Err(_) => as_directory(&made, main.parent().unwrap_or(main)),
+    let (file, replaced) = (File::open(made)?, main.metadata());
+    match &replaced {
+        Ok(replaced) => give(&file, ids(replaced), replaced.mode() & 0o777)?,
+        Err(_) => as_directory(&file, main.parent().unwrap_or(main))?,
+    }
+    match replaced {
+        Ok(replaced) if replaced.len() > 0 => Ok(()),
+        _ => super::private::restrict(&file, made.parent().unwrap_or(made), main),
     }
 }
 
 /// Gives a new file the owner of its directory, and the directory's rights to read and write.
 pub(crate) fn as_directory(made: &File, dir: &Path) -> io::Result<()> {
     let dir = dir.metadata()?;
-    give(made, &dir, dir.mode() & 0o666)
+    give(made, ids(&dir), dir.mode() & 0o666)
 }
 
 /// Gives a new directory the owner and mode of the one that it is in.
 pub(in crate::db) fn as_parent(dir: &Path) -> io::Result<()> {
     let parent = dir.parent().unwrap_or(dir).metadata()?;
-    give(&File::open(dir)?, &parent, parent.mode() & 0o7777)
+    give(&File::open(dir)?, ids(&parent), parent.mode() & 0o7777)
 }
 
-fn give(made: &File, like: &Metadata, mode: u32) -> io::Result<()> {
+/// Returns the user id and the group id of a file.
+pub(super) fn ids(file: &Metadata) -> (u32, u32) {
+    (file.uid(), file.gid())
+}
+
+pub(super) fn give(made: &File, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
     let has = made.metadata()?;
-    if (has.uid(), has.gid()) != (like.uid(), like.gid()) {
-        match fchown(made, Some(like.uid()), Some(like.gid())) {
-            // All files here are of the user that litefs runs as, then.
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {}
+    if ids(&has) != (uid, gid) {
+        match fchown(made, Some(uid), Some(gid)) {
+            // litefs is not root, or its user namespace lacks the id. The file stays its own.
+            Err(e)
+                if matches!(
+                    e.raw_os_error(),
+                    Some(libc::EPERM | libc::EACCES | libc::EINVAL)
+                ) => {}
             done => done?,
         }
     }

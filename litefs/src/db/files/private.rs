@@ -1,0 +1,134 @@
+//! Keeps a private database private on replicas. It is private if its mode denies others reading.
+//!
+//! The primary sends a database's permissions before its pages. A replica stores those of a private
+//! database beside the log. So the file never appears with a wider mode, even after a crash.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::owner::{give, ids};
+use crate::base::Permissions;
+use crate::base::files::{open_regular, with_suffix};
+use crate::db::{Db, DbError, steps};
+
+/// The file with the permissions that the primary sent, in the directory of the log.
+const STORED: &str = "permissions";
+
+/// Returns the stored permissions. A damaged file counts as missing.
+fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
+    match fs::read(meta.join(STORED)) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn directory_of(main: &Path) -> io::Result<Metadata> {
+    main.parent().unwrap_or(main).metadata()
+}
+
+/// Gives the stored permissions, if any, to a file that is about to become the database `main`.
+pub(in crate::db) fn restrict(file: &File, meta: &Path, main: &Path) -> io::Result<()> {
+    stored(meta)?.map_or(Ok(()), |permissions| apply(file, permissions, main))
+}
+
+fn apply(file: &File, permissions: Permissions, main: &Path) -> io::Result<()> {
+    // A daemon that is not root must still be able to write the file.
+    let mode = (permissions.mode & 0o777) | 0o600;
+    if permissions.is_private() {
+        return give(file, permissions.owner_in(ids(&directory_of(main)?)), mode);
+    }
+    // A public database keeps the owner and the rights that it got from its directory.
+    let has = file.metadata()?;
+    match has.mode() & libc::S_IROTH {
+        0 => give(file, ids(&has), (has.mode() & 0o777) | mode),
+        _ => Ok(()),
+    }
+}
+
+impl Db {
+    /// Returns the permissions to send to other nodes; `None` if the file is gone.
+    #[must_use]
+    pub fn permissions(&self) -> Option<Permissions> {
+        if self.published().page_count == 0 && self.unconfirmed_pos().is_some() {
+            // The first commit is only in the log so far.
+            let stored = stored(&self.paths.meta).ok()?;
+            return Some(stored.unwrap_or(Permissions::with_mode(0o644)));
+        }
+        let file = self
+            .paths
+            .main
+            .symlink_metadata()
+            .ok()
+            .filter(Metadata::is_file)?;
+        let mut permissions = Permissions::with_mode(file.mode() & 0o777);
+        if permissions.is_private() {
+            permissions.owner = ids(&file);
+            permissions.directory_owner = ids(&directory_of(&self.paths.main).ok()?);
+        }
+        Some(permissions)
+    }
+
+    /// Takes the permissions that the database has on the primary.
+    ///
+    /// # Errors
+    /// They cannot be stored. A file that cannot be changed is only logged: it must not stop
+    /// replication.
+    pub fn set_permissions(&self, permissions: Permissions) -> Result<(), DbError> {
+        let has_file = self.published().page_count > 0;
+        self.store_permissions(permissions, has_file)
+            .map_err(DbError::io("store permissions in", &self.paths.meta))?;
+        if has_file
+            && self.refuse_special_files().is_ok()
+            && let Err(error) = self.apply_permissions(permissions)
+        {
+            tracing::error!(
+                db = %self.name, mode = format!("{:o}", permissions.mode), %error,
+                "cannot give the database the primary's mode: run chmod on this node"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns when the primary last announced this database as private, in ms since 1970.
+    #[must_use]
+    pub fn announced_ms(&self) -> Option<i64> {
+        let file = self.paths.meta.join(STORED).metadata().ok()?;
+        Some(file.mtime().saturating_add(1).saturating_mul(1000))
+    }
+
+    fn store_permissions(&self, permissions: Permissions, has_file: bool) -> io::Result<()> {
+        let (disk, meta) = (&self.node.disk, &self.paths.meta);
+        let path = meta.join(STORED);
+        match (stored(meta)?, permissions.is_private()) {
+            (None, false) => return Ok(()),
+            // Without a file they are written again, for `announced_ms`.
+            (Some(stored), true) if stored == permissions && has_file => return Ok(()),
+            (Some(_), false) => disk.remove_file(steps::PERMISSIONS, &path)?,
+            (_, true) => {
+                let tmp = path.with_extension("tmp");
+                disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&permissions)?)?;
+                return disk.rename(steps::PERMISSIONS, &tmp, &path);
+            }
+        }
+        disk.sync_dir(steps::PERMISSIONS, meta)
+    }
+
+    fn apply_permissions(&self, permissions: Permissions) -> io::Result<()> {
+        for suffix in ["", "-wal", "-shm", "-journal"] {
+            let file = match open_regular(&with_suffix(&self.paths.main, suffix)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
+            // A companion with a second name may be another user's file.
+            if suffix.is_empty() || file.metadata()?.nlink() == 1 {
+                apply(&file, permissions, &self.paths.main)?;
+            }
+            let relative = with_suffix(&self.paths.relative, suffix);
+            self.node.invalidate(|inv| inv.attributes(&relative));
+        }
+        Ok(())
+    }
+}

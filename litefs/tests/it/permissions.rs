@@ -1,0 +1,177 @@
+//! Private databases on replicas, and access control lists.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use rustix::fs::XattrFlags;
+use rustix::io::Errno;
+
+use crate::find_program;
+use crate::harness::{Cluster, NOBODY, Node, Options, assert_same, wait_for};
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(path: &Path) -> Option<u32> {
+    Some(path.metadata().ok()?.mode() & 0o777)
+}
+
+fn create_private(node: &Node, name: &str) {
+    fs::write(node.path(name), "").unwrap();
+    chmod(&node.path(name), 0o600);
+    node.open(name).execute_batch("CREATE TABLE t(v)").unwrap();
+}
+
+fn shell(node: &Node, user: u32, script: &str) -> Output {
+    let mut sh = Command::new("sh");
+    sh.args(["-ec", script]).current_dir(node.path(""));
+    sh.uid(user).gid(user).output().unwrap()
+}
+
+#[test]
+fn a_private_database_belongs_to_its_user_alone_on_every_node() {
+    let dir = testkit::fixture!();
+    if find_program("sqlite3", "").is_none() || !rustix::process::geteuid().is_root() {
+        testkit::skip!("needs root and sqlite3");
+    }
+    chmod(dir.path(), 0o755);
+    let options = Options {
+        fuse_keys: ", allow-other: true".into(),
+        ..Options::default()
+    };
+    let cluster = Cluster::start(dir.path(), 2, &options);
+    for rows in ["1\n", "2\n", "3\n"] {
+        let primary = cluster.primary();
+        for journal in ["wal", "delete"] {
+            let name = format!("in/{journal}.db");
+            let sqlite = format!("sqlite3 {name} '.timeout 30000'");
+            let mut write = format!("mkdir -p in; umask 077; touch {name}; {sqlite}");
+            if rows == "1\n" {
+                write += &format!(" 'PRAGMA journal_mode={journal}; CREATE TABLE t(v)'");
+            }
+            let written = shell(
+                &cluster.nodes[primary],
+                NOBODY,
+                &(write + " 'INSERT INTO t VALUES(1)'"),
+            );
+            assert!(written.status.success(), "{written:?}");
+            cluster.wait_until_level(&name);
+            for node in &cluster.nodes {
+                let read = shell(node, NOBODY, &format!("{sqlite} 'SELECT count(*) FROM t'"));
+                assert_eq!(read.stdout, rows.as_bytes(), "{read:?}");
+                assert_eq!(mode(&node.path(&name)), Some(0o600));
+                let denied = shell(node, NOBODY - 1, "cat in/*");
+                assert!(denied.stdout.is_empty() && !denied.status.success());
+            }
+        }
+        cluster.promote(cluster.others(primary)[0]);
+    }
+}
+
+#[test]
+fn a_chmod_reaches_replicas_and_their_open_companions() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let mut replica = Node::replica(dir.path(), "replica", &primary, "");
+    let setup = "PRAGMA journal_mode=wal; CREATE TABLE t(v)";
+    primary.open("a.db").execute_batch(setup).unwrap();
+    assert_same(&primary, &replica, "a.db");
+    let reader = replica.open("a.db");
+    reader.execute_batch("SELECT * FROM t").unwrap();
+    for wanted in [0o600, 0o640, 0o644] {
+        chmod(&primary.path("a.db"), wanted);
+        for name in ["a.db", "a.db-wal", "a.db-shm"] {
+            wait_for(name, || mode(&replica.path(name)) == Some(wanted));
+        }
+    }
+    drop(reader);
+    replica.stop();
+    chmod(&primary.path("a.db"), 0o600);
+    replica.launch();
+    wait_for("the missed chmod", || {
+        mode(&replica.path("a.db")) == Some(0o600)
+    });
+}
+
+#[test]
+fn a_private_database_restricts_the_empty_file_that_awaits_it() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 2, &Options::default());
+    let primary = cluster.primary();
+    let replica = &cluster.nodes[cluster.others(primary)[0]];
+    let _waiting = replica.open("a.db");
+    create_private(&cluster.nodes[primary], "a.db");
+    cluster.wait_until_level("a.db");
+    assert_eq!(mode(&replica.path("a.db")), Some(0o600));
+}
+
+#[test]
+fn a_private_database_stays_private_when_a_crash_interrupts_its_snapshot() {
+    let dir = testkit::fixture!();
+    let mut primary = Node::primary(dir.path(), "");
+    let mut replica = Node::replica(dir.path(), "replica", &primary, "");
+    replica.stop();
+    create_private(&primary, "a.db");
+    // Without its log, the primary can only send a snapshot.
+    primary.stop();
+    fs::remove_dir_all(primary.meta("a.db").join("log")).unwrap();
+    primary.launch();
+    for step in ["permissions:2", "permissions:4", "copy:logged"] {
+        replica.options.env = vec![("LITEFS_CRASH_AT".into(), step.into())];
+        replica.spawn();
+        wait_for(step, || replica.has_ended());
+        replica.kill();
+    }
+    primary.stop();
+    let file = replica.data().join("files/a.db");
+    assert!(!file.exists());
+    replica.options.env.clear();
+    replica.spawn();
+    wait_for("the end of the snapshot", || file.exists());
+    assert_eq!(mode(&file), Some(0o600));
+}
+
+#[test]
+fn access_control_lists_are_refused_and_copies_keep_their_modes() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    let copy = "mkdir -m 750 ../d; echo text >../d/f; chmod 640 ../d/f
+                cp -a ../d d; cp -a d e; cp -p d/f g; cp -a e ../back; mv ../d m
+                stat -c %a d e m ../back d/f e/f g m/f ../back/f | uniq";
+    let mut sh = Command::new("sh");
+    let copied = sh
+        .args(["-ec", copy])
+        .current_dir(node.path(""))
+        .output()
+        .unwrap();
+    assert_eq!(
+        (&*copied.stdout, &*copied.stderr),
+        (&b"750\n640\n"[..], &b""[..]),
+        "{copied:?}"
+    );
+
+    // Version 2, then tag, rights and id: user::rwx user:nobody:--- group::r-x mask::r-x other::r-x
+    let mut list = 2_u32.to_le_bytes().to_vec();
+    for (tag, rights) in [(1, 7), (2, 0), (4, 5), (16, 5), (32, 5)] {
+        list.extend([tag, 0, rights, 0]);
+        list.extend(NOBODY.to_le_bytes());
+    }
+    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
+        let set = |path| rustix::fs::setxattr(path, name, &list, XattrFlags::empty());
+        assert_eq!(set(node.path("d")), Err(Errno::OPNOTSUPP));
+        // A list in the data directory has no effect either, so the mount does not show it.
+        if set(node.data().join("files/d")).is_ok() {
+            let mut buf = [0; 256];
+            assert_eq!(
+                rustix::fs::getxattr(node.path("d"), name, &mut buf),
+                Err(Errno::OPNOTSUPP)
+            );
+            let len = rustix::fs::listxattr(node.path("d"), &mut buf).unwrap();
+            assert!(!String::from_utf8_lossy(&buf[..len]).contains(name));
+        }
+    }
+}

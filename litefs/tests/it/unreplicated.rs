@@ -1,0 +1,117 @@
+//! Data in the mount that other nodes do not get: it is refused, or the log and the status name it.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use crate::cli_cluster::succeeds;
+use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
+
+fn create(path: &Path) -> rusqlite::Result<()> {
+    rusqlite::Connection::open(path)?.execute_batch("CREATE TABLE t(v)")
+}
+
+/// Waits until `litefs status` names exactly these paths.
+fn wait_until_named(node: &Node, paths: &[&str]) {
+    wait_for(&format!("the status to name {paths:?}"), || {
+        let status = succeeds(node, &["status"]);
+        let lines = status
+            .lines()
+            .filter_map(|line| line.strip_prefix("not replicated: "));
+        lines
+            .filter_map(|line| line.split(' ').next())
+            .eq(paths.iter().copied())
+    });
+}
+
+#[test]
+fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    let latin = primary.path("").join(OsStr::from_bytes(b"caf\xe9.db"));
+    create(&latin).unwrap();
+    for name in ["outside", "shared"] {
+        fs::create_dir(dir.path().join(name)).unwrap();
+        symlink(dir.path().join(name), primary.path(name)).unwrap();
+    }
+    symlink("../out.db", primary.path("link.db")).unwrap();
+    symlink("tenants/0.db", primary.path("inside.db")).unwrap();
+    create(&primary.path("link.db")).unwrap();
+    create(&primary.path("outside/a.db")).unwrap();
+    fs::create_dir(primary.path("tenants")).unwrap();
+    for n in 0..10 {
+        create(&primary.path(&format!("tenants/{n}.db"))).unwrap();
+        fs::create_dir_all(primary.path(&format!("uploads/{n}"))).unwrap();
+        fs::write(primary.path(&format!("uploads/{n}/a.png")), "picture").unwrap();
+        fs::write(primary.path(&format!("shared/{n}.png")), "picture").unwrap();
+    }
+    wait_until_named(&replica, &["caf\\xe9.db", "link.db", "outside", "uploads"]);
+
+    fs::rename(&latin, primary.path("café.db")).unwrap();
+    fs::remove_file(primary.path("link.db")).unwrap();
+    fs::remove_file(primary.path("outside/a.db")).unwrap();
+    fs::remove_dir_all(primary.path("uploads/0")).unwrap();
+    wait_until_named(&replica, &[]);
+    assert_same(&primary, &replica, "café.db");
+    let log = primary.log();
+    for (remedy, count) in [
+        ("rename it", 1),
+        ("move the database", 2),
+        ("keep uploads", 1),
+    ] {
+        assert_eq!(log.matches(remedy).count(), count, "{remedy}: {log}");
+    }
+}
+
+#[test]
+fn the_status_does_not_list_a_removed_database() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    for name in ["kept.db", "gone.db"] {
+        create(&primary.path(name)).unwrap();
+        assert_same(&primary, &replica, name);
+    }
+    fs::remove_file(primary.path("gone.db")).unwrap();
+    for node in [&primary, &replica] {
+        let status = succeeds(node, &["status"]);
+        assert!(
+            status.contains("kept.db") && !status.contains("gone.db"),
+            "{status}"
+        );
+    }
+}
+
+#[test]
+fn a_file_with_two_names_becomes_a_database_only_when_one_is_left() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 1, &Options::default());
+    let source = dir.path().join("source.db");
+    create(&source).unwrap();
+    for node in [
+        &cluster.nodes[cluster.primary()],
+        &Node::primary(dir.path(), ""),
+    ] {
+        let (a, b) = (node.path("a.db"), node.path("b.db"));
+        fs::write(&a, "").unwrap();
+        fs::hard_link(&a, &b).unwrap();
+        assert!(create(&a).is_err() && create(&b).is_err());
+        assert!(node.log().contains("remove the other names"));
+
+        // A copy has no journal that could be refused.
+        fs::copy(&source, &a).unwrap();
+        wait_until_named(node, &["a.db", "b.db"]);
+        assert_eq!((node.pos("a.db"), node.pos("b.db")), (None, None));
+        fs::remove_file(&b).unwrap();
+        wait_for("the database", || node.pos("a.db").is_some());
+        node.open("a.db")
+            .execute("INSERT INTO t VALUES(1)", [])
+            .unwrap();
+
+        fs::write(&a, "").unwrap();
+        assert!(fs::hard_link(&a, &b).is_err());
+    }
+}
