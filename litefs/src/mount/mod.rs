@@ -18,6 +18,7 @@
 
 mod changes;
 mod commits;
+mod first_opens;
 mod names;
 mod new_database;
 mod rules;
@@ -71,6 +72,7 @@ pub struct LiteVolume {
     watcher: Arc<Watcher>,
     lag: Arc<Lag>,
     list_virtual: bool,
+    first_opens: first_opens::FirstOpens,
 }
 
 impl LiteVolume {
@@ -89,6 +91,7 @@ impl LiteVolume {
             watcher,
             lag,
             list_virtual,
+            first_opens: first_opens::FirstOpens::default(),
         }
     }
 

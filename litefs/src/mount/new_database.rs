@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Instant;
 
 use fuse::{Errno, OpenAnswer, OpenRequest};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
@@ -23,7 +24,7 @@ impl LiteVolume {
             && request.flags & (libc::O_NOFOLLOW | libc::O_EXCL) == libc::O_NOFOLLOW
             && matches!(Role::of(path), Role::Main);
         is_sqlite
-            && (self.node.role.is_candidate || self.node.role.forwards_writes)
+            && self.node.keeps_writers()
             && !self.is_own(request.caller)
             && (self.store.at(path)).is_none_or(|db| db.published().page_count == 0)
             && match std::fs::symlink_metadata(self.node.dirs.files.join(path)) {
@@ -42,6 +43,12 @@ impl LiteVolume {
             tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so it is not made");
             Errno::from_i32(error.errno())
         })?;
+        if self.node.takes_writes() {
+            std::thread::sleep(self.first_opens.book(path, Instant::now()));
+            if db.published().page_count > 0 {
+                return Ok(None);
+            }
+        }
         let opened = db.open_empty().and_then(|()| {
             // A promotion in the meantime may have missed this database.
             match self.node.takes_writes() {
