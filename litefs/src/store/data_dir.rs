@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::base::disk::{Disk, RealDisk, crash_point};
+use crate::base::disk::{Disk, RealDisk};
 use crate::db::Trust;
 use crate::survivors::MountRecord;
 
@@ -416,35 +416,23 @@ impl DataDir {
     /// new file two. An election waits for them. All of these texts may be unreadable at the next
     /// start, see docs/formats/data-dir.md.
     fn write_in_place(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-        crash_point(steps::OVERWRITE);
-        match write_over(path, bytes) {
+        match RealDisk.change(steps::OVERWRITE, &mut || write_over(path, bytes)) {
             Ok(()) => Ok(()),
             Err(_) => self.write_durably(path, bytes),
         }
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "durable here: synced before and after"
-    )]
     fn write_durably(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         let write = || -> std::io::Result<()> {
             let tmp = path.with_extension("tmp");
-            crash_point(steps::WRITE);
-            let written = File::create(&tmp).and_then(|mut file| {
-                file.write_all(bytes)?;
-                file.sync_all()
-            });
-            match written {
+            match RealDisk.write_synced(steps::WRITE, &tmp, bytes) {
                 Err(e) if e.kind() == ErrorKind::StorageFull => {
-                    let _ = fs::remove_file(&tmp);
-                    return write_over(path, bytes);
+                    let _ = RealDisk.remove_file(steps::WRITE, &tmp);
+                    return RealDisk.change(steps::OVERWRITE, &mut || write_over(path, bytes));
                 }
                 written => written?,
             }
-            crash_point(steps::RENAME);
-            fs::rename(&tmp, path)?;
-            File::open(&self.root)?.sync_all()
+            RealDisk.rename(steps::RENAME, &tmp, path)
         };
         write().with_context(|| format!("write {}", path.display()))
     }

@@ -12,7 +12,7 @@ use ltx::{PageSize, Pgno, Pos};
 
 use super::rekey::Layout;
 use crate::base::clock;
-use crate::base::disk::{Disk, crash_point};
+use crate::base::disk::Disk;
 use crate::db::diverged::{
     Copied, DATABASE, DIR, Entry, Logged, METADATA, Reason, TRANSACTIONS, UNFINISHED, copy,
     discard_steps as steps, entry_id,
@@ -214,8 +214,7 @@ impl Kept {
             // In one step: half of an entry would look like a damaged one.
             let gone = self.path.with_extension(UNFINISHED);
             disk.rename(steps::RENAME, &self.path, &gone)?;
-            crash_point(steps::REMOVE);
-            fs::remove_dir_all(&gone)?;
+            disk.remove_tree(steps::REMOVE, &gone)?;
         } else {
             for file in &self.files {
                 disk.remove_file(steps::REMOVE, file)?;
@@ -227,7 +226,7 @@ impl Kept {
             false => dir.parent(),
         };
         match dir {
-            Some(dir) => File::open(dir)?.sync_all(),
+            Some(dir) => disk.sync_dir(steps::REMOVE, dir),
             None => Ok(()),
         }
     }

@@ -18,14 +18,13 @@ mod unreplicated;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::base::disk::crash_point;
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::files::is_database;
 use crate::base::{DbName, chain};
 use crate::db::{Db, DbError, NodeContext, Trust};
@@ -35,7 +34,7 @@ pub use original::ltx_v1::read as read_ltx_v1;
 use removed::Removed;
 pub use removed::steps as removed_steps;
 
-/// Names of what is done to make a new database known.
+/// Names of the disk operations on the directories of databases.
 pub mod steps {
     crate::base::disk::steps! {
         MAKE_DIR = "store.make:dir",
@@ -43,6 +42,11 @@ pub mod steps {
         WRITE_NAME = "store.make:write",
         MAKE_SYNC = "store.make:sync",
         GIVE_UP = "store.give_up:keep",
+        KEEP_NAME = "store.name:keep",
+        RESTORE_NAME = "store.name:write",
+        DISCARD = "store.discard",
+        ADOPT_WRITE = "original.adopt:write",
+        ADOPT_RENAME = "original.adopt:rename",
     }
 }
 
@@ -96,10 +100,10 @@ impl Store {
         let found: Vec<(DbName, PathBuf)> = fs::read_dir(metas)
             .map_err(DbError::io("read directory", metas))?
             .filter_map(Result::ok)
-            .filter(|entry| !retire::clear_if_retired(&entry.path()))
+            .filter(|entry| !retire::clear_if_retired(&*store.node.disk, &entry.path()))
             .filter_map(|entry| Some((store.name_of(&entry.path())?, entry.path())))
             .collect();
-        let found = retire::one_of_each(found);
+        let found = retire::one_of_each(&*store.node.disk, found);
         let next = Mutex::new(found.into_iter());
         std::thread::scope(|scope| {
             for _ in 0..OPEN_THREADS {
@@ -142,11 +146,10 @@ impl Store {
         };
         let kept = meta.join("name.damaged");
         let rewrite = || {
-            self.node.disk.rename("store.name:keep", &path, &kept)?;
-            let mut file = fs::File::create(&path)?;
-            file.write_all(name_file(&name).as_bytes())?;
-            file.sync_all()?;
-            fs::File::open(meta)?.sync_all()
+            let disk = &self.node.disk;
+            disk.rename(steps::KEEP_NAME, &path, &kept)?;
+            disk.write_synced(steps::RESTORE_NAME, &path, name_file(&name).as_bytes())?;
+            disk.sync_dir(steps::RESTORE_NAME, meta)
         };
         let rewritten = rewrite();
         tracing::error!(
@@ -263,18 +266,18 @@ impl Store {
         let kept = format!("quarantine/unopened-{}", crate::base::clock::wall_ms());
         let kept = meta.join(kept);
         let keep = || {
-            fs::create_dir_all(&kept)?;
+            let disk = &self.node.disk;
+            disk.create_dir_all(steps::GIVE_UP, &kept)?;
             for entry in fs::read_dir(&meta)? {
                 let entry = entry?.file_name();
                 if !["name", "lost", "quarantine"]
                     .iter()
                     .any(|stays| entry == *stays)
                 {
-                    let disk = &self.node.disk;
                     disk.rename(steps::GIVE_UP, &meta.join(&entry), &kept.join(&entry))?;
                 }
             }
-            fs::File::open(&meta)?.sync_all()
+            disk.sync_dir(steps::GIVE_UP, &meta)
         };
         keep().map_err(DbError::io("keep aside", &meta))?;
         tracing::error!(
@@ -327,7 +330,7 @@ impl Store {
             true => Trust::Running,
             false => Trust::PageCache,
         };
-        let meta = make_meta(&self.node.dirs.metas, name)?;
+        let meta = make_meta(&*self.node.disk, &self.node.dirs.metas, name)?;
         let open = || {
             if let Some(ended) = self.removed.before(name, self.node.is_primary()) {
                 Db::begin_after(&self.node, name, &meta, &ended)?;
@@ -337,7 +340,7 @@ impl Store {
         let opened = open().inspect_err(|_| {
             // The next try makes another, and a start would find two.
             if retire::are_empty(&meta, &retire::KEPT) {
-                let _ = fs::remove_dir_all(&meta);
+                let _ = self.node.disk.remove_tree(steps::DISCARD, &meta);
             }
         });
         let db = Arc::new(opened?);
@@ -388,20 +391,17 @@ impl Store {
 }
 
 /// Makes the directory of a new database in `metas`, durably.
-fn make_meta(metas: &Path, name: &DbName) -> Result<PathBuf, DbError> {
+fn make_meta(disk: &dyn Disk, metas: &Path, name: &DbName) -> Result<PathBuf, DbError> {
     let meta = metas.join(format!("{:016x}", rand::random::<u64>()));
-    crash_point(steps::MAKE_DIR);
-    fs::create_dir_all(&meta).map_err(DbError::io("create directory", &meta))?;
+    disk.create_dir_all(steps::MAKE_DIR, &meta)
+        .map_err(DbError::io("create directory", &meta))?;
     let path = meta.join("name");
     let write = || {
-        crash_point(steps::MAKE_NAME);
-        let mut file = fs::File::create(&path)?;
-        crash_point(steps::WRITE_NAME);
-        file.write_all(name_file(name).as_bytes())?;
-        file.sync_all()?;
-        crash_point(steps::MAKE_SYNC);
-        fs::File::open(&meta)?.sync_all()?;
-        fs::File::open(metas)?.sync_all()
+        let file = disk.open(steps::MAKE_NAME, &path, OpenMode::Truncate)?;
+        disk.write_all_at(steps::WRITE_NAME, &file, name_file(name).as_bytes(), 0)?;
+        disk.sync_all(steps::MAKE_SYNC, &file)?;
+        disk.sync_dir(steps::MAKE_SYNC, &meta)?;
+        disk.sync_dir(steps::MAKE_SYNC, metas)
     };
     write().map_err(DbError::io("write", &path))?;
     Ok(meta)

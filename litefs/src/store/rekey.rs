@@ -204,18 +204,20 @@ impl Stale {
     fn replace(&self, disk: &dyn Disk, copy: &Path, to: Option<Key>) -> io::Result<()> {
         let old = disk.open(steps::READ, &self.path, OpenMode::Read)?;
         let new = disk.open(steps::REOPEN_OPEN, copy, OpenMode::Truncate)?;
-        new.set_permissions(old.metadata()?.permissions())?;
-        let mut out = BufWriter::with_capacity(256 << 10, &new);
-        match self.layout {
-            Layout::Whole => rekey_whole(&old, self.key, to, &mut out)?,
-            Layout::Segment => {
-                let is_in_log = self.path.starts_with(self.meta.join("log"));
-                if rekey_segment(disk, &old, self.key, to, is_in_log, &mut out)? > 0 {
-                    warn_of_damage(&self.path);
+        disk.change(steps::REOPEN_WRITE, &mut || {
+            new.set_permissions(old.metadata()?.permissions())?;
+            let mut out = BufWriter::with_capacity(256 << 10, &new);
+            match self.layout {
+                Layout::Whole => rekey_whole(&old, self.key, to, &mut out)?,
+                Layout::Segment => {
+                    let is_in_log = self.path.starts_with(self.meta.join("log"));
+                    if rekey_segment(disk, &old, self.key, to, is_in_log, &mut out)? > 0 {
+                        warn_of_damage(&self.path);
+                    }
                 }
             }
-        }
-        out.flush()?;
+            out.flush()
+        })?;
         disk.sync_data(steps::REOPEN_SYNC, &new)?;
         disk.rename(steps::REOPEN_RENAME, copy, &self.path)
     }

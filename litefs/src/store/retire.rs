@@ -12,7 +12,7 @@ use ltx::Txid;
 use super::Store;
 use super::removed::steps;
 use crate::base::DbName;
-use crate::base::disk::crash_point;
+use crate::base::disk::Disk;
 use crate::db::{Db, DbError, Ended};
 
 /// Extension of a directory that is about to be deleted with all its contents.
@@ -50,7 +50,7 @@ impl Store {
         let synced = self.node.disk.sync_dir(steps::TAKE_DIR, metas);
         synced.map_err(DbError::io("sync", metas))?;
         for dir in taken {
-            clear_if_retired(&dir);
+            clear_if_retired(&*self.node.disk, &dir);
         }
         Ok(())
     }
@@ -74,12 +74,14 @@ impl Store {
         let meta = db.paths().meta.clone();
         drop(db);
         let retired = meta.with_extension(RETIRED);
-        crash_point(steps::TAKE_DIR);
         #[expect(
             clippy::disallowed_methods,
             reason = "all are synced together, and one that comes back is as it was"
         )]
-        let renamed = fs::rename(&meta, &retired);
+        let renamed = self
+            .node
+            .disk
+            .change(steps::TAKE_DIR, &mut || fs::rename(&meta, &retired));
         if let Err(error) = &renamed {
             tracing::warn!(db = %name, path = %meta.display(), %error, "the directory of a removed database stays until the next start");
         }
@@ -135,12 +137,11 @@ impl Store {
 }
 
 /// Removes a directory if it is one that [`Store::retire`] took out. Returns whether it is.
-pub(super) fn clear_if_retired(dir: &Path) -> bool {
+pub(super) fn clear_if_retired(disk: &dyn Disk, dir: &Path) -> bool {
     if dir.extension() != Some(OsStr::new(RETIRED)) {
         return false;
     }
-    crash_point(steps::CLEAR);
-    if let Err(error) = fs::remove_dir_all(dir) {
+    if let Err(error) = disk.remove_tree(steps::CLEAR, dir) {
         tracing::warn!(path = %dir.display(), %error, "cannot delete the files of a removed database, will try again at the next start");
     }
     true
@@ -148,7 +149,10 @@ pub(super) fn clear_if_retired(dir: &Path) -> bool {
 
 /// Leaves one directory for each database: where one could not be made at first, earlier versions
 /// left an empty one beside the next.
-pub(super) fn one_of_each(found: Vec<(DbName, PathBuf)>) -> Vec<(DbName, PathBuf)> {
+pub(super) fn one_of_each(
+    disk: &dyn Disk,
+    found: Vec<(DbName, PathBuf)>,
+) -> Vec<(DbName, PathBuf)> {
     let mut by_name: HashMap<DbName, PathBuf> = HashMap::new();
     for (name, meta) in found {
         let Some(other) = by_name.remove(&name) else {
@@ -161,7 +165,7 @@ pub(super) fn one_of_each(found: Vec<(DbName, PathBuf)>) -> Vec<(DbName, PathBuf
         };
         // Then nothing but a name was ever written there.
         if are_empty(&goes, &KEPT) && are_empty(&goes, &["log", "ltx"]) {
-            let _ = fs::remove_dir_all(&goes);
+            let _ = disk.remove_tree(super::steps::DISCARD, &goes);
         } else {
             tracing::error!(
                 db = %name, used = %stays.display(), left = %goes.display(),

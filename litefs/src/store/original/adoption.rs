@@ -8,18 +8,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ltx::Txid;
 
 use super::recovery::{last_ltx, recover};
 use super::{Error, if_found, is_original, list, quoted};
-use crate::base::disk::{Disk, RealDisk};
+use crate::base::disk::{Disk, OpenMode, RealDisk};
 use crate::base::{DbName, chain};
 use crate::db::Db;
 use crate::db::files::owner;
-use crate::store::make_meta;
+use crate::store::{make_meta, steps};
 
 const UPGRADED: &str = "upgraded";
 const UNFINISHED: &str = "upgraded.tmp";
@@ -78,12 +77,14 @@ pub(crate) fn adopt(root: &Path, is_shared: bool) -> Result<(), Error> {
     }
     let (new, ours) = (root.join(UNFINISHED), root.join(UPGRADED));
     tracing::info!(to = %ours.display(), "copying the databases of LiteFS 0.5; its files stay");
-    if_found(fs::remove_dir_all(&new)).map_err(Error::io("remove", &new))?;
+    RealDisk
+        .remove_tree(steps::ADOPT_WRITE, &new)
+        .map_err(Error::io("remove", &new))?;
     build(root, &new, is_shared).inspect_err(|_| {
         // The disk may be full. If this fails too, the next start removes the directory.
-        let _ = fs::remove_dir_all(&new);
+        let _ = RealDisk.remove_tree(steps::ADOPT_WRITE, &new);
     })?;
-    let renamed = RealDisk.rename("original.adopt:rename", &new, &ours);
+    let renamed = RealDisk.rename(steps::ADOPT_RENAME, &new, &ours);
     renamed.map_err(Error::io("rename", &new))
 }
 
@@ -102,11 +103,15 @@ fn build(root: &Path, new: &Path, is_shared: bool) -> Result<(), Error> {
     }
     let finish = || {
         if let Some(id) = if_found(fs::read(root.join("clusterid")))? {
-            write_synced(&new.join("clusterid"), &id)?;
+            RealDisk.write_synced(steps::ADOPT_WRITE, &new.join("clusterid"), &id)?;
         }
-        write_synced(&new.join(ADOPTED), &serde_json::to_vec(&txids)?)?;
-        File::open(&files)?.sync_all()?;
-        File::open(new)?.sync_all()
+        RealDisk.write_synced(
+            steps::ADOPT_WRITE,
+            &new.join(ADOPTED),
+            &serde_json::to_vec(&txids)?,
+        )?;
+        RealDisk.sync_dir(steps::ADOPT_WRITE, &files)?;
+        RealDisk.sync_dir(steps::ADOPT_WRITE, new)
     };
     finish().map_err(Error::io("write", new))
 }
@@ -116,17 +121,20 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
     let name: DbName = name.ok_or("its name is not UTF-8")?.parse()?;
     let files = new.join("files");
     let path = files.join(name.as_str());
-    let copy = File::create_new(&path).map_err(Error::io("create", &path))?;
+    let copy = RealDisk
+        .open(steps::ADOPT_WRITE, &path, OpenMode::Truncate)
+        .map_err(Error::io("create", &path))?;
     let found = recover(dir, &copy)?;
     let pages = found.checksums.page_count();
     let kept = match pages {
-        0 => fs::remove_file(&path),
-        _ => owner::as_directory(&copy, &files).and_then(|()| copy.sync_all()),
+        0 => RealDisk.remove_file(steps::ADOPT_WRITE, &path),
+        _ => owner::as_directory(&copy, &files)
+            .and_then(|()| RealDisk.sync_all(steps::ADOPT_WRITE, &copy)),
     };
     kept.map_err(Error::io("write", &path))?;
     // A removed database keeps its position too: a replica may have missed the removal.
     if found.pos.txid > Txid::ZERO {
-        let meta = make_meta(&new.join("dbs"), &name)?;
+        let meta = make_meta(&RealDisk, &new.join("dbs"), &name)?;
         Db::begin_at(
             &name,
             &meta,
@@ -156,10 +164,4 @@ fn txids(root: &Path) -> Result<Txids, Error> {
 
 fn name_of(dir: &Path) -> String {
     dir.file_name().unwrap_or_default().to_string_lossy().into()
-}
-
-fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
 }
