@@ -126,6 +126,9 @@ pub struct NodeStatus {
     /// it is a part of a database.
     #[serde(default)]
     pub replaced: Vec<String>,
+    /// Other paths in its mount that are not replicated, each with the cause and the remedy.
+    #[serde(default)]
+    pub unreplicated: BTreeMap<String, String>,
     /// Who follows it, or did a moment ago.
     #[serde(default)]
     pub replicas: Vec<ReplicaSeen>,
@@ -252,6 +255,9 @@ pub struct NodeRow {
     /// it is a part of a database.
     #[serde(default)]
     pub replaced: Vec<String>,
+    /// Other paths in its mount that are not replicated, each with the cause and the remedy.
+    #[serde(default)]
+    pub unreplicated: BTreeMap<String, String>,
 }
 
 /// A database on all nodes.

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::decide::takeover::{Positions, Stream};
 use super::ports::Ports;
-use crate::base::{Changes, DatabaseFilter, DbName, DbPattern};
+use crate::base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
 use crate::db::range::{Applied, SnapshotStart, Wants};
 use crate::replication::{
     Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
@@ -59,6 +59,10 @@ impl Source for FetchSource {
             hides_last,
             ..Wants::default()
         }
+    }
+
+    fn permissions(&self, name: &DbName) -> Option<Permissions> {
+        self.0.permissions(name)
     }
 
     fn now_ms(&self) -> i64 {
@@ -134,6 +138,18 @@ impl Sink for FetchSink {
     ) -> Result<Applied, SinkError> {
         self.check(db)?;
         Sink::decided(&*self.ports, db, sender_epoch, unconfirmed, took_place)
+    }
+
+    fn set_permissions(
+        &self,
+        name: &DbName,
+        sender_epoch: u64,
+        permissions: Permissions,
+    ) -> Result<(), SinkError> {
+        match self.wanted.contains_key(name) {
+            true => self.ports.set_permissions(name, sender_epoch, permissions),
+            false => Ok(()),
+        }
     }
 
     fn unknown_to_primary(&self, _db: &DbName) {}

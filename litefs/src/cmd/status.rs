@@ -200,6 +200,10 @@ pub(super) fn show_nodes(status: &Status) -> String {
                 label(&row.node)
             ));
         }
+        for (path, advice) in &row.unreplicated {
+            let node = label(&row.node);
+            out.push_str(&format!("not replicated: {path} on {node}: {advice}\n"));
+        }
         for db in &row.local {
             out.push_str(&format!(
                 "only on {}: {db}, copied there while another node was the primary; it is replicated once that node is the primary, or \
@@ -302,6 +306,7 @@ mod tests {
                 _ => Vec::new(),
             },
             replaced: Vec::new(),
+            unreplicated: Default::default(),
         }
     }
 

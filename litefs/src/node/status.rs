@@ -130,6 +130,7 @@ impl StatusApi for Desk {
             local: (self.ports.store.local().iter())
                 .map(|path| path.display().to_string())
                 .collect(),
+            unreplicated: self.ports.store.unreplicated(),
             replaced: (self.ports.store.all().iter())
                 .filter(|db| db.is_replaced_by_other())
                 .map(|db| db.name().to_string())
@@ -305,6 +306,7 @@ fn members_of(
                 error: None,
                 local: status.local.clone(),
                 replaced: status.replaced.clone(),
+                unreplicated: status.unreplicated.clone(),
             },
             databases: databases.collect(),
         };
@@ -338,6 +340,7 @@ fn members_of(
                 error: Some(error_of(&member.url)),
                 local: Vec::new(),
                 replaced: Vec::new(),
+                unreplicated: BTreeMap::new(),
             },
             databases: BTreeMap::new(),
         });
@@ -372,6 +375,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
             error: (!replica.is_connected).then_some(error),
             local: Vec::new(),
             replaced: Vec::new(),
+            unreplicated: BTreeMap::new(),
         },
         databases,
     }
@@ -398,6 +402,7 @@ fn outsider(
         error: Some(error),
         local: Vec::new(),
         replaced: Vec::new(),
+        unreplicated: BTreeMap::new(),
     };
     match answer {
         Err(_) if is_listed => None,
@@ -532,6 +537,7 @@ mod tests {
             unheld: Vec::new(),
             local: Vec::new(),
             replaced: Vec::new(),
+            unreplicated: BTreeMap::new(),
             replicas: Vec::new(),
         }
     }

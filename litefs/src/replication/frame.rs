@@ -86,11 +86,13 @@ pub enum Kind {
     History = 45,
     /// The outcome of the replica's unconfirmed commit.
     Decided = 46,
+    /// The mode and the owner of a database.
+    Permissions = 47,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 25] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -115,6 +117,7 @@ impl Kind {
         Kind::Bye,
         Kind::History,
         Kind::Decided,
+        Kind::Permissions,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

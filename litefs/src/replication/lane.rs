@@ -23,7 +23,7 @@ use super::link::Link;
 use super::message::Message;
 use super::receive::ReceiveError;
 use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
-use crate::base::{DbName, chain};
+use crate::base::{DbName, Permissions, chain};
 use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
 /// Bytes of records handed to `apply` as one.
@@ -72,6 +72,8 @@ pub(super) enum What {
         took_place: bool,
     },
     Unknown,
+    /// With the epoch of the sender.
+    Permissions(u64, Permissions),
     /// A record the sender gave up half way.
     Unfinished,
 }
@@ -79,7 +81,10 @@ pub(super) enum What {
 impl What {
     /// These say nothing about an attempt.
     fn is_of_any_generation(&self) -> bool {
-        matches!(self, What::Opened | What::Unknown | What::Unfinished)
+        matches!(
+            self,
+            What::Opened | What::Unknown | What::Unfinished | What::Permissions(..)
+        )
     }
 }
 
@@ -104,6 +109,8 @@ enum Job {
         took_place: bool,
     },
     Unknown,
+    /// With the epoch of the sender.
+    Permissions(u64, Permissions),
     /// Start again from where the store is.
     Nak,
     /// Left over from before a nak.
@@ -148,6 +155,7 @@ impl Decider {
             What::Opened => Job::Opened,
             What::Unfinished => Job::Skip,
             What::Unknown => Job::Unknown,
+            What::Permissions(epoch, permissions) => Job::Permissions(epoch, permissions),
             What::LtxRange {
                 sender_epoch,
                 wants,
@@ -502,6 +510,9 @@ impl Lane {
                 took_place,
             } => {
                 work.applied = sink.decided(&self.db, *sender_epoch, *unconfirmed, *took_place)?;
+            }
+            Job::Permissions(epoch, permissions) => {
+                sink.set_permissions(&self.db, *epoch, *permissions)?
             }
             Job::Unknown => sink.unknown_to_primary(&self.db),
             Job::Nak => {

@@ -13,8 +13,9 @@ use wincode::{SchemaRead, SchemaWrite};
 
 use super::Milestone;
 use super::frame::{Frame, FrameError, Kind, WireBuf};
-use crate::base::{DbName, DbPattern};
+use crate::base::{DbName, DbPattern, Permissions};
 use crate::db::range::{Applied, MAX_MILESTONES, RangeMeta, SnapshotStart, Wants};
+
 pub use bulk::PagePacker;
 use bulk::{RECORD_HEAD_LEN, decode_bulk, put_pages, put_record_head, record_flags};
 
@@ -30,6 +31,8 @@ pub const MAX_RECORD_LEN: u32 = 1 << 30;
 pub const MAX_CHECKSUMS: u32 = 1 << 26;
 /// Positions, filter entries: most per frame.
 pub const ENTRIES_PER_FRAME: usize = 512;
+
+const FLAG_TAKES_PERMISSIONS: u8 = 1;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +52,8 @@ pub struct Hello {
     pub position_count: u32,
     /// How many filter entries follow; 0 means all databases.
     pub filter_count: u32,
+    /// Whether it knows [`Message::Permissions`]. This is a flag of the frame.
+    pub takes_permissions: bool,
 }
 
 /// The primary accepts.
@@ -227,6 +232,13 @@ pub enum Message {
         /// A majority has it; otherwise it is not in the primary's history.
         took_place: bool,
     },
+    /// The mode and the owner of the database. Sent before its pages, and after each change.
+    Permissions {
+        /// Epoch of the sender.
+        sender_epoch: u64,
+        /// The permissions on the sender.
+        permissions: Permissions,
+    },
 }
 
 type WirePos = (u64, u64);
@@ -261,7 +273,12 @@ impl Message {
             control => {
                 head.put_u8(VERSION);
                 head.extend_from_slice(&control.control_body());
-                (0, &no_body)
+                match control {
+                    Message::Hello(hello) if hello.takes_permissions => {
+                        (FLAG_TAKES_PERMISSIONS, &no_body)
+                    }
+                    _ => (0, &no_body),
+                }
             }
         };
         out.put(self.kind(), flags, stream, &head, body);
@@ -295,6 +312,7 @@ impl Message {
             Message::Bye { .. } => Kind::Bye,
             Message::History { .. } => Kind::History,
             Message::Decided { .. } => Kind::Decided,
+            Message::Permissions { .. } => Kind::Permissions,
         }
     }
 
@@ -397,6 +415,10 @@ impl Message {
                 let list: Vec<_> = milestones.iter().map(entry).collect();
                 body(&(*generation, list))
             }
+            Message::Permissions {
+                sender_epoch,
+                permissions: p,
+            } => body(&(*sender_epoch, p.mode, p.owner, p.directory_owner)),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -425,13 +447,13 @@ impl Message {
                 ours: VERSION,
             });
         }
-        decode_control(kind, fields).map_err(|why| FrameError::Payload { kind, why })
+        decode_control(kind, frame.flags, fields).map_err(|why| FrameError::Payload { kind, why })
     }
 }
 
-fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
+fn decode_control(kind: Kind, flags: u8, b: &[u8]) -> Result<Message, String> {
     Ok(match kind {
-        Kind::Hello => decode_hello(b)?,
+        Kind::Hello => decode_hello(flags, b)?,
         Kind::Positions => {
             let list: Vec<(String, WirePos)> = fields(b)?;
             let entry = |(db, pos): (String, WirePos)| Ok((name_in(&db)?, pos_in(pos)?));
@@ -504,6 +526,7 @@ fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
         }
         Kind::Bye => Message::Bye { why: fields(b)? },
         Kind::History => decode_history(b)?,
+        Kind::Permissions => decode_permissions(b)?,
         Kind::Decided => {
             let (generation, sender_epoch, unconfirmed, took_place) =
                 fields::<(u32, u64, WirePos, bool)>(b)?;
@@ -520,7 +543,7 @@ fn decode_control(kind: Kind, b: &[u8]) -> Result<Message, String> {
     })
 }
 
-fn decode_hello(b: &[u8]) -> Result<Message, String> {
+fn decode_hello(flags: u8, b: &[u8]) -> Result<Message, String> {
     let (cluster_id, node_id, instance, hostname, epoch, position_count, filter_count) = fields(b)?;
     let streams = MAX_STREAMS as u64;
     if u64::from(position_count) > streams || u64::from(filter_count) > streams {
@@ -536,6 +559,7 @@ fn decode_hello(b: &[u8]) -> Result<Message, String> {
         epoch,
         position_count,
         filter_count,
+        takes_permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
     }))
 }
 
@@ -554,6 +578,19 @@ fn decode_history(b: &[u8]) -> Result<Message, String> {
     Ok(Message::History {
         generation,
         milestones: list.into_iter().map(entry).collect::<Result<_, String>>()?,
+    })
+}
+
+fn decode_permissions(b: &[u8]) -> Result<Message, String> {
+    let (sender_epoch, mode, owner, directory_owner) = fields(b)?;
+    let permissions = Permissions {
+        mode,
+        owner,
+        directory_owner,
+    };
+    Ok(Message::Permissions {
+        sender_epoch,
+        permissions,
     })
 }
 

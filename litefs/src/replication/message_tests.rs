@@ -35,6 +35,7 @@ fn one_of_each() -> Vec<Message> {
             epoch: 3,
             position_count: 1,
             filter_count: 2,
+            takes_permissions: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),
@@ -139,6 +140,14 @@ fn one_of_each() -> Vec<Message> {
             sender_epoch: 4,
             unconfirmed: pos(6, 2),
             took_place: true,
+        },
+        Message::Permissions {
+            sender_epoch: 4,
+            permissions: Permissions {
+                mode: 0o600,
+                owner: (1, 2),
+                directory_owner: (3, 4),
+            },
         },
     ]
 }

@@ -25,7 +25,7 @@ use std::io;
 use bytes::Bytes;
 use ltx::{Pgno, Pos};
 
-use crate::base::{Changes, DatabaseFilter, DbName};
+use crate::base::{Changes, DatabaseFilter, DbName, Permissions};
 use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
 pub mod conn;
@@ -33,6 +33,7 @@ pub mod frame;
 mod lane;
 mod link;
 pub mod message;
+mod permissions;
 pub mod receive;
 pub mod replicas;
 pub mod send;
@@ -141,6 +142,11 @@ pub trait Source: Send + Sync + 'static {
     fn decided(&self, _db: &DbName, _unconfirmed: Pos) -> Option<bool> {
         None
     }
+    /// Returns the mode and the owner of a database; `None` if its file is gone.
+    fn permissions(&self, _db: &DbName) -> Option<Permissions> {
+        None
+    }
+
     /// Wall clock for lag, milliseconds since 1970.
     fn now_ms(&self) -> i64;
 }
@@ -283,6 +289,19 @@ pub trait Sink: Send + Sync + 'static {
     /// Tells that the primary has never heard of a database held here. It is kept; `status` shows
     /// it.
     fn unknown_to_primary(&self, db: &DbName);
+
+    /// Takes the mode and the owner of a database, which may not exist here yet.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn set_permissions(
+        &self,
+        _db: &DbName,
+        _sender_epoch: u64,
+        _permissions: Permissions,
+    ) -> Result<(), SinkError> {
+        Ok(())
+    }
     /// Position, and page checksums by [`Pgno::index`], of the snapshot here, for a delta snapshot
     /// instead of a whole snapshot; `None` if there are none to trust. Zero stands for "no such
     /// page".

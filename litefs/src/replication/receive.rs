@@ -314,6 +314,7 @@ impl Receiver {
             epoch,
             position_count: count(positions.len()),
             filter_count: count(filter.patterns().len()),
+            takes_permissions: true,
         });
         let mut wire = WireBuf::default();
         hello.encode(0, &mut wire);
@@ -600,6 +601,10 @@ impl Inbound {
                 generation,
                 milestones,
             } => (generation, What::History(milestones)),
+            Message::Permissions {
+                sender_epoch,
+                permissions,
+            } => (0, What::Permissions(sender_epoch, permissions)),
             Message::Unknown => (0, What::Unknown),
             other => return Err(out_of_place(&other, "not from a primary").into()),
         };

@@ -18,9 +18,10 @@ use tokio_util::sync::CancellationToken;
 use super::conn::{Conn, write_all};
 use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message, PagePacker, Welcome};
+use super::permissions::SentPermissions;
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams, SendSession, Turn};
-use super::{SnapshotReader, SnapshotRequest, Source, SourceError};
+use super::{Fetch, SnapshotReader, SnapshotRequest, Source, SourceError};
 use crate::base::{Changes, DatabaseFilter, DbName, chain};
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
@@ -191,6 +192,10 @@ impl Sender {
         let writer = Writer {
             wire: WireBuf::default(),
             packer: PagePacker::default(),
+            permissions: greeting
+                .hello
+                .takes_permissions
+                .then(SentPermissions::default),
             snapshots: HashMap::new(),
             names: Arc::clone(&names),
             epoch: greeting.epoch,
@@ -380,6 +385,8 @@ struct Writer {
     snapshots: HashMap<u16, Box<dyn SnapshotReader>>,
     names: Arc<Mutex<Vec<DbName>>>,
     packer: PagePacker,
+    /// `None` for a replica that does not know these frames.
+    permissions: Option<SentPermissions>,
     wire: WireBuf,
     write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
     inbox: mpsc::Receiver<(u16, Message)>,
@@ -551,6 +558,9 @@ impl Writer {
                 max_bytes,
             } => {
                 let fetched = source.read_after(&db, after, max_bytes);
+                if let Ok(fetch) = &fetched {
+                    self.send_permissions(stream, &db, fetch);
+                }
                 let wants = source.wants(&db);
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
                 (stream, done)
@@ -640,6 +650,19 @@ impl Writer {
         }
         self.session.pages(stream, page_size, pages);
         Ok(())
+    }
+
+    fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {
+        if let Some(sent) = &mut self.permissions
+            && let Some(permissions) = sent.due(stream, fetch, self.sender.source.permissions(db))
+        {
+            self.encode_frames(); // `Open` comes first
+            let message = Message::Permissions {
+                sender_epoch: self.epoch,
+                permissions,
+            };
+            message.encode(stream, &mut self.wire);
+        }
     }
 
     fn encode_frames(&mut self) {

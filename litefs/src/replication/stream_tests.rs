@@ -621,6 +621,7 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         epoch: 0,
         position_count: 0,
         filter_count: 0,
+        takes_permissions: false,
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

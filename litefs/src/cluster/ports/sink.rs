@@ -8,7 +8,7 @@ use ltx::{PageSize, Pgno, Pos};
 use parking_lot::RwLockReadGuard;
 
 use super::Ports;
-use crate::base::{DatabaseFilter, DbName, chain};
+use crate::base::{DatabaseFilter, DbName, Permissions, chain};
 use crate::cluster::decide::epochs;
 use crate::db::log::Error as LogError;
 use crate::db::range::{Applied, LtxRange, SnapshotStart};
@@ -201,6 +201,21 @@ impl Sink for Ports {
         db.decided(unconfirmed, took_place, Some(sender_epoch))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.applied())
+    }
+
+    fn set_permissions(
+        &self,
+        name: &DbName,
+        sender_epoch: u64,
+        permissions: Permissions,
+    ) -> Result<(), SinkError> {
+        let _epoch = self.check_epoch(sender_epoch)?;
+        if !permissions.is_private() && self.store.get(name.as_str()).is_none() {
+            return Ok(());
+        }
+        self.db(name)?
+            .set_permissions(permissions)
+            .map_err(|e| sink_error(name, e))
     }
 
     fn unknown_to_primary(&self, name: &DbName) {

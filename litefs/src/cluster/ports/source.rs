@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ltx::{Pgno, Pos};
 
 use super::Ports;
-use crate::base::{Changes, DbName, chain};
+use crate::base::{Changes, DbName, Permissions, chain};
 use crate::cluster::decide::history::{self, Lead};
 use crate::db::log::ReadAfter;
 use crate::db::range::{LtxRange, Wants};
@@ -161,6 +161,10 @@ impl Source for Ports {
             Some(gate) => gate.has(&db, end).then_some(true),
             None => Some(true),
         }
+    }
+
+    fn permissions(&self, name: &DbName) -> Option<Permissions> {
+        self.store.get(name.as_str())?.permissions()
     }
 
     fn now_ms(&self) -> i64 {

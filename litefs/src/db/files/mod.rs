@@ -16,8 +16,8 @@ pub(super) mod markers;
 pub(super) mod overwrite;
 pub(crate) mod owner;
 pub mod paths;
+mod private;
 pub(super) mod stamp;
-pub(super) mod private;
 pub(super) mod view;
 
 use std::fs::File;

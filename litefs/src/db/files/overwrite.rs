@@ -22,6 +22,7 @@ impl Db {
     /// first.
     pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<File, DbError> {
         let file = self.files.open_main()?;
+        self.restrict_if_empty(&file)?;
         if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
             self.files.keep_copy_of_files()?;
         }

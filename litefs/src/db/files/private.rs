@@ -30,7 +30,7 @@ fn directory_of(main: &Path) -> io::Result<Metadata> {
 }
 
 /// Gives the stored permissions, if any, to a file that is about to become the database `main`.
-pub(in crate::db) fn restrict(file: &File, meta: &Path, main: &Path) -> io::Result<()> {
+pub(super) fn restrict(file: &File, meta: &Path, main: &Path) -> io::Result<()> {
     stored(meta)?.map_or(Ok(()), |permissions| apply(file, permissions, main))
 }
 
@@ -81,7 +81,7 @@ impl Db {
         self.store_permissions(permissions, has_file)
             .map_err(DbError::io("store permissions in", &self.paths.meta))?;
         if has_file
-            && self.refuse_special_files().is_ok()
+            && self.files.refuse_special_files().is_ok()
             && let Err(error) = self.apply_permissions(permissions)
         {
             tracing::error!(
@@ -97,6 +97,17 @@ impl Db {
     pub fn announced_ms(&self) -> Option<i64> {
         let file = self.paths.meta.join(STORED).metadata().ok()?;
         Some(file.mtime().saturating_add(1).saturating_mul(1000))
+    }
+
+    /// Gives the stored permissions to a database file that is about to get its first pages.
+    pub(super) fn restrict_if_empty(&self, file: &File) -> Result<(), DbError> {
+        let io = || DbError::io("change the mode of", &self.paths.main);
+        if file.metadata().map_err(io())?.len() == 0 {
+            restrict(file, &self.paths.meta, &self.paths.main).map_err(io())?;
+            self.node
+                .invalidate(|inv| inv.attributes(&self.paths.relative));
+        }
+        Ok(())
     }
 
     fn store_permissions(&self, permissions: Permissions, has_file: bool) -> io::Result<()> {

@@ -76,6 +76,7 @@ impl Opened {
             "databases are open"
         );
 
+        store.start_survey();
         if !is_primary {
             let store = store.clone();
             tokio::task::spawn_blocking(move || store.look_for_local(std::path::Path::new("")));
