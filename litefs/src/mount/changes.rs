@@ -235,6 +235,7 @@ impl LiteVolume {
             }
             Op::Unlink { path } => match Role::of(path) {
                 Role::Main => {
+                    self.recheck_hard_links(path);
                     if let Some(db) = self.store.at(path) {
                         report(&db, "record the removal", db.dropped_for_good());
                     }

@@ -22,6 +22,17 @@ impl LiteVolume {
         Err(Errno::EMLINK)
     }
 
+    /// Looks for a database that has one name left, now that `removed` is gone.
+    pub(super) fn recheck_hard_links(&self, removed: &Path) {
+        for path in self.store.hard_linked() {
+            match path == removed {
+                // The other name may not have been reported yet.
+                true => self.watcher.look_below(Path::new("")),
+                false => self.watcher.look_at(&path),
+            }
+        }
+    }
+
     /// Returns the mode of a new file. A companion that litefs creates for a private database is
     /// private from its first moment.
     pub(super) fn narrow_mode(&self, request: &OpenRequest<'_>, mode: u32) -> u32 {

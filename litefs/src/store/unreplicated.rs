@@ -92,6 +92,14 @@ impl Store {
         self.at(relative).is_none() && file().is_ok_and(|file| file.is_file() && file.nlink() > 1)
     }
 
+    /// Returns the databases that were reported for having several names.
+    #[must_use]
+    pub fn hard_linked(&self) -> Vec<PathBuf> {
+        let found = self.unreplicated.lock();
+        let linked = found.iter().filter(|(_, cause)| **cause == Cause::HardLink);
+        linked.map(|(path, _)| path.clone()).collect()
+    }
+
     /// Reports a database that cannot be replicated under this name. Returns whether it is one.
     pub(super) fn report_if_unfit(&self, relative: &Path) -> bool {
         self.why_unfit(relative)
@@ -126,10 +134,8 @@ impl Store {
             // A database that was reported when it was written may be out of the walk's reach.
             if !walk.found.contains_key(&path) && self.why_unfit(&path).is_none() {
                 self.unreplicated.lock().remove(&path);
-                match cause {
-                    Cause::HardLink if self.node.takes_writes() => drop(self.adopt(&path)),
-                    Cause::HardLink => self.note_local(&path),
-                    _ => {}
+                if cause == Cause::HardLink && !self.node.is_primary() {
+                    self.note_local(&path);
                 }
             }
         }

@@ -15,7 +15,7 @@ use rusqlite::Connection;
 use crate::harness::{Node, Options, assert_same, wait_for};
 
 /// Small enough that a second of writing leaves a stopped replica behind.
-const LITTLE_LOG: &str =
+pub(crate) const LITTLE_LOG: &str =
     ", retention: 100ms, retention-size: 64KiB, segment-size: 64KiB, compress: false";
 
 fn create(node: &Node, name: &str) -> Connection {
@@ -78,7 +78,7 @@ fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 /// The first TXID that the files of a log have.
-fn oldest_in_log(meta: &Path) -> u64 {
+pub(crate) fn oldest_in_log(meta: &Path) -> u64 {
     let sealed = files(&meta.join("ltx"), ".ltx").into_iter();
     let all = sealed.chain(files(&meta.join("log"), ".seg"));
     let first = |path: PathBuf| {

@@ -306,3 +306,14 @@ fn a_handoff_loses_no_database_that_was_copied_into_the_mount() {
         cluster.wait_until_level(&format!("{n}.db"));
     }
 }
+
+#[test]
+fn a_new_database_has_its_log_before_sqlite_locks_it_and_its_opens_are_spaced_out() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    let _first = node.open("a.db");
+    assert!(node.meta("a.db").join("log").is_dir());
+    let began = std::time::Instant::now();
+    let _others = [(); 4].map(|()| node.open("a.db"));
+    assert!(began.elapsed().as_millis() >= 30);
+}

@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
+use crate::faults::{LITTLE_LOG, oldest_in_log};
 use crate::find_program;
 use crate::harness::{Cluster, NOBODY, Node, Options, assert_same, wait_for};
 
@@ -112,14 +113,22 @@ fn a_private_database_restricts_the_empty_file_that_awaits_it() {
 #[test]
 fn a_private_database_stays_private_when_a_crash_interrupts_its_snapshot() {
     let dir = testkit::fixture!();
-    let mut primary = Node::primary(dir.path(), "");
+    let options = Options {
+        data_keys: LITTLE_LOG.into(),
+        ..Options::default()
+    };
+    let mut primary = Node::primary_with(dir.path(), options);
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     replica.stop();
     create_private(&primary, "a.db");
-    // Without its log, the primary can only send a snapshot.
-    primary.stop();
-    fs::remove_dir_all(primary.meta("a.db").join("log")).unwrap();
-    primary.launch();
+    wait_for(
+        "the log to lose its start, so that a snapshot is needed",
+        || {
+            let insert = "INSERT INTO t VALUES(randomblob(30000))";
+            primary.open("a.db").execute_batch(insert).unwrap();
+            oldest_in_log(&primary.meta("a.db")) > 2
+        },
+    );
     for step in ["permissions:2", "permissions:4", "copy:logged"] {
         replica.options.env = vec![("LITEFS_CRASH_AT".into(), step.into())];
         replica.spawn();

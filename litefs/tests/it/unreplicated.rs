@@ -50,6 +50,7 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
     }
     wait_until_named(&replica, &["caf\\xe9.db", "link.db", "outside", "uploads"]);
 
+    #[expect(clippy::disallowed_methods, reason = "what a user does in the mount")]
     fs::rename(&latin, primary.path("café.db")).unwrap();
     fs::remove_file(primary.path("link.db")).unwrap();
     fs::remove_file(primary.path("outside/a.db")).unwrap();
