@@ -7,7 +7,7 @@
 # make fuzz          every parser under libFuzzer, for FUZZ_SECONDS
 # make audit         licences, sources and advisories of dependencies; needs the network
 # make bench         the table of speeds
-# make conformance   test suites of SQLite and others, in the mount and in a plain directory
+# make conformance   test suites, drivers and applications of others, on a primary and on replicas
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
 # make kernels       integration tests on Linux 5.10, 6.1, 6.12 and the newest, in QEMU: an hour
 # Each installs what it needs. Debian packages need root; other users are told what to install.
@@ -86,6 +86,8 @@ conformance: setup
 	@scripts/conformance --user-space
 	@scripts/conformance-programs
 	@scripts/conformance-programs --user-space
+	@scripts/conformance-replicas
+	@scripts/conformance-replicas --user-space
 
 test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup

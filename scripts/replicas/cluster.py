@@ -1,0 +1,150 @@
+"""Three nodes on this machine that elect their primary."""
+
+import contextlib
+import json
+import os
+import random
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .install import Failed, run
+
+PATIENCE = 120  # seconds
+DIRECT = urllib.request.ProxyHandler({})
+# Below the kernel's range for outgoing connections, so that a killed node gets its ports back.
+PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
+
+
+class Setup(NamedTuple):
+    litefs: Path
+    passthrough: bool
+    logs: Path  # the directory that keeps the nodes' logs
+
+
+def free_port() -> int:
+    while True:
+        port = next(PORTS)
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+
+
+def get(url: str) -> bytes:
+    with urllib.request.build_opener(DIRECT).open(url, timeout=PATIENCE) as answer:
+        return bytes(answer.read())
+
+
+def wait_until(what: str, is_true: Callable[[], object]) -> None:
+    """Polls a condition. A file or server that is not there yet counts as false."""
+    deadline, pause = time.monotonic() + PATIENCE, 0.002
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if is_true():
+                return
+        time.sleep(pause := min(pause * 1.5, 0.2))
+    raise Failed(f"not within {PATIENCE} s: {what}")
+
+
+class Node:
+    process: subprocess.Popen[bytes] | None = None
+
+    def __init__(self, setup: Setup, directory: Path) -> None:
+        self.setup, self.directory, self.name = setup, directory, directory.name
+        self.mount = directory / "mnt"
+        self.mount.mkdir(parents=True)
+        self.log = setup.logs / f"{directory.parent.name}-{self.name}.log"
+        self.log.write_text("")
+        self.port, self.proxy_port, self.program_port = free_port(), free_port(), free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
+
+    def configure(self, peers: list[str], keys: dict[str, Any]) -> None:
+        fuse = {"passthrough": "auto" if self.setup.passthrough else "off", **keys.get("fuse", {})}
+        config = keys | {
+            "data": {"dir": str(self.directory / "data")},
+            "fuse": {"dir": str(self.mount), **fuse},
+            "http": {"addr": f"127.0.0.1:{self.port}"},
+            "log": {"timestamp": True},
+            "lease": {
+                "type": "raft",
+                "hostname": self.name,
+                "advertise-url": self.url,
+                "peers": peers,
+                "ttl": "2s",  # three nodes and their programs share one machine
+            },
+        }
+        (self.directory / "litefs.yml").write_text(json.dumps(config))
+
+    def start(self) -> None:
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(
+                [self.setup.litefs, "mount"],
+                cwd=self.directory,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+
+    def is_running(self) -> bool:
+        return self.process is not None and self.process.poll() is None
+
+    def is_primary(self) -> bool:
+        return self.is_running() and json.loads(get(f"{self.url}/info"))["isPrimary"]
+
+    def is_ready(self) -> bool:
+        if not self.is_running():
+            raise Failed(f"node {self.name} has ended: see {self.log}")
+        status = json.loads(get(f"{self.url}/v1/status"))
+        voter_count = sum(node["votes"] for node in status["nodes"])
+        is_settled = voter_count == 3 and status["primary"] and not status["isChanging"]
+        return bool(is_settled) and os.path.ismount(self.mount)
+
+    def kill(self) -> None:
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+
+    def stop(self) -> None:
+        if self.process:
+            self.process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(PATIENCE)
+            self.kill()
+        # A node that was killed leaves its mount.
+        subprocess.run(["umount", "--lazy", self.mount], capture_output=True)
+
+
+class Cluster:
+    def __init__(self, setup: Setup, directory: Path) -> None:
+        self.setup = setup
+        self.nodes = [Node(setup, directory / name) for name in "abc"]
+
+    @contextlib.contextmanager
+    def running(self, keys: Callable[[Node], dict[str, Any]] = lambda _: {}) -> Iterator["Cluster"]:
+        """Runs the nodes with more keys in their litefs.yml. Their data stays for the next run."""
+        with contextlib.ExitStack() as stack:
+            for node in self.nodes:
+                node.configure([peer.url for peer in self.nodes], keys(node))
+                stack.callback(node.stop)
+                node.start()
+            self.wait_until_ready()
+            yield self
+
+    def wait_until_ready(self) -> None:
+        wait_until("three nodes vote", lambda: all(node.is_ready() for node in self.nodes))
+
+    def by_role(self) -> list[Node]:
+        """Returns the running nodes, with the primary first."""
+        wait_until("a node is the primary", lambda: any(map(Node.is_primary, self.nodes)))
+        return sorted(filter(Node.is_running, self.nodes), key=Node.is_primary, reverse=True)
+
+    def handoff(self, to: Node) -> None:
+        run(self.setup.litefs, "handoff", "--url", to.url, "--to", to.name)
+        wait_until(f"node {to.name} is the primary", to.is_primary)
+
+    def catch_up(self, database: str) -> None:
+        files = [node.mount / f"{database}-pos" for node in self.nodes]
+        wait_until(f"all nodes have {database}", lambda: len({f.read_text() for f in files}) == 1)

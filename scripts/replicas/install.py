@@ -1,0 +1,86 @@
+"""Installs the programs under test, once: Debian's packages, and all others under target/."""
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[2]
+TOOLS = TOP / "target" / "tools" / "replicas"
+
+
+class Failed(Exception):
+    """A command or a step of a test has failed. The text says how."""
+
+
+def run(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
+    """Runs a command with more variables in its environment, and returns its output."""
+    if not shutil.which(argv[0]):
+        raise Failed(f"{argv[0]} is not installed")
+    done = subprocess.run(
+        argv,
+        cwd=cwd,
+        env={**os.environ, **(env or {})},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+    )
+    if done.returncode:
+        said = (done.stdout + done.stderr).strip()[-800:]
+        raise Failed(f"{' '.join(map(str, argv))} ended with {done.returncode}: {said}")
+    return done.stdout
+
+
+def debian(*packages: str) -> None:
+    try:
+        states = run("dpkg-query", "--show", "--showformat", "${db:Status-Status} ", *packages)
+    except Failed:
+        states = "unknown"
+    if set(states.split()) != {"installed"}:
+        apt = ("apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600", "--no-install-recommends")
+        run(*apt, "update")
+        run(*apt, "install", *packages, env={"DEBIAN_FRONTEND": "noninteractive"})
+
+
+def once(name: str, recipe: str, make: Callable[[Path], object]) -> Path:
+    """Returns a directory that `make` has created. Another recipe makes it again."""
+    home = TOOLS / name
+    stamp = home / "made-from"
+    if not stamp.exists() or stamp.read_text() != recipe:
+        shutil.rmtree(home, ignore_errors=True)
+        TOOLS.mkdir(parents=True, exist_ok=True)
+        make(home)
+        stamp.write_text(recipe)
+    return home
+
+
+def pip(name: str, *packages: str) -> Path:
+    """Returns the `bin` of a virtual environment with these packages."""
+
+    def make(home: Path) -> None:
+        run(sys.executable, "-m", "venv", home)
+        run(home / "bin/pip", "--disable-pip-version-check", "install", "--no-compile", *packages)
+
+    return once(name, " ".join(packages), make) / "bin"
+
+
+def conda(name: str, version: str) -> Path:
+    """Returns the `bin` of a program from conda-forge."""
+    create = ("micromamba", "create", "--yes", "--override-channels", "--channel", "conda-forge")
+    return once(name, version, lambda home: run(*create, "-p", home, f"{name}={version}")) / "bin"
+
+
+def npm(name: str, version: str, build: Callable[[Path], object] | None = None) -> Path:
+    """Returns the directory of a package. Its own scripts, which download binaries, do not run."""
+    if not shutil.which("npm"):
+        debian("nodejs", "npm")
+
+    def make(home: Path) -> None:
+        quiet = ("--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier")
+        run("npm", "install", *quiet, "--prefix", home, f"{name}@{version}")
+        if build:
+            build(home / "node_modules" / name)
+
+    return once(name, version, make) / "node_modules" / name
