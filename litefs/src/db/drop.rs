@@ -33,10 +33,9 @@ impl Db {
     /// # Errors
     /// The log fails.
     pub fn dropped(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() {
+        let Some(mut inner) = self.lock_if_writable() else {
             return Ok(());
-        }
+        };
         if inner.page_count > 0 {
             self.commit_drop(&mut inner)?;
         }

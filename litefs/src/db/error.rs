@@ -173,6 +173,8 @@ pub enum Busy {
     Lock(&'static str),
     #[error("a program's transaction has a journal")]
     Journal,
+    #[error("the directory NAME.lock exists beside it; remove that if its program has ended")]
+    Dotfile,
     #[error("a program's write transaction has not ended")]
     Writing,
     #[error("a program writes to a removed WAL")]

@@ -338,6 +338,20 @@ impl Db {
         (inner.pos.txid != end.txid || inner.pos == end).then_some(inner.pos)
     }
 
+    /// Takes the lock, unless the database is or becomes read-only. A request of the mount may hold
+    /// a directory that the thread with the lock of a read-only database waits for (INV-ROLE-2).
+    fn lock_if_writable(&self) -> Option<MutexGuard<'_, Inner>> {
+        while self.is_writable() {
+            if let Some(inner) = self
+                .inner
+                .try_lock_for(std::time::Duration::from_millis(50))
+            {
+                return self.is_writable().then_some(inner);
+            }
+        }
+        None
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
     }

@@ -59,6 +59,7 @@ pub mod role {
         LARGE_WRITTEN = "large:written",
         LARGE_TAKEN_BACK = "large:taken_back",
         ADOPT_WAL = "role.fence:adopt",
+        EMPTY_WAL = "role.promote:empty_wal",
         RESTORE_WAL = "role.cut_off:restore",
         ERASE_INDEX = "role.cut_off:erase",
         PENDING_WRITE = "pending:write",

@@ -105,6 +105,13 @@ impl LiteVolume {
                         _ => db.capture_for_good(),
                     };
                     captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
+                    if size == 0
+                        && db
+                            .empty_wal_visibly()
+                            .map_err(|e| refuse(&db, "empty the wal", &e))?
+                    {
+                        return Ok(Flow::Done);
+                    }
                 }
             }
             Role::Journal(main) if size == 0 => {

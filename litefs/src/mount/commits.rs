@@ -103,7 +103,7 @@ impl LiteVolume {
         let captured = all.iter().try_for_each(|db| {
             let before = db.pos();
             let captured = db.capture_journal();
-            if db.pos() != before || db.forwarded_commit().is_some() {
+            if db.pos() != before || db.forwarded_commit().is_some() || !db.is_writable() {
                 begun.push((db, before));
             }
             captured.map_err(|e| refuse(db, "capture journal", &e))
@@ -158,6 +158,9 @@ impl LiteVolume {
             }
             db.hold_until_written(before);
             return Ok(());
+        }
+        if db.pos() == before {
+            return Err(Errno::EIO); // a cut-off dropped the commit that was to be forwarded
         }
         let Some(gate) = self.node.gate_of(db.name()) else {
             return Ok(());

@@ -368,9 +368,12 @@ impl LiteVolume {
                     if request.writable && !self.node.keeps_writers() {
                         return Err(Errno::EROFS);
                     }
-                    if !request.create {
-                        report(&db, "remove an unused WAL", db.remove_unused_wal());
+                    if request.create {
+                        // This request holds the directory (INV-ROLE-2). The kernel tries again, and
+                        // opens the file that it finds.
+                        return Err(Errno::ESTALE);
                     }
+                    report(&db, "remove an unused WAL", db.remove_unused_wal());
                     db.open_for_readers()
                         .map_err(|e| refuse(&db, "open for readers", &e))?;
                     answer(MARK_READER)

@@ -255,3 +255,60 @@ fn a_new_primary_keeps_the_journal_mode_and_page_size_that_programs_set() {
         assert_eq!(file_bytes(&cluster.nodes[new])[16..20], [0x20, 0, 2, 2]);
     }
 }
+
+#[test]
+fn an_idle_connection_finds_the_wal_whatever_other_connections_do_on_a_new_primary() {
+    for (keys, checkpoint) in BOTH_PATHS.into_iter().zip(["TRUNCATE", "PASSIVE"]) {
+        let dir = testkit::fixture!();
+        let options = Options {
+            fuse_keys: keys.into(),
+            ..Options::default()
+        };
+        let cluster = Cluster::start(dir.path(), 3, &options);
+        let (old, new) = (cluster.primary(), cluster.others(cluster.primary())[0]);
+        let writer = create(&cluster.nodes[old], "a.db", "delete");
+        cluster.wait_until_level("a.db");
+        writer
+            .execute_batch("PRAGMA locking_mode=EXCLUSIVE")
+            .unwrap();
+        insert(&writer, "raises the change counter").unwrap();
+        let idle = cluster.nodes[new].open("a.db");
+        wait_for("the first row", || count(&idle) == 1);
+        insert(&writer, "leaves it alone").unwrap();
+        drop(writer);
+        cluster.promote(new);
+        let other = cluster.nodes[new].open("a.db");
+        insert(&other, "in the WAL").unwrap();
+        other
+            .query_row(&format!("PRAGMA wal_checkpoint({checkpoint})"), [], |_| {
+                Ok(())
+            })
+            .unwrap();
+        drop(other);
+        insert(&idle, "last").unwrap();
+        assert_eq!(count(&idle), 4, "{checkpoint}");
+        cluster.assert_same("a.db");
+    }
+}
+
+#[test]
+fn a_connection_to_a_removed_database_does_not_read_the_wal_of_the_next_one() {
+    let dir = testkit::fixture!();
+    let pair = Pair::start(dir.path(), "");
+    let old = pair.replica.open("a.db");
+    assert_eq!(count(&old), 100);
+    fs::remove_file(pair.primary.path("a.db")).unwrap();
+    wait_for("the removal", || pair.replica.pos("a.db").is_none());
+    let writer = create(&pair.primary, "a.db", "wal");
+    assert_same(&pair.primary, &pair.replica, "a.db");
+    let new = pair.replica.open("a.db");
+    insert(&writer, "row").unwrap();
+    wait_for("the row", || count(&new) == 1);
+    let error = old
+        .query_row("SELECT * FROM t", [], |_| Ok(()))
+        .unwrap_err();
+    assert_eq!(
+        error.sqlite_error_code(),
+        Some(rusqlite::ErrorCode::SystemIoFailure)
+    );
+}

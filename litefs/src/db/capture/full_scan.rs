@@ -49,8 +49,10 @@ impl Db {
         &self,
         nobody_writes: Option<&dyn Fn() -> bool>,
     ) -> Result<Scanned, DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt().is_some() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(Scanned::Clean);
+        };
+        if inner.in_doubt().is_some() {
             return Ok(Scanned::Clean);
         }
         if inner.trouble.is_some() {
@@ -194,10 +196,9 @@ impl Db {
     /// # Errors
     /// The disk or the log fails. The file must then not be made.
     pub fn capture_before_journal(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() {
+        let Some(mut inner) = self.lock_if_writable() else {
             return Ok(());
-        }
+        };
         self.check_not_in_doubt(&inner)?;
         if inner.cursor.is_some_and(|c| c.frame_no > 0) && self.files.is_behind_wal()? {
             let wal = crate::base::files::with_suffix(&self.paths.relative, "-wal");

@@ -31,10 +31,9 @@ impl Db {
     /// # Errors
     /// The disk or the log fails. The commit must then be refused.
     pub fn capture_journal(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() {
+        let Some(mut inner) = self.lock_if_writable() else {
             return Ok(());
-        }
+        };
         if inner.in_doubt().is_some() {
             // This ends the rollback of the commit in doubt, or another transaction. A program can
             // reuse an existing journal without a request to litefs.

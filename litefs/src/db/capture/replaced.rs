@@ -11,8 +11,10 @@ impl Db {
     /// # Errors
     /// The disk fails. The program's request must then be refused.
     pub fn mark_replaced(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.page_count == 0 || inner.file.is_replaced() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        if inner.page_count == 0 || inner.file.is_replaced() {
             return Ok(());
         }
         let state = inner.file.replaced();
@@ -66,6 +68,7 @@ impl Db {
     /// Returns whether the file was replaced and has not been compared yet.
     #[must_use]
     pub fn is_replaced(&self) -> bool {
-        self.lock().file.is_replaced()
+        self.lock_if_writable()
+            .is_some_and(|inner| inner.file.is_replaced())
     }
 }

@@ -205,16 +205,25 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn set_stand_in_aside(&self) -> Result<bool, DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.page_count == 0 || inner.stand_in.is_none() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(false);
+        };
+        if inner.page_count == 0 || inner.stand_in.is_none() {
             return Ok(false);
         }
         let Found::StandIn(_) = self.find(&inner, true)? else {
             return Ok(false);
         };
-        self.files.move_files_aside()?;
-        self.forget_pages(&mut inner);
-        drop(inner);
+        let mut names = Vec::new();
+        let moved = self
+            .files
+            .move_files_aside_with(|name| names.push(name))
+            .map(|()| self.forget_pages(&mut inner));
+        drop(inner); // INV-ROLE-2
+        names
+            .iter()
+            .for_each(|name| self.node.invalidate_name(name));
+        moved?;
         // An empty file stays, and no program may fill it (INV-ROLE-4).
         let revoked = self.revoke_empty(Instant::now())?;
         Ok(matches!(revoked, Some(Try::Revoked)))

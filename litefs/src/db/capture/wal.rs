@@ -48,8 +48,10 @@ impl Db {
     /// # Errors
     /// The disk or the log fails. The reset must then be refused (INV-DB-2).
     pub fn capture_wal(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt().is_some() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        if inner.in_doubt().is_some() {
             return Ok(()); // litefs wrote the frames, or they differ from the log
         }
         self.capture_wal_locked(&mut inner)
@@ -67,7 +69,9 @@ impl Db {
 
     /// Notes that the WAL was removed or replaced.
     pub fn wal_replaced(&self) {
-        self.lock().forget_wal();
+        if let Some(mut inner) = self.lock_if_writable() {
+            inner.forget_wal();
+        }
     }
 
     /// Returns whether the current round of the WAL has frames after the cursor. They belong to a

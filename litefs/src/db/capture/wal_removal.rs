@@ -1,9 +1,11 @@
 //! Captures a WAL for the last time, before a program removes or empties it (INV-DB-2).
 
+use ltx::{Checksum, page_checksum};
+
+use crate::base::disk::OpenMode;
 use crate::db::diverged::{Divergence, Reason};
 use crate::db::files::view::View;
-use crate::db::{Db, DbError, Inner, Stamp};
-use ltx::{Checksum, page_checksum};
+use crate::db::{Db, DbError, Inner, Stamp, steps};
 
 impl Db {
     /// Captures the WAL durably, before it is removed or emptied.
@@ -98,8 +100,10 @@ impl Db {
     }
 
     fn wal_is_in_file(&self) -> Result<bool, DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt().is_some() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(true);
+        };
+        if inner.in_doubt().is_some() {
             return Ok(true);
         }
         self.capture_wal_locked(&mut inner)?;
@@ -140,7 +144,26 @@ impl Db {
                 (header.salts.0, header.salts.1) == (captured.salt1, captured.salt2)
                     && end.frame_no < captured.frame_no
             }
-            None => captured.frame_no > 0 && self.files.has_wal_bytes(),
+            None => captured.frame_no > 0 && self.paths.wal.metadata().is_ok_and(|m| m.len() > 1),
         })
+    }
+
+    /// Empties the WAL of a database in a rollback mode, except for one byte. Returns `false` and
+    /// does nothing for other databases.
+    ///
+    /// SQLite would take an empty WAL for none. New connections would then use a journal, beside
+    /// those that go on with the WAL.
+    ///
+    /// # Errors
+    /// Disk.
+    pub fn empty_wal_visibly(&self) -> Result<bool, DbError> {
+        if !self.is_index_open() || !self.files.is_behind_wal().unwrap_or(false) {
+            return Ok(false);
+        }
+        let (disk, step) = (&self.node.disk, steps::role::EMPTY_WAL);
+        disk.open(step, &self.paths.wal, OpenMode::Write)
+            .and_then(|wal| disk.set_len(step, &wal, 1))
+            .map_err(DbError::io("truncate", &self.paths.wal))?;
+        Ok(true)
     }
 }

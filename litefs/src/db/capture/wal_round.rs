@@ -42,8 +42,10 @@ impl Db {
     /// # Errors
     /// The disk or the log fails. The checkpoint must then fail (INV-DB-2).
     pub fn capture_at_checkpoint(&self) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        if !self.is_writable() || inner.in_doubt().is_some() {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        if inner.in_doubt().is_some() {
             return Ok(()); // as `capture_wal`
         }
         inner.writable()?.wal.round_end = None;
@@ -113,7 +115,9 @@ impl Db {
 
     /// Notes that a fully captured WAL is being removed or emptied.
     pub(in crate::db) fn end_round(&self) {
-        let mut inner = self.lock();
+        let Some(mut inner) = self.lock_if_writable() else {
+            return;
+        };
         let end = last_round(&inner);
         if let Ok(writable) = inner.writable() {
             writable.wal.round_end = end;
@@ -200,10 +204,13 @@ impl Db {
             return Ok(());
         };
         let seen = self.prepare_view(inner, &view)?;
-        tracing::warn!(
-            db = %self.name, pages = seen.changed.len(),
-            "a program began the WAL anew before litefs had seen its end: all pages were compared, and those that differ are sent"
-        );
+        if !seen.changed.is_empty() {
+            tracing::warn!(
+                db = %self.name, pages = seen.changed.len(),
+                "a program reset the WAL before litefs had seen its end: all pages were compared, \
+                 and those that differ are sent"
+            );
+        }
         let cursor = inner.cursor;
         self.commit_seen(inner, &view, seen, cursor)
     }

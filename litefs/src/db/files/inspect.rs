@@ -20,6 +20,11 @@ pub(in crate::db) enum JournalState {
 }
 
 impl DbFiles {
+    /// Returns whether the lock of `unix-dotfile` exists. Some WebAssembly builds use it too.
+    pub(in crate::db) fn is_dotfile_locked(&self) -> bool {
+        with_suffix(&self.paths.main, ".lock").is_dir()
+    }
+
     /// Returns the stamp of the database file, if it exists.
     pub(in crate::db) fn stamp(&self) -> Option<Stamp> {
         self.paths.main.metadata().ok().map(|m| Stamp::from(&m))

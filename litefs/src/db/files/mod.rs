@@ -39,6 +39,18 @@ pub(super) struct DbFiles {
 }
 
 impl DbFiles {
+    /// Makes each transaction of a rollback mode fail that begins on the open database file. SQLite
+    /// asks for the file's size first. The next open gets a new inode.
+    pub(super) fn end_connections(&self) {
+        self.node.invalidate(|inv| {
+            if let Some(file) = inv.file(&self.paths.relative) {
+                file.cut_off(true);
+                inv.attributes(&self.paths.relative);
+                file.replaced();
+            }
+        });
+    }
+
     /// Makes the database file, its WAL and their names durable.
     pub(super) fn sync(&self) -> Result<(), DbError> {
         self.sync_each(&[&self.paths.main, &self.paths.wal, self.dir()])

@@ -73,6 +73,14 @@ impl DbFiles {
     /// Moves the database file and its companions to `quarantine`. A program that has one open
     /// keeps using it there.
     pub(in crate::db) fn move_files_aside(&self) -> Result<(), DbError> {
+        self.move_files_aside_with(|name| self.node.invalidate_name(&name))
+    }
+
+    /// Like [`move_files_aside`](Self::move_files_aside). The caller invalidates each `moved` name.
+    pub(in crate::db) fn move_files_aside_with(
+        &self,
+        mut moved: impl FnMut(PathBuf),
+    ) -> Result<(), DbError> {
         let p = &self.paths;
         let names = [
             (&p.main, ""),
@@ -96,7 +104,7 @@ impl DbFiles {
                 .disk
                 .rename(steps::APPLY_KEEP_ASIDE, path, &kept)
                 .map_err(DbError::io("rename", path))?;
-            self.node.invalidate(|inv| inv.name(&relative));
+            moved(relative);
             tracing::error!(
                 db = %self.name, file = %path.display(), kept = %kept.display(),
                 "a local file had the name of a replicated database or of a companion of it, and was moved away"

@@ -423,9 +423,10 @@ impl Db {
     /// Tells the next start that the log is right, if a commit is in doubt. Without the WAL, that
     /// start could take the files for newer, and undo a commit that other nodes show (INV-HELD-1).
     pub(in crate::db) fn mark_if_in_doubt(&self) -> Result<(), DbError> {
-        let inner = self.lock();
+        let inner = self.lock_if_writable();
         inner
-            .in_doubt()
+            .as_ref()
+            .and_then(|inner| inner.in_doubt())
             .map_or(Ok(()), |_| self.files.mark(Marker::Healing))
     }
 

@@ -102,7 +102,12 @@ impl ReplicaFile {
         let DbFiles { node, paths, .. } = &self.files;
         let io = || DbError::io("write", &paths.main);
         let mut seal = self.seal;
-        let written = self.between_transactions(READERS_PATIENCE, || {
+        // No WAL can take readers to another page size, so that waits longer.
+        let is_resized = seal
+            .header()
+            .is_some_and(|old| old.page_size != pages.page_size());
+        let patience = READERS_PATIENCE * if is_resized { 4 } else { 1 };
+        let written = self.between_transactions(patience, || {
             if !self.is_sealed() {
                 return Ok(Written::Nothing);
             }
@@ -114,15 +119,10 @@ impl ReplicaFile {
             });
             // After an error the old seal stays, and the file is compared.
             seal = Seal::of(&self.backing).unwrap_or(seal);
-            node.invalidate(|inv| {
-                inv.data(&paths.relative, 0, 0);
-                if let Ok(Written::Torn(_)) = written
-                    && let Some(file) = inv.file(&paths.relative)
-                {
-                    file.cut_off(true);
-                    file.replaced();
-                }
-            });
+            match written {
+                Ok(Written::Torn(_)) => self.files.end_connections(),
+                _ => node.invalidate(|inv| inv.data(&paths.relative, 0, 0)),
+            }
             written.map_err(io())
         });
         self.seal = seal;
@@ -187,8 +187,7 @@ impl ReplicaFile {
 
     fn is_unread(&self) -> io::Result<bool> {
         let reader = OfdLocks::new(self.locked.as_fd()).conflict(LockKind::Write, db::SHARED)?;
-        // `unix-dotfile` and some WebAssembly builds lock by creating this directory.
-        Ok(reader.is_none() && !with_suffix(&self.files.paths.main, ".lock").is_dir())
+        Ok(reader.is_none() && !self.files.is_dotfile_locked())
     }
 }
 

@@ -1,13 +1,15 @@
-//! Keeps the database file unchanged for read transactions that began before there was a WAL.
+//! Protects connections that read a database in a rollback mode before it got a WAL.
 //!
-//! Such a transaction reads the file alone, and checkpoints know nothing of it. So litefs holds
-//! read lock 0 of the wal-index in its place, which stops every checkpoint (`walCheckpoint` in
-//! wal.c). litefs also keeps RESERVED, so that the transaction cannot write. Both outlast a change
-//! of the role.
+//! | such a connection | needs | so litefs holds |
+//! |---|---|---|
+//! | is idle | to find the WAL: only that makes it drop its cached pages, because commits in a WAL leave the change counter alone | SHARED, so that no program removes the WAL at its close |
+//! | is in a transaction | an unchanged file | read lock 0 of the wal-index, which stops every checkpoint (`walCheckpoint` in wal.c); and RESERVED, so that the transaction cannot write |
 //!
-//! The end of such a transaction is not always visible. SQLite takes one SHARED lock for all
-//! connections of a process, and a connection with a WAL never releases it. [`Seen::is_over`]
-//! therefore has a time limit for that case; docs/limits.md states it.
+//! These locks outlast a change of the role. They end once each connection has opened the WAL.
+//!
+//! The two cases cannot always be told apart. SQLite takes one SHARED lock for all connections of a
+//! process, and a connection with a WAL never releases it. So the second row has a time limit, which
+//! docs/limits.md states.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use sqlite_format::locks::{OfdLocks, db, shm};
 
-use super::file_writer::ReplicaFile;
 use super::wal_writer::lock;
 use crate::db::files::DbFiles;
 use crate::db::{Db, DbError};
@@ -29,14 +30,25 @@ const IDLE_AFTER: Duration = Duration::from_secs(600);
 /// The counts of handles are not read at one moment, so several looks in a row must agree.
 const LOOK_COUNT: u32 = 3;
 
-/// The locks that protect the file.
+/// The locks for connections that have not opened the WAL yet.
 #[derive(Debug)]
 pub(in crate::db) struct OldFile {
+    /// Holds SHARED. The WAL that litefs writes may share it.
     main: Arc<File>,
-    index: File,
+    /// Holds read lock 0, while a transaction may be reading the file alone.
+    index: Option<Arc<File>>,
     backing_ino: Option<u64>,
     since: Instant,
-    agreeing_look_count: u32,
+    /// What the last looks found, and how many in a row did.
+    found: (Need, u32),
+}
+
+/// What the connections without the WAL need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Nothing,
+    Wal,
+    UnchangedFile,
 }
 
 /// What can be seen of the programs that have the database open.
@@ -50,43 +62,55 @@ struct Seen {
 }
 
 impl Seen {
-    /// Returns whether all transactions that began without the WAL have ended.
-    fn is_over(self) -> bool {
-        !self.has_reader_without_wal
-            && (self.wal_connection_count >= self.connection_count || self.age >= IDLE_AFTER)
+    fn need(self) -> Need {
+        if self.has_reader_without_wal {
+            Need::UnchangedFile
+        } else if self.wal_connection_count >= self.connection_count {
+            Need::Nothing
+        } else if self.age >= IDLE_AFTER {
+            Need::Wal
+        } else {
+            Need::UnchangedFile
+        }
     }
 }
 
 impl OldFile {
-    pub(super) fn protect(files: &DbFiles, file: &ReplicaFile) -> Result<OldFile, DbError> {
-        let index = files.open_companion("-shm")?;
-        lock(&index, shm::DMS, false, "DMS", &files.paths.shm)?;
-        lock(&index, shm::READ[0], false, "READ", &files.paths.shm)?;
-        Ok(OldFile {
-            main: file.locked.clone(),
-            index,
+    /// Keeps the locks of `main`, and those that [`stop_checkpoints`] took on `index`.
+    pub(in crate::db) fn new(files: &DbFiles, main: Arc<File>, index: Option<File>) -> OldFile {
+        OldFile {
+            main,
+            index: index.map(Arc::new),
             backing_ino: files.main_ino(),
             since: Instant::now(),
-            agreeing_look_count: 0,
-        })
-    }
-
-    fn has_reader_without_wal(&self) -> bool {
-        let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-        let holders = |file: &File| {
-            file.metadata()
-                .map(|m| holders(&locks, m.dev(), m.ino()))
-                .unwrap_or_default()
-        };
-        !holders(&self.main).is_subset(&holders(&self.index))
+            found: (Need::UnchangedFile, 0),
+        }
     }
 }
 
 impl Drop for OldFile {
     fn drop(&mut self) {
-        // The WAL may share the descriptor. An unlock of an open file does not fail.
+        // The WAL may keep the descriptor open. An unlock of an open file does not fail.
         let _ = OfdLocks::new(self.main.as_fd()).unlock(db::RESERVED);
     }
+}
+
+/// Opens the wal-index, and locks it as a reader of the database file does.
+pub(super) fn stop_checkpoints(files: &DbFiles) -> Result<File, DbError> {
+    let index = files.open_companion("-shm")?;
+    lock(&index, shm::DMS, false, "DMS", &files.paths.shm)?;
+    lock(&index, shm::READ[0], false, "READ", &files.paths.shm)?;
+    Ok(index)
+}
+
+fn has_reader_without_wal(main: &File, index: &File) -> bool {
+    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+    let holders = |file: &File| {
+        file.metadata()
+            .map(|m| holders(&locks, m.dev(), m.ino()))
+            .unwrap_or_default()
+    };
+    !holders(main).is_subset(&holders(index))
 }
 
 /// Returns the processes that hold a POSIX lock on a file. proc_locks(5) has the format.
@@ -119,38 +143,58 @@ impl Db {
         })
     }
 
-    /// Lets checkpoints go on once no transaction reads the file alone. Call it from time to time,
-    /// from a thread that serves no requests of the mount.
+    /// Releases the locks that connections without the WAL no longer need. Call it from time to
+    /// time, from a thread that serves no requests of the mount.
     pub fn release_old_file(&self) {
-        if self.old_file.lock().is_none() {
-            return;
-        }
-        let _inner = self.lock();
-        let wal_connection_count = self
-            .wal_users
-            .load(Ordering::Acquire)
-            .min(self.files.handle_count("-wal"));
-        let connection_count = self.handles_in_mount();
-        let Some(mut old) = self.old_file.lock().take() else {
+        let Some((since, seen)) = self.look_at_connections() else {
             return;
         };
-        if connection_count == 0 || old.backing_ino != self.files.main_ino() {
+        let mut slot = self.old_file.lock();
+        let Some(old) = slot.as_mut().filter(|old| old.since == since) else {
             return;
-        }
+        };
+        let need = seen.need();
+        old.found = (
+            need,
+            if old.found.0 == need {
+                old.found.1.saturating_add(1)
+            } else {
+                1
+            },
+        );
+        let is_gone = old.backing_ino != self.files.main_ino() || !self.files.has_wal_bytes();
+        let released = match old.found {
+            _ if is_gone || seen.connection_count == 0 => (slot.take(), None),
+            (Need::Nothing, LOOK_COUNT..) => (slot.take(), None),
+            (Need::Wal, LOOK_COUNT..) => (None, old.index.take()),
+            _ => return,
+        };
+        // A close may wait for the mount.
+        drop(slot);
+        drop(released);
+    }
+
+    fn look_at_connections(&self) -> Option<(Instant, Seen)> {
+        let (since, locked) = {
+            let old = self.old_file.lock();
+            let old = old.as_ref()?;
+            (
+                old.since,
+                old.index.clone().map(|index| (old.main.clone(), index)),
+            )
+        };
         let seen = Seen {
-            has_reader_without_wal: old.has_reader_without_wal(),
-            connection_count,
-            wal_connection_count,
-            age: old.since.elapsed(),
+            has_reader_without_wal: locked.is_some_and(|(main, index)| {
+                self.files.is_dotfile_locked() || has_reader_without_wal(&main, &index)
+            }),
+            wal_connection_count: self
+                .wal_users
+                .load(Ordering::Acquire)
+                .min(self.files.handle_count("-wal")),
+            connection_count: self.handles_in_mount(),
+            age: since.elapsed(),
         };
-        old.agreeing_look_count = if seen.is_over() {
-            old.agreeing_look_count + 1
-        } else {
-            0
-        };
-        if old.agreeing_look_count < LOOK_COUNT {
-            *self.old_file.lock() = Some(old);
-        }
+        Some((since, seen))
     }
 }
 
@@ -160,11 +204,11 @@ mod tests {
 
     #[test]
     fn only_connections_that_cannot_be_told_apart_have_a_time_limit() {
-        for (has_reader_without_wal, wal_connection_count, age, is_over) in [
-            (false, 2, Duration::ZERO, true),
-            (false, 1, IDLE_AFTER / 2, false),
-            (false, 1, IDLE_AFTER, true),
-            (true, 2, Duration::MAX, false),
+        for (has_reader_without_wal, wal_connection_count, age, need) in [
+            (false, 2, Duration::ZERO, Need::Nothing),
+            (false, 1, IDLE_AFTER / 2, Need::UnchangedFile),
+            (false, 1, IDLE_AFTER, Need::Wal),
+            (true, 2, Duration::MAX, Need::UnchangedFile),
         ] {
             let seen = Seen {
                 has_reader_without_wal,
@@ -172,7 +216,7 @@ mod tests {
                 wal_connection_count,
                 age,
             };
-            assert_eq!(seen.is_over(), is_over, "{seen:?}");
+            assert_eq!(seen.need(), need, "{seen:?}");
         }
     }
 

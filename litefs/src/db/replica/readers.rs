@@ -213,6 +213,11 @@ impl Db {
 
     /// Leaves the programs that have the database open with the files as they are.
     pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
+        // A connection without a WAL would open that of the next database with this name.
+        let old_file = self.old_file.lock().take();
+        if old_file.is_some() || matches!(inner.read_only().readers, Readers::File(_)) {
+            self.files.end_connections();
+        }
         if inner.has_readers() {
             self.set_readers(inner, Readers::None);
         }

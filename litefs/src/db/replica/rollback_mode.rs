@@ -13,7 +13,7 @@ use ltx::Pgno;
 use sqlite_format::header::DbHeader;
 
 use super::file_writer::{READERS_PATIENCE, ReplicaFile, Written};
-use super::old_file::OldFile;
+use super::old_file::{OldFile, stop_checkpoints};
 use super::pages::Pages;
 use super::readers::Readers;
 use super::wal_writer::ReplicaWal;
@@ -62,7 +62,10 @@ impl Db {
 
     /// Returns whether readers begin with the file.
     pub(in crate::db) fn begins_without_wal(&self) -> bool {
-        self.allows_file_readers() && !self.files.has_wal_bytes()
+        // Connections that use a WAL write without RESERVED, even if that WAL is empty.
+        self.allows_file_readers()
+            && !self.files.has_wal_bytes()
+            && (!self.is_writable() || self.files.handle_count("-wal") == 0)
     }
 
     /// Writes pages for the readers of the file, if there are such. After `false` there are none,
@@ -88,9 +91,7 @@ impl Db {
             Some(header) if file.is_noticed(&header) => match file.write(pages)? {
                 Written::All => return Ok(true),
                 Written::Nothing if !file.is_sealed() => Cause::ForeignWrite,
-                Written::Nothing if self.node.mount.replica_wal == WalPolicy::Avoid => {
-                    return Err(self.busy(Busy::Lock("SHARED")));
-                }
+
                 Written::Nothing => Cause::LongReader,
                 Written::Torn(error) => {
                     tracing::error!(db = %self.name, "a write of pages failed half way: programs get I/O errors until they reopen the database");
@@ -102,10 +103,16 @@ impl Db {
             },
             _ => Cause::SameCounter,
         };
-        if !self.release_readers_locked(inner)? {
-            self.switch_to_wal(inner, cause)?;
+        if self.release_readers_locked(inner)? {
+            return Ok(false);
         }
-        Ok(false)
+        if cause == Cause::LongReader && self.node.mount.replica_wal == WalPolicy::Avoid {
+            return Err(self.busy(match self.files.is_dotfile_locked() {
+                true => Busy::Dotfile,
+                false => Busy::Lock("SHARED"),
+            }));
+        }
+        self.switch_to_wal(inner, cause).map(|()| false)
     }
 
     /// Gives the readers of the file a WAL. Each connection finds it at its next transaction
@@ -122,13 +129,8 @@ impl Db {
         };
         let mut wal = ReplicaWal::prepare(&self.files, file.locked.clone(), page_size, page_count)?;
         wal.reseal(&self.paths, file.seal)?;
-        let old_file = self.show_wal(file, &wal, cause)?;
-        let unlocked = if old_file.is_none() {
-            wal.admit_readers()
-        } else {
-            Ok(())
-        };
-        *self.old_file.lock() = old_file;
+        let index = self.show_wal(file, &wal, cause)?;
+        *self.old_file.lock() = Some(OldFile::new(&self.files, wal.locked(), index));
         self.set_readers(inner, Readers::Wal(Box::new(wal)));
         if let Some(why) = cause.advice() {
             tracing::warn!(
@@ -137,7 +139,7 @@ impl Db {
                  `PRAGMA journal_mode=DELETE` and SQLite without locks fail on this node"
             );
         }
-        unlocked.map_err(DbError::io("lock", &self.paths.main))
+        Ok(())
     }
 
     /// Makes a WAL visible. Returns the protection of transactions that began without it, if any.
@@ -146,7 +148,7 @@ impl Db {
         file: &ReplicaFile,
         wal: &ReplicaWal,
         cause: Cause,
-    ) -> Result<Option<OldFile>, DbError> {
+    ) -> Result<Option<File>, DbError> {
         let patience = match cause {
             Cause::LongReader => Duration::ZERO,
             _ => READERS_PATIENCE,
@@ -154,8 +156,8 @@ impl Db {
         if let Some(shown) = file.between_transactions(patience, || wal.show(&self.paths))? {
             return shown.map(|()| None);
         }
-        let old_file = OldFile::protect(&self.files, file)?;
-        wal.show(&self.paths).map(|()| Some(old_file))
+        let index = stop_checkpoints(&self.files)?;
+        wal.show(&self.paths).map(|()| Some(index))
     }
 
     /// Removes the WAL of a database in a rollback mode that no program has open. A program is

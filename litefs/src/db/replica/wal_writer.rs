@@ -170,7 +170,7 @@ impl ReplicaWal {
     }
 
     /// Releases the locks that kept readers out until the WAL was ready.
-    pub(super) fn admit_readers(&self) -> io::Result<()> {
+    fn admit_readers(&self) -> io::Result<()> {
         let main = OfdLocks::new(self.locked.as_fd());
         main.try_read(db::SHARED)?;
         main.unlock(db::PENDING)?;
@@ -400,6 +400,11 @@ impl ReplicaWal {
         self.index.publish(&header).map_err(io::Error::other)?;
         self.header = header;
         Ok(())
+    }
+
+    /// Returns the database file in the mount, which holds SHARED.
+    pub(in crate::db) fn locked(&self) -> Arc<File> {
+        self.locked.clone()
     }
 
     fn locks(&self) -> OfdLocks<'_> {

@@ -126,7 +126,7 @@ impl Db {
     /// Returns the end position and the LTX file of the commit that waits for the primary.
     #[must_use]
     pub fn forwarded_commit(&self) -> Option<(Pos, Bytes)> {
-        let inner = self.lock();
+        let inner = self.lock_if_writable()?;
         let forwarded = inner.forwarded();
         forwarded.map(|forwarded| (forwarded.meta.pos(), forwarded.ltx.clone()))
     }
@@ -293,6 +293,26 @@ impl Db {
         wants: Wants,
     ) -> Result<Pos, DbError> {
         let mut inner = self.lock();
+        match self.apply_forwarded_locked(&mut inner, record, epoch, wants) {
+            // The commit is logged, so it takes place once readers let it into the file.
+            Err(DbError::Locked { why, path }) if self.log.end_pos() == record.meta.post_pos() => {
+                Err(DbError::BehindLog {
+                    why: why.to_string(),
+                    path,
+                })
+            }
+            applied => applied,
+        }
+    }
+
+    fn apply_forwarded_locked(
+        &self,
+        inner: &mut Inner,
+        record: &LtxRange,
+        epoch: u64,
+        wants: Wants,
+    ) -> Result<Pos, DbError> {
+        self.finish_locked(inner)?;
         let have = inner.unconfirmed_pos().unwrap_or(inner.pos);
         let (want, end) = (record.meta.pre_pos(), record.meta.post_pos());
         if end == have {
@@ -305,12 +325,10 @@ impl Db {
             return Err(DbError::PosMismatch { have, want });
         }
         self.check_is_replica()?;
-        self.show_unconfirmed(&mut inner)?;
+        self.show_unconfirmed(inner)?;
         match wants.hides_last {
-            true => self.hide(&mut inner, record, epoch, wants.sync)?,
-            false => {
-                self.apply_locked(&mut inner, std::slice::from_ref(record), epoch, wants.sync)?
-            }
+            true => self.hide(inner, record, epoch, wants.sync)?,
+            false => self.apply_locked(inner, std::slice::from_ref(record), epoch, wants.sync)?,
         };
         Ok(end)
     }

@@ -27,6 +27,7 @@ use crate::db::files::inspect::is_wal_mode;
 use crate::db::files::view::View;
 use crate::db::recovery::rollback::Rollback;
 use crate::db::replica::apply::Merged;
+use crate::db::replica::old_file::OldFile;
 use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::write_access::cut_off::CutOff;
@@ -363,6 +364,9 @@ impl Db {
         };
         let wal = ReplicaWal::begin_empty(&self.files, main, shm, page_size, page_count)?;
         let mut inner = self.lock();
+        if !with_wal {
+            *self.old_file.lock() = Some(OldFile::new(&self.files, wal.locked(), None));
+        }
         self.serve_through(&mut inner, wal, doubtful)?;
         Ok(Try::Revoked)
     }
