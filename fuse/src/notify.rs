@@ -68,6 +68,13 @@ impl std::fmt::Debug for Invalidator {
 }
 
 impl Invalidator {
+    /// Cuts programs off from a file at once: their next `fstat` fails. This does not wait, so a
+    /// session thread may call it.
+    pub fn cut_off(&self, file: &KnownFile) {
+        file.cut_off(true);
+        self.send(|n| n.inval_inode(INodeNo(file.node.ino), -1, 0));
+    }
+
     /// Puts a gate at the path `name`, to change `file` behind it. Returns `None` if the kernel does
     /// not know the file.
     #[must_use]

@@ -99,7 +99,9 @@ impl Db {
                 && !self.serves_readers();
             let is_open = {
                 let handles = self.handles.lock();
-                handles.count > 0 || !handles.left_behind.is_empty()
+                handles.count > 0
+                    || !handles.left_behind.is_empty()
+                    || handles.orphans.iter().any(|file| file.removed().is_some())
             };
             if !is_at_rest || is_open || !self.pins.lock().is_empty() {
                 return None;

@@ -649,6 +649,11 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
+            && let Some(db) = self.owner(&main)
+        {
+            db.end_orphans();
+        }
         let answer = self.open_in_role(request)?;
         if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
             db.wal_opened();

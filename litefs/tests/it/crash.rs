@@ -42,7 +42,7 @@ const DATABASES: [(&str, &str); 4] = [
 ];
 
 /// Steps that only a database of a new name reaches while a node is at work.
-const MAKES_NEW: [&str; 3] = ["store.make", "log.open", "checksums.load"];
+const MAKES_NEW: [&str; 4] = ["files:create", "store.make", "log.open", "checksums.load"];
 
 /// Steps that the start after a crash reaches, and in which a second crash there matters.
 const RECOVERY: [&str; 8] = [
@@ -490,8 +490,13 @@ impl Pair {
             }
         }
         let errors = self.end_reading();
+        if !errors.is_empty() {
+            // The mount ends before the process does.
+            wait_for(&format!("the death that explains {errors:?}"), || {
+                self.victim().has_ended()
+            });
+        }
         died |= self.victim().has_ended();
-        assert!(died || errors.is_empty(), "{errors:?}");
         if !died && part == Part::Stop {
             fs::write(&self.armed, "").unwrap();
         }
@@ -767,6 +772,7 @@ const AT_TIMES: &str = "at times: ";
 
 /// Steps of no life of a primary, by their beginnings, and why.
 const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
+    ("marker:", "at times: when a file may have been replaced"),
     (
         "files:quarantine",
         "at times: needs a file that was never captured",
@@ -950,10 +956,16 @@ fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
         .filter(|step| step.starts_with("replica_wal.replace:") || *step == "copy:logged")
         .collect();
     assert_eq!(steps.len(), 4);
-    for (i, step) in steps.iter().enumerate() {
+    let with_wal = steps.into_iter().map(|step| (step, 1, "always"));
+    let in_file = [
+        ("apply.file:write", 3, "auto"),
+        ("apply.file:cut", 1, "auto"),
+    ];
+    for (i, (step, nth, wal)) in with_wal.chain(in_file).enumerate() {
+        replica.options.fuse_keys = format!(", replica-wal: {wal}");
         assert_same(&primary, &replica, "a.db");
         replica.stop();
-        replica.options.env = vec![("LITEFS_CRASH_AT".into(), format!("{step}:1"))];
+        replica.options.env = vec![("LITEFS_CRASH_AT".into(), format!("{step}:{nth}"))];
         replica.launch();
         let reader = replica.open("a.db");
         let read = || reader.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0));

@@ -48,8 +48,10 @@ impl Db {
         if inner.in_doubt().is_some() {
             return Ok(()); // as `capture_wal`
         }
+        // This may be the first capture of this round, which needs the end of the one before.
+        let captured = self.capture_wal_locked(&mut inner);
         inner.writable()?.wal.round_end = None;
-        self.capture_wal_locked(&mut inner)?;
+        captured?;
         if self.trusts_index() || self.capture_copied(&mut inner)? {
             inner.writable()?.wal.round_end = last_round(&inner);
         }

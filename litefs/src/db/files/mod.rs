@@ -44,8 +44,7 @@ impl DbFiles {
     pub(super) fn end_connections(&self) {
         self.node.invalidate(|inv| {
             if let Some(file) = inv.file(&self.paths.relative) {
-                file.cut_off(true);
-                inv.attributes(&self.paths.relative);
+                inv.cut_off(&file);
                 file.replaced();
             }
         });

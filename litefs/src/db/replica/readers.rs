@@ -41,6 +41,8 @@ pub(in crate::db) struct Handles {
     pub(in crate::db) serving: Serving,
     /// Empty files that the database did not arrive in. Their locks keep programs from writing.
     pub(in crate::db) left_behind: Vec<File>,
+    /// Removed files that programs may still read without a WAL.
+    pub(in crate::db) orphans: Vec<fuse::KnownFile>,
 }
 
 impl Readers {
@@ -213,15 +215,28 @@ impl Db {
 
     /// Leaves the programs that have the database open with the files as they are.
     pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
-        // A connection without a WAL would open that of the next database with this name.
         let old_file = self.old_file.lock().take();
         if old_file.is_some() || matches!(inner.read_only().readers, Readers::File(_)) {
-            self.files.end_connections();
+            self.node.invalidate(|inv| {
+                let file = inv.file(&self.paths.relative);
+                let orphans = &mut self.handles.lock().orphans;
+                orphans.retain(|file| file.removed().is_some());
+                orphans.extend(file);
+            });
         }
         if inner.has_readers() {
             self.set_readers(inner, Readers::None);
         }
         self.files.remove_wal(steps::APPLY_REMOVE)
+    }
+
+    /// Ends the connections to removed databases of this name. A WAL or journal is being opened, and
+    /// they would take it for their own.
+    pub fn end_orphans(&self) {
+        let orphans = std::mem::take(&mut self.handles.lock().orphans);
+        for file in orphans.iter().filter(|file| file.removed().is_some()) {
+            self.node.invalidate(|inv| inv.cut_off(file));
+        }
     }
 
     /// Closes litefs's files in the mount, which would keep it busy. Nothing is applied afterwards
