@@ -30,6 +30,7 @@ class Application(ABC):
     # docs/applications.md lists these settings.
     uses_s3 = False
     if_primary = False
+    always_forward: list[str] = []
     more_keys: dict[str, Any] = {}
 
     def __init__(self, shared: Path, browser: Browser, s3: S3) -> None:
@@ -46,6 +47,7 @@ class Application(ABC):
                 "addr": f"127.0.0.1:{node.proxy_port}",
                 "target": f"127.0.0.1:{node.program_port}",
                 "db": DATABASE,
+                "always-forward": self.always_forward,
             },
         }
 

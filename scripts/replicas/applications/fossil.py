@@ -9,7 +9,7 @@ from .browser import File
 
 
 class Fossil(Application):
-    more_keys = {"write-forwarding": "sqlite"}
+    always_forward = ["/login"]
     page = ""  # the last wiki page that was written
 
     def install(self) -> None:

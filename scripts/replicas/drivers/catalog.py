@@ -98,7 +98,7 @@ DRIVERS = {
     "ruby": Driver(ruby),
     "java": Driver(java),
     "go": Driver(go),
-    "mono": Driver(dotnet, WITHOUT_URIS),
+    "mono": Driver(dotnet, WITHOUT_URIS, ("delete",)),  # each open sets that mode
 }
 # Drivers that are reported as skipped, by the driver that runs in their place.
 NOT_INSTALLED = {
