@@ -24,12 +24,12 @@ mod cluster;
 pub mod cmd;
 pub mod config;
 pub mod db;
+#[cfg(test)]
+mod docs_tests;
 pub mod encryption;
 pub mod exec;
 pub mod exit;
 pub mod logging;
-#[cfg(test)]
-mod manual_tests;
 pub mod mount;
 pub mod net;
 pub mod node;

@@ -1,4 +1,10 @@
 //! HTTP between nodes and for operators, on the node's own port (20202 unless configured).
+//!
+//! A new route needs:
+//! 1. a handler, here in the file of its subject; `node::phases::serving` merges the routers;
+//! 2. its role in `access::ROUTES`, and its kind of `limits`;
+//! 3. the node's side of its port, in `node`;
+//! 4. a line in docs/security.md and in docs/limits.md.
 
 mod access;
 pub mod client;

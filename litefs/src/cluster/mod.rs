@@ -18,7 +18,7 @@ mod membership;
 pub(crate) mod peers;
 pub(crate) mod ports;
 pub(crate) mod primary_programs;
-mod promotion;
+mod promote_at_start;
 mod quorum;
 mod quorum_metrics;
 pub(crate) mod roles;

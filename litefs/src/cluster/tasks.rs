@@ -151,7 +151,8 @@ impl Elected {
 
     /// Asks for the primary's role if `lease.promote` says so. The task ends with the outcome.
     pub(crate) fn promote(&self) -> Option<tokio::task::JoinHandle<()>> {
-        wants_role(&self.config).then(|| tokio::spawn(super::promotion::take_role(self.election())))
+        wants_role(&self.config)
+            .then(|| tokio::spawn(super::promote_at_start::take_role(self.election())))
     }
 
     /// Returns the hook that lets other nodes have the role again.

@@ -252,6 +252,12 @@ impl Db {
         *self.published.lock()
     }
 
+    /// Returns how long ago this node opened or registered the database.
+    #[must_use]
+    pub fn age_ms(&self) -> i64 {
+        crate::base::clock::wall_ms() - self.opened_ms
+    }
+
     /// Returns the log.
     #[must_use]
     pub fn log(&self) -> &Log {

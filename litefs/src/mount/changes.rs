@@ -76,7 +76,16 @@ impl LiteVolume {
                 }
             }
             Op::Rename { from, to, exchange } => self.before_rename(from, to, *exchange)?,
-            Op::Link { from, .. } if self.store.at(from).is_some() => return Err(Errno::EPERM),
+            Op::Link { from, .. } => {
+                // An empty file that SQLite has open is about to be a database.
+                let is_database = |db: Arc<Db>| {
+                    db.published().page_count > 0
+                        || db.reader_count() > 0 && may_become_database(&db.paths().main)
+                };
+                if self.store.at(from).is_some_and(is_database) {
+                    return Err(Errno::EPERM);
+                }
+            }
             _ => {}
         }
         Ok(Flow::Proceed)

@@ -50,7 +50,7 @@ impl LiteVolume {
             return Ok(());
         }
         let held = db
-            .hold_commit(wal, offset, data)
+            .log_pending_commit(wal, offset, data)
             .map_err(|e| refuse(&db, "hold a commit", &e))?;
         match held {
             Some(before) => self.wait_for_others(&db, before),

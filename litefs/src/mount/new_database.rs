@@ -43,7 +43,8 @@ impl LiteVolume {
             tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so it is not made");
             Errno::from_i32(error.errno())
         })?;
-        if self.node.takes_writes() {
+        // A file that stays empty is a lock file, or a database that no program writes.
+        if self.node.takes_writes() && db.age_ms() < 1000 {
             std::thread::sleep(self.first_opens.book(path, Instant::now()));
             if db.published().page_count > 0 {
                 return Ok(None);

@@ -1,6 +1,6 @@
 //! Runs the commands of the manual as they stand there, against real nodes.
 //!
-//! The scripts in `manual/` set the scene and check the outcome. `manual_tests` in the library
+//! The scripts in `manual/` set the scene and check the outcome. `docs_tests` in the library
 //! checks that they leave out no command.
 
 use std::fs;

@@ -184,3 +184,19 @@ fn access_control_lists_are_refused_and_copies_keep_their_modes() {
         }
     }
 }
+
+#[test]
+fn a_copy_that_an_operator_made_private_stays_so() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let mut replica = Node::replica(dir.path(), "replica", &primary, "");
+    let db = primary.open("a.db");
+    db.execute_batch("CREATE TABLE t(v)").unwrap();
+    assert_same(&primary, &replica, "a.db");
+    chmod(&replica.path("a.db"), 0o600);
+    replica.stop();
+    db.execute_batch("INSERT INTO t VALUES(1)").unwrap();
+    replica.launch();
+    assert_same(&primary, &replica, "a.db");
+    assert_eq!(mode(&replica.path("a.db")), Some(0o600));
+}

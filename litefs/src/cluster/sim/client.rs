@@ -1,4 +1,4 @@
-//! Programs that commit, and the answers that they get. The steps follow `volume`,
+//! Programs that commit, and the answers that they get. The steps follow `mount::commits`,
 //! `db::quorum_commit::pending` and `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};

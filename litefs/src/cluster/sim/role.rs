@@ -1,5 +1,5 @@
 //! Changes of the role: the guard of the lease, revoking and granting writes, and handoffs. The
-//! steps follow `roles` and `election`.
+//! steps follow `roles`, `lease_guard` and `handoff`.
 
 use ltx::Pos;
 

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `paths`, `dirs`, `owner` | where the files are, and which user owns them |
+//! | `permissions` | keeps a private database private on replicas |
 //! | `inspect`, `stamp` | the state of the files, and whether they changed |
 //! | `view` | reads pages as SQLite's readers see them |
 //! | `overwrite` | keeps uncaptured bytes before litefs overwrites them |
@@ -16,7 +17,7 @@ pub(super) mod markers;
 pub(super) mod overwrite;
 pub(crate) mod owner;
 pub mod paths;
-mod private;
+mod permissions;
 pub(super) mod stamp;
 pub(super) mod view;
 

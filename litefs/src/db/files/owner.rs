@@ -46,7 +46,7 @@ pub(in crate::db) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()>
     }
     match replaced {
         Ok(replaced) if replaced.len() > 0 => Ok(()),
-        _ => super::private::restrict(&file, made.parent().unwrap_or(made), main),
+        _ => super::permissions::restrict(&file, made.parent().unwrap_or(made), main),
     }
 }
 

@@ -1,8 +1,10 @@
 //! Commits that wait for other nodes.
 //!
+//! The wait itself is in `cluster::quorum`. `mount::commits` calls it through `CommitGate`.
+//!
 //! | module | job |
 //! |---|---|
-//! | `pending` | the primary delays a COMMIT until a majority has it |
+//! | `pending` | finds the write that completes a COMMIT, and logs its transaction |
 //! | `oversized` | the same for a transaction that is too large for memory |
 //! | `unconfirmed` | a logged commit that readers do not see yet |
 //! | `sqlite_model`, `tests` | a model of SQLite's writes, and the tests that use it |

@@ -173,9 +173,9 @@ impl Db {
         Ok(Step::More)
     }
 
-    /// Like [`hold_commit`](Db::hold_commit), for an oversized commit. The write of `data` at
+    /// Like [`log_pending_commit`](Db::log_pending_commit), for an oversized commit. The write of `data` at
     /// `offset` completes its frame `last`.
-    pub(in crate::db) fn hold_oversized(
+    pub(in crate::db) fn log_oversized_commit(
         &self,
         inner: &mut Inner,
         wal: &File,

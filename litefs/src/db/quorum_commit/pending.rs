@@ -74,7 +74,7 @@ impl Db {
     /// # Errors
     /// The disk or the log fails, writes are revoked, or a commit is in doubt. The write must then
     /// fail.
-    pub fn hold_commit(
+    pub fn log_pending_commit(
         &self,
         wal: &File,
         offset: u64,
@@ -128,7 +128,7 @@ impl Db {
         let mut scan = Scan::new(&frame.header, start, None);
         scan.ends_unsigned = frame.is_unsigned;
         if len > MAX_RANGE_LEN {
-            return self.hold_oversized(&mut inner, wal, scan, frame.no, (offset, data));
+            return self.log_oversized_commit(&mut inner, wal, scan, frame.no, (offset, data));
         }
         let mut frames = vec![0; len];
         let at = frame_offset(page_size, start.frame_no + 1);
@@ -145,7 +145,7 @@ impl Db {
                 return Err(self.not_forwardable("follows one that is not captured"));
             }
             drop(inner);
-            return self.hold_commit(wal, offset, data);
+            return self.log_pending_commit(wal, offset, data);
         }
         commit.is_forwarded = self.is_borrowed();
         self.commit_frames(

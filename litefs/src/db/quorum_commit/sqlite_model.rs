@@ -172,7 +172,7 @@ impl Writer {
     /// Writes to the WAL, through the mount.
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DbError> {
         let held = match self.kind.is_held {
-            true => self.db.hold_commit(&self.wal, offset, data)?,
+            true => self.db.log_pending_commit(&self.wal, offset, data)?,
             false => None,
         };
         if let Some(before) = held {

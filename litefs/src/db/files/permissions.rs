@@ -38,14 +38,22 @@ fn apply(file: &File, permissions: Permissions, main: &Path) -> io::Result<()> {
     // A daemon that is not root must still be able to write the file.
     let mode = (permissions.mode & 0o777) | 0o600;
     if permissions.is_private() {
-        return give(file, permissions.owner_in(ids(&directory_of(main)?)), mode);
+        let wanted = permissions.owner_in(ids(&directory_of(main)?));
+        give(file, wanted, mode)?;
+        let actual = ids(&file.metadata()?);
+        if actual.0 != wanted.0 {
+            tracing::warn!(
+                path = %main.display(), wanted = wanted.0, actual = actual.0,
+                "cannot give a private database to its user, whose programs cannot open it here: \
+                 run litefs as root or as that user"
+            );
+        }
+    } else if file.metadata()?.mode() & libc::S_IROTH == 0 {
+        // A public database gets its owner and rights from its directory.
+        let dir = directory_of(main)?;
+        give(file, ids(&dir), (dir.mode() & 0o666) | mode)?;
     }
-    // A public database keeps the owner and the rights that it got from its directory.
-    let has = file.metadata()?;
-    match has.mode() & libc::S_IROTH {
-        0 => give(file, ids(&has), (has.mode() & 0o777) | mode),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 impl Db {
@@ -78,6 +86,9 @@ impl Db {
     /// replication.
     pub fn set_permissions(&self, permissions: Permissions) -> Result<(), DbError> {
         let has_file = self.published().page_count > 0;
+        if !permissions.is_private() && has_file && self.is_restricted_here() {
+            return Ok(());
+        }
         self.store_permissions(permissions, has_file)
             .map_err(DbError::io("store permissions in", &self.paths.meta))?;
         if has_file
@@ -108,6 +119,17 @@ impl Db {
                 .invalidate(|inv| inv.attributes(&self.paths.relative));
         }
         Ok(())
+    }
+
+    /// Returns whether a program or an operator made the file private on this node. It stays so.
+    fn is_restricted_here(&self) -> bool {
+        let (Ok(file), Ok(dir)) = (self.paths.main.metadata(), directory_of(&self.paths.main))
+        else {
+            return false;
+        };
+        file.mode() & libc::S_IROTH == 0
+            && file.mode() & 0o666 != dir.mode() & 0o666
+            && !self.paths.meta.join(STORED).exists()
     }
 
     fn store_permissions(&self, permissions: Permissions, has_file: bool) -> io::Result<()> {
