@@ -630,7 +630,7 @@ mod tests {
         let status = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "disk::tests::crash_at_kills_the_process_just_before_the_step",
+                "base::disk::tests::crash_at_kills_the_process_just_before_the_step",
             ])
             .env("LITEFS_TEST_CRASH_FILE", &path)
             .env("LITEFS_CRASH_AT", "t:write:3")

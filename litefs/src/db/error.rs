@@ -119,7 +119,7 @@ pub enum DbError {
     },
     /// The file has no SQLite header, and the log cannot restore it.
     #[error(
-        "{} is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot \
+        "{}: it is no longer a SQLite database: it is damaged, or its header is encrypted, which cannot \
          be replicated (SQLCipher: PRAGMA cipher_plaintext_header_size=32); put a database in its \
          place, and start the node again",
         path.display()

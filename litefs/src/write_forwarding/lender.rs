@@ -110,10 +110,8 @@ impl Lender {
     /// Waits until a database is back that a program here wants to write, for a while.
     pub(super) fn wait_for(&self, db: &Db) {
         let deadline = Instant::now() + PATIENCE;
-        while !db.is_writable() && Instant::now() < deadline {
-            if !self.lent.lock().contains_key(db.name()) {
-                return; // a commit is in doubt, or the epoch ends
-            }
+        // The loan ends after litefs has released SQLite's locks.
+        while self.is_lent(db.name()) && Instant::now() < deadline {
             self.wanted.lock().insert(db.name().clone());
             std::thread::sleep(POLL);
         }

@@ -565,3 +565,19 @@ fn a_forwarded_transaction_may_last_longer_than_a_loan() {
     insert(&on_primary, "next").unwrap();
     assert_eq!(count(&on_primary), before + 2);
 }
+
+/// SQLite does not call the busy handler for such a transaction, so its one try must succeed.
+#[test]
+fn a_transaction_that_read_first_can_write_on_the_primary_right_after_a_loan() {
+    testkit::require_mount!();
+    for mode in ["wal", "delete"] {
+        let Nodes { _dir, nodes } = Nodes::with("static", mode, "write-forwarding: sqlite\n");
+        for _ in 0..10 {
+            assert_same(&nodes[0], &nodes[1], "a.db");
+            insert(&nodes[1].open("a.db"), "forwarded").unwrap();
+            let sql = "BEGIN; CREATE TEMP TABLE n AS SELECT count(*) FROM t;
+                       INSERT INTO t(v) VALUES('here'); COMMIT";
+            nodes[0].open("a.db").execute_batch(sql).unwrap();
+        }
+    }
+}

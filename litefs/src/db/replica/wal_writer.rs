@@ -407,6 +407,11 @@ impl ReplicaWal {
         self.locked.clone()
     }
 
+    /// Releases the locks of writers and checkpoints. Closing the file does so too, if this fails.
+    pub(in crate::db) fn admit_writers(&self) {
+        let _ = self.locks().unlock(shm_lock::ALL_BUT_DMS);
+    }
+
     fn locks(&self) -> OfdLocks<'_> {
         OfdLocks::new(self.index.shm().file().as_fd())
     }

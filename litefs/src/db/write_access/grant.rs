@@ -4,6 +4,8 @@ use std::path::Path;
 
 use crate::base::disk::crash_point;
 use crate::db::files::markers::Marker;
+use crate::db::replica::readers::Readers;
+use crate::db::state::Access;
 use crate::db::{Db, DbError, Inner, Stamp, steps};
 
 type Step = fn(&Db) -> Result<(), DbError>;
@@ -125,7 +127,12 @@ impl Db {
         self.files.sync_and_unmark(Marker::Lent)?;
         let locks = self.become_writable(&mut inner);
         drop(inner);
-        drop(locks);
+        // Locks in user space outlive a close until its RELEASE, for which the kernel does not wait.
+        if let Access::ReadOnly(state) = &locks
+            && let Readers::Wal(wal) = &state.readers
+        {
+            wal.admit_writers();
+        }
         Ok(())
     }
 }
