@@ -1,4 +1,4 @@
-//! How fast a stream is on loopback: page copies, large and small records, and the way of one commit.
+//! How fast a stream is on loopback: snapshots, large and small records, and the way of one commit.
 //!
 //! `cargo run --release -p litefs --example stream_speed`. Both ends run in this process on stores that only hand out
 //! and drop bytes, so the numbers are those of the stream itself: frames, CRC, LZ4's tries, TCP, threads.

@@ -4,13 +4,13 @@
 //! |---|---|
 //! | `POST /v1/raft` | one message of Raft's, bytes both ways |
 //! | `GET /v1/cluster` | who is there, as this node knows |
-//! | `POST /v1/cluster/fence` | the winner of an election: take nothing from older tenures, and say what you have |
+//! | `POST /v1/cluster/fence` | the winner of an election: take nothing from older epochs, and say what you have |
 //! | `POST /v1/cluster/join` | take me in, or learn my new address |
 //! | `POST /v1/cluster/add?url=` | take the node there in, unless it belongs to another cluster |
 //! | `POST /v1/cluster/invite` | to a node: join the cluster of whoever says so |
 //! | `POST /v1/cluster/remove?node=` | take a node out; the primary hands its role over first |
 //! | `POST /v1/cluster/opened` | the primary: writes are open, follow me |
-//! | `POST /v1/cluster/accepted` | to the primary: I have, on disk, all that your tenure began with |
+//! | `POST /v1/cluster/accepted` | to the primary: I have, on disk, all that your epoch began with |
 //! | `POST /v1/cluster/durability?value=&db=` | when commits return: `async`, `bounded` or `quorum`; of one database, or of all |
 //! | `POST /v1/cluster/preferred-region?value=` | where the primary is to be; empty: anywhere |
 //! | `POST /handoff?node=` | give the primary's role to another node |

@@ -55,7 +55,7 @@ pub(crate) fn others(cluster: &Cluster, primary: usize) -> Vec<&Node> {
     others.map(|i| &cluster.nodes[i]).collect()
 }
 
-/// Waits until a database takes a row again, wherever the primary is. Who could not put a page copy in place tries again after up to half
+/// Waits until a database takes a row again, wherever the primary is. Who could not put a snapshot in place tries again after up to half
 /// a minute.
 fn wait_for_a_row(cluster: &Cluster, name: &str) {
     let deadline = Instant::now() + 3 * PATIENCE;

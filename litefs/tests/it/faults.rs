@@ -274,7 +274,7 @@ fn pass(mut from: TcpStream, mut into: TcpStream, fate: Fate) {
 fn through(fates: &'static [Fate]) {
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), "");
-    // Big enough for a page copy: its log does not begin at the beginning.
+    // Big enough for a snapshot: its log does not begin at the beginning.
     let big = create(&primary, "big.db");
     add(&big, 40, 100_000);
     let small = create(&primary, "small.db");

@@ -1,4 +1,4 @@
-//! Commits in a WAL that are larger than what the log holds, where commits wait for a majority: others get them as a page copy.
+//! Commits in a WAL that are larger than what the log holds, where commits wait for a majority: others get them as a snapshot.
 
 use std::process::Command;
 

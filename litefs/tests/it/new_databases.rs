@@ -157,7 +157,7 @@ fn a_database_that_a_program_waits_for_is_not_reported_as_local() {
     assert!(!is_named("db=a.db"), "{}", other.log());
 }
 
-/// A database of more than 64 MiB begins its log anew, so that other nodes get it as a page copy.
+/// A database of more than 64 MiB begins its log anew, so that other nodes get it as a snapshot.
 #[test]
 fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
     let dir = testkit::fixture!();

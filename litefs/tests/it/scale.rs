@@ -222,7 +222,7 @@ fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() 
     }
 }
 
-/// The page copy of what changed goes from its file into the WAL of the readers, not through memory.
+/// The snapshot of what changed goes from its file into the WAL of the readers, not through memory.
 #[test]
 fn a_large_change_comes_to_a_replica_in_use_without_taking_memory() {
     testkit::require_mount!();

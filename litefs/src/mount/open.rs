@@ -1,0 +1,256 @@
+//! Decides whether a program may open a file, and how the kernel serves it.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use fuse::{Errno, OpenAnswer, OpenRequest, Serve};
+use sqlite_format::journal;
+
+use super::names::Role;
+use super::{
+    LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, refuse, report,
+};
+use crate::db::Db;
+use crate::mount::watcher::may_become_database;
+
+impl LiteVolume {
+    pub(super) fn open_in_role(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        self.refuse_broken(request.path)?;
+        let own = self.is_own(request.caller);
+        if self.begins_database(request)
+            && let Some(answer) = self.open_empty(request.path)?
+        {
+            return Ok(answer);
+        }
+        if self.is_primary_at(request.path) {
+            let mark = match Role::of(request.path) {
+                _ if own => MARK_OWN,
+                Role::Main
+                    if self
+                        .owner(request.path)
+                        .is_some_and(|db| db.is_closed_to_programs()) =>
+                {
+                    return Err(Errno::EIO);
+                }
+                Role::Journal(main) if request.writable => match self.owner(&main) {
+                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
+                    Some(_) => return Err(Errno::EACCES),
+                    None => MARK_PLAIN,
+                },
+                Role::Shm(main) => match self.store.at(&main) {
+                    Some(db) => {
+                        if !db.is_index_open() {
+                            // From now on only frames are captured, so capture the state before
+                            // them first.
+                            report(&db, "compare what took its place", db.capture_replaced());
+                        }
+                        db.index_opened();
+                        if db.is_provisional() {
+                            // SQLite uses the file, so the copy is finished.
+                            self.watcher.look_at(&main);
+                        }
+                        MARK_INDEX
+                    }
+                    None => MARK_PLAIN,
+                },
+                _ => MARK_PLAIN,
+            };
+            return Ok(OpenAnswer {
+                serve: self.open_on_primary(request, own),
+                mark,
+            });
+        }
+        if own {
+            return Ok(OpenAnswer {
+                serve: self.serve_on_replica(request.path),
+                mark: MARK_OWN,
+            });
+        }
+        self.open_on_replica(request)
+    }
+
+    fn open_on_primary(&self, request: &OpenRequest<'_>, own: bool) -> Serve {
+        let changing = self.serve_in_any_role(request.path);
+        if own {
+            return changing;
+        }
+        if request.writable && matches!(Role::of(request.path), Role::Journal(_)) {
+            // This includes a leftover journal: its new writer removes it to end the transaction.
+            let survivors = &self.node.mount.survivors;
+            survivors.journal_used(request.path, request.caller.pid);
+        }
+        match Role::of(request.path) {
+            Role::Wal(main) if request.writable => {
+                self.watcher.wal_opened(&main, false);
+                changing
+            }
+            Role::Main if request.writable => {
+                self.watcher.file_opened(request.path, false);
+                changing
+            }
+            Role::Journal(main)
+                if self.has_main(&main)
+                    && (!request.create && self.journal_is_kept(request.path)
+                        || request.writable && self.journal_waits(&main)) =>
+            {
+                // With PERSIST or `locking_mode=EXCLUSIVE`, a write of the header commits. litefs
+                // must see that write.
+                Serve::Cached
+            }
+            _ => changing,
+        }
+    }
+
+    /// Chooses a way to serve a file that suits every role of this node. The choice cannot change
+    /// while the file is open.
+    pub(super) fn serve_in_any_role(&self, path: &Path) -> Serve {
+        if self.may_be_borrowed(path) {
+            return Serve::Direct;
+        }
+        let (Role::Main | Role::Wal(_)) = Role::of(path) else {
+            return Serve::Passthrough;
+        };
+        let is_database = || match Role::of(path) {
+            Role::Wal(main) => self.has_main(&main),
+            _ => {
+                self.store.at(path).is_some()
+                    || may_become_database(&self.node.dirs.files.join(path))
+            }
+        };
+        // Assume that commits wait until the starting node knows otherwise (INV-QUORUM-3).
+        let is_held = || match Role::of(path) {
+            Role::Wal(main) => {
+                let name = main.to_str().and_then(|name| name.parse().ok());
+                name.is_some_and(|name| {
+                    self.node.hooks.gate.get().is_none() || self.node.gate_of(&name).is_some()
+                })
+            }
+            _ => false,
+        };
+        match self.node.role.is_candidate
+            && (is_held() || !self.node.shm_is_shared() && is_database())
+        {
+            true => Serve::Direct,
+            false => Serve::Passthrough,
+        }
+    }
+
+    /// Returns whether a journal was left by a finished transaction with its header zeroed.
+    fn journal_is_kept(&self, path: &Path) -> bool {
+        let mut head = [0; journal::JOURNAL_HEADER_LEN];
+        File::open(self.node.dirs.files.join(path))
+            .and_then(|f| f.read_exact_at(&mut head, 0))
+            .is_ok_and(|()| journal::is_zeroed_header(&head))
+    }
+
+    /// Chooses how to serve a file on a replica.
+    ///
+    /// Without passthrough, the kernel must not cache the database or its WAL. litefs changes them
+    /// behind the kernel, which may ignore a new length while one of its own requests is under way.
+    fn serve_on_replica(&self, path: &Path) -> Serve {
+        if self.node.role.is_candidate || self.may_be_borrowed(path) {
+            return self.serve_in_any_role(path);
+        }
+        let main = match Role::of(path) {
+            Role::Main => path.to_owned(),
+            Role::Wal(main) => main,
+            Role::Shm(_) | Role::Journal(_) => return Serve::Passthrough,
+        };
+        let is_replicated = self.store.at(&main).is_some();
+        if is_replicated && !self.node.shm_is_shared() {
+            Serve::Direct
+        } else {
+            Serve::Passthrough
+        }
+    }
+
+    /// Returns whether a replica's database has pages.
+    fn may_be_read(&self, db: &Db, request: &OpenRequest<'_>) -> Result<bool, Errno> {
+        if request.create {
+            // Do not wait for `inner`. A create locks the directory, and the applying thread may
+            // need that lock (INV-ROLE-2).
+            return Ok(db.published().page_count > 0);
+        }
+        if request.writable && !self.node.keeps_writers() {
+            return Ok(db.has_pages_now() != Some(false)); // refused in any case, without a wait
+        }
+        // If the first pages take too long, SQLite reports that it cannot open the database.
+        db.has_pages().ok_or(Errno::EAGAIN)
+    }
+
+    fn open_on_replica(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        let serve = self.serve_on_replica(request.path);
+        let answer = |mark| Ok(OpenAnswer { serve, mark });
+        match Role::of(request.path) {
+            Role::Main => match self.store.at(request.path) {
+                Some(db) if self.may_be_read(&db, request)? => {
+                    if request.writable && !self.node.keeps_writers() {
+                        return Err(Errno::EROFS);
+                    }
+                    if request.create {
+                        // This request holds the directory (INV-ROLE-2). The kernel tries again, and
+                        // opens the file that it finds.
+                        return Err(Errno::ESTALE);
+                    }
+                    report(&db, "remove an unused WAL", db.remove_unused_wal());
+                    db.open_for_readers()
+                        .map_err(|e| refuse(&db, "open for readers", &e))?;
+                    answer(MARK_READER)
+                }
+                _ => answer(MARK_PLAIN),
+            },
+            Role::Wal(_) if self.node.keeps_writers() => answer(MARK_PLAIN),
+            // With a read-only WAL, `PRAGMA wal_checkpoint` is an error (`sqlite3WalCheckpoint` in
+            // wal.c). SQLite opens with O_NOFOLLOW, and litefs's lock keeps it from writing.
+            Role::Wal(main)
+                if request.flags & libc::O_NOFOLLOW != 0
+                    && request.flags & libc::O_ACCMODE == libc::O_RDWR
+                    && self.store.at(&main).is_some_and(|db| db.serves_readers()) =>
+            {
+                answer(MARK_PLAIN)
+            }
+            Role::Journal(main) if self.node.keeps_writers() && self.has_main(&main) => {
+                match request.writable {
+                    // SQLite takes EACCES as temporary. After EROFS it would treat the database as
+                    // always read-only.
+                    true => Err(Errno::EACCES),
+                    false => answer(MARK_PLAIN),
+                }
+            }
+            Role::Wal(main) | Role::Journal(main) if request.writable && self.has_main(&main) => {
+                Err(Errno::EROFS)
+            }
+            Role::Shm(main) => match self.store.at(&main) {
+                Some(db) => {
+                    db.index_opened();
+                    answer(MARK_INDEX)
+                }
+                None => answer(MARK_PLAIN),
+            },
+            _ => answer(MARK_PLAIN),
+        }
+    }
+
+    /// Refuses the files of a database that failed to open at the start. Writes to it would not be
+    /// captured, and would be lost.
+    fn refuse_broken(&self, path: &Path) -> Result<(), Errno> {
+        if !self.store.has_broken() {
+            return Ok(());
+        }
+        let main = match Role::of(path) {
+            Role::Main => path.to_owned(),
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => main,
+        };
+        let Some(why) = main.to_str().and_then(|name| self.store.why_broken(name)) else {
+            return Ok(());
+        };
+        tracing::error!(
+            file = %path.display(), why,
+            "refused to open: the database could not be read when this node started; see the \
+             earlier log lines. A replica gets it from the primary; on the primary, restart the \
+             node"
+        );
+        Err(Errno::EIO)
+    }
+}
