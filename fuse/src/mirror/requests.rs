@@ -321,7 +321,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyData,
     ) {
         let s = &self.shared;
-        match s.node(ino).and_then(|node| s.read(&node, offset, size)) {
+        // Not EIO for a file that is cut off: SQLite would call it corrupt (`unixRead` in
+        // os_unix.c), and some programs remove such a database.
+        let node = s.node(ino).map_err(|_| Errno::ESTALE);
+        match node.and_then(|node| s.read(&node, offset, size)) {
             Ok(data) => reply.data(&data),
             Err(e) => reply.error(e),
         }

@@ -293,22 +293,24 @@ fn an_idle_connection_finds_the_wal_whatever_other_connections_do_on_a_new_prima
 
 #[test]
 fn a_connection_to_a_removed_database_does_not_read_the_wal_of_the_next_one() {
-    let dir = testkit::fixture!();
-    let pair = Pair::start(dir.path(), "");
-    let old = pair.replica.open("a.db");
-    assert_eq!(count(&old), 100);
-    fs::remove_file(pair.primary.path("a.db")).unwrap();
-    wait_for("the removal", || pair.replica.pos("a.db").is_none());
-    let writer = create(&pair.primary, "a.db", "wal");
-    assert_same(&pair.primary, &pair.replica, "a.db");
-    let new = pair.replica.open("a.db");
-    insert(&writer, "row").unwrap();
-    wait_for("the row", || count(&new) == 1);
-    let error = old
-        .query_row("SELECT * FROM t", [], |_| Ok(()))
-        .unwrap_err();
-    assert_eq!(
-        error.sqlite_error_code(),
-        Some(rusqlite::ErrorCode::SystemIoFailure)
-    );
+    for keys in BOTH_PATHS {
+        let dir = testkit::fixture!();
+        let pair = Pair::start(dir.path(), keys);
+        let old = pair.replica.open("a.db");
+        assert_eq!(count(&old), 100);
+        fs::remove_file(pair.primary.path("a.db")).unwrap();
+        wait_for("the removal", || pair.replica.pos("a.db").is_none());
+        let writer = create(&pair.primary, "a.db", "wal");
+        assert_same(&pair.primary, &pair.replica, "a.db");
+        let new = pair.replica.open("a.db");
+        insert(&writer, "row").unwrap();
+        wait_for("the row", || count(&new) == 1);
+        let error = old
+            .query_row("SELECT * FROM t", [], |_| Ok(()))
+            .unwrap_err();
+        assert_eq!(
+            error.sqlite_error_code(),
+            Some(rusqlite::ErrorCode::SystemIoFailure)
+        );
+    }
 }
