@@ -1,6 +1,7 @@
-//! A mount that only mirrors a directory: what the kernel and this crate cost without any meaning of files.
+//! A mount that only mirrors a directory. It shows what the kernel and this crate cost by
+//! themselves, and so the most that litefs can reach.
 //!
-//! usage: mirror BACKING MOUNTPOINT [passthrough|cached|direct] [locks]
+//! usage: mirror BACKING MOUNTPOINT [passthrough|writeback|direct] [locks]
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -10,7 +11,9 @@ use fuse::{
     Caller, Errno, Flow, MountOptions, Op, OpenAnswer, OpenRequest, Serve, VirtualFile, Volume,
 };
 
-struct Plain(Serve);
+struct Plain {
+    is_direct: bool,
+}
 
 impl Volume for Plain {
     fn virtual_file(&self, _path: &Path) -> Option<VirtualFile> {
@@ -25,16 +28,13 @@ impl Volume for Plain {
     fn open_may_block(&self, _request: &OpenRequest<'_>) -> bool {
         false
     }
-    fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        let journal = request.path.to_string_lossy().ends_with("-journal");
-        Ok(OpenAnswer {
-            serve: if journal && std::env::var_os("J").is_none() {
-                Serve::Cached
-            } else {
-                self.0
-            },
-            mark: 0,
-        })
+    fn open(&self, _request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        // Nothing protects these files, so no write has to ask for a lease first.
+        let serve = match self.is_direct {
+            true => Serve::Direct,
+            false => Serve::SharedMemory,
+        };
+        Ok(OpenAnswer { serve, mark: 0 })
     }
     fn released(&self, _path: &Path, _writable: bool, _mark: u8) {}
     fn before(&self, _op: &Op<'_>, _caller: Caller) -> Result<Flow, Errno> {
@@ -45,21 +45,22 @@ impl Volume for Plain {
 
 fn main() -> std::io::Result<()> {
     let args: Vec<String> = std::env::args().collect();
-    let serve = match args.get(3).map(String::as_str) {
-        Some("cached") => Serve::Cached,
-        Some("direct") => Serve::Direct,
-        _ => Serve::Passthrough,
-    };
+    let mode = args.get(3).map_or("passthrough", String::as_str);
     let options = MountOptions {
         mount_point: args[2].clone().into(),
         backing: args[1].clone().into(),
         allow_other: false,
-        passthrough: serve == Serve::Passthrough,
+        passthrough: mode == "passthrough",
         threads: 4,
         user_space_locks: args.get(4).is_some_and(|locks| locks == "locks"),
     };
     fuse::clean_stale_mount(&options.mount_point)?;
-    let mounted = fuse::mount(Arc::new(Plain(serve)), &options)?;
+    let mounted = fuse::mount(
+        Arc::new(Plain {
+            is_direct: mode == "direct",
+        }),
+        &options,
+    )?;
     println!(
         "mounted, passthrough {}; end of input unmounts",
         mounted.passthrough()

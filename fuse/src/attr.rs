@@ -41,7 +41,7 @@ pub(crate) fn of_virtual(ino: u64, file: &VirtualFile) -> FileAttr {
     }
 }
 
-fn of_nothing(ino: u64, size: u64, mtime: SystemTime) -> FileAttr {
+pub(crate) fn of_nothing(ino: u64, size: u64, mtime: SystemTime) -> FileAttr {
     FileAttr {
         ino: INodeNo(ino),
         size,

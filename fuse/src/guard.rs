@@ -1,55 +1,103 @@
-//! Aborts the FUSE connection of a daemon that was killed.
+//! The guard: a small process that cleans up after a daemon that was killed.
 //!
 //! The daemon opens and maps files in its own mount. When it is killed, one of its threads may wait
 //! for an answer from another. Its last thread also closes those files, and waits for that. The
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
-//! hang for ever. A small process, the guard, therefore watches the daemon and aborts the
-//! connection.
+//! hang for ever. The guard therefore
+//!
+//! 1. saves small files that programs have written to the kernel's cache (`cache::rescue`);
+//! 2. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
+//! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
+//! 4. saves the rest of the cache.
+//!
+//! If the guard is killed too, the hang remains until the next daemon or `umount -f` ends it.
 //!
 //! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
 //! before it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A
 //! parent-death signal or a pidfd would come after those steps, and so never.
 //!
 //! The guard opens the connection's `abort` file at the start, because the kernel reuses the
-//! numbers of connections. It also releases the directory below the mount
-//! ([`BareDir`](crate::BareDir)).
+//! numbers of connections. Without that file, the connection ends when the guard closes
+//! `/dev/fuse`, unless a child of the daemon has a copy.
 
+use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::ptr;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
+use crate::Invalidator;
+use crate::cache::rescue::{LEASES_END, List};
+
+const NAME: &CStr = c"fuse-guard";
+/// How long the guard waits for the last thread of the daemon, which may be writing old pages.
+const THREADS_WAIT: Duration = Duration::from_secs(10);
+/// How long programs and other nodes wait for the early pass before they learn of the kill.
+const EARLY_WAIT: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(1);
+
 /// The process that watches the daemon. Dropping this aborts the connection and ends the process.
+/// If the connection cannot be aborted, the process stays until the daemon ends.
 #[derive(Debug)]
 pub struct Guard {
     pid: libc::pid_t,
-    abort: File,
+    abort: Option<File>,
+}
+
+/// What the guard works with. A descriptor that does not exist is -1.
+struct Watched {
+    daemon: libc::pid_t,
+    life: *mut libc::pthread_mutex_t,
+    list: &'static List,
+    abort: RawFd,
+    device: RawFd,
+    bare: RawFd,
+    held: RawFd,
+    arguments: Option<Range<usize>>,
 }
 
 impl Guard {
-    /// Watches the calling thread, which must live as long as the daemon: its main thread.
+    /// Watches the daemon. Call it on the main thread.
     ///
-    /// `connection` is the minor number of the mount's device, `bare` the directory below it if
-    /// that is protected.
+    /// `connection` is the minor number of the mount's device, and `bare` the directory below the
+    /// mount if that is protected. The guard keeps `held` open until it is done, so that the next
+    /// daemon can wait for a lock on it. Both must stay open for as long as the guard lives.
     ///
     /// # Errors
-    /// When no process can be made, or the kernel does not let us end the connection.
-    pub fn start(connection: u32, bare: Option<BorrowedFd<'_>>) -> io::Result<Guard> {
-        let abort = abort_file(connection)?;
-        let bare = bare.map_or(-1, |fd| fd.as_raw_fd());
-        let life = lock_until_death()?;
+    /// When no process can be made.
+    pub fn start(
+        mount: &Invalidator,
+        connection: Option<u32>,
+        bare: Option<BorrowedFd<'_>>,
+        held: Option<BorrowedFd<'_>>,
+    ) -> io::Result<Guard> {
+        let daemon = rustix::process::getpid();
+        if rustix::thread::gettid() != daemon {
+            // The guard would close the descriptors of a living process when this thread ends.
+            return Err(io::Error::other("only the main thread can start a guard"));
+        }
+        let abort = connection.and_then(|connection| abort_file(connection).ok());
+        let watched = Watched {
+            daemon: daemon.as_raw_nonzero().get(),
+            life: lock_until_death()?,
+            list: List::get()?,
+            abort: abort.as_ref().map_or(-1, AsRawFd::as_raw_fd),
+            device: mount.kernel.device().unwrap_or(-1),
+            bare: bare.map_or(-1, |fd| fd.as_raw_fd()),
+            held: held.map_or(-1, |fd| fd.as_raw_fd()),
+            arguments: place_of_arguments(),
+        };
         // SAFETY: the child only locks that mutex and makes system calls until it ends.
-        match unsafe { libc::fork() } {
+        match unsafe { fork_with_descriptors() } {
             -1 => Err(io::Error::last_os_error()),
-            0 => {
-                // SAFETY: we are the only thread of a new process, and `abort` is never closed in
-                // it.
-                unsafe { watch(life, abort.as_raw_fd(), bare) }
-            }
+            // SAFETY: we are the only thread of a new process.
+            0 => unsafe { watch(&watched) },
             pid => Ok(Guard { pid, abort }),
         }
     }
@@ -57,8 +105,11 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
+        let Some(abort) = &mut self.abort else {
+            return;
+        };
         // The daemon may still have files open in a mount that stays, and could not end then.
-        if let Err(error) = self.abort.write_all(b"1") {
+        if let Err(error) = abort.write_all(b"1") {
             tracing::debug!(%error, "cannot abort the connection");
         }
         // SAFETY: the child is ours and not yet waited for.
@@ -97,6 +148,15 @@ fn abort_file(connection: u32) -> io::Result<File> {
     Ok(openat(&root, name, how, Mode::empty())?.into())
 }
 
+/// Returns the addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
+fn place_of_arguments() -> Option<Range<usize>> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The name in brackets is field 2, and may have spaces.
+    let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(48 - 3);
+    let mut next = || fields.next()?.parse().ok().filter(|at| *at != 0);
+    Some(next()?..next()?)
+}
+
 /// Makes a mutex that child processes share, and locks it for the life of the calling thread.
 fn lock_until_death() -> io::Result<*mut libc::pthread_mutex_t> {
     let check = |code| match code {
@@ -124,27 +184,71 @@ fn lock_until_death() -> io::Result<*mut libc::pthread_mutex_t> {
     }
 }
 
+/// Forks a child that shares the table of descriptors. Returns what `fork` would.
+///
 /// # Safety
-/// In a process of its own, with `abort` open and `life` from [`lock_until_death`].
-unsafe fn watch(life: *mut libc::pthread_mutex_t, abort: RawFd, bare: RawFd) -> ! {
-    // SAFETY: system calls with arguments that live through them.
+/// The child may only make system calls, and must end with `_exit`.
+unsafe fn fork_with_descriptors() -> libc::pid_t {
+    let flags = libc::c_long::from(libc::CLONE_FILES | libc::SIGCHLD);
+    // SAFETY: without a stack of its own the child continues on a copy of this one.
+    let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) };
+    pid.try_into().unwrap_or(-1)
+}
+
+/// Runs the early pass in a child, and waits for a limited time. Returns the child, or -1.
+fn save_early(list: &List) -> libc::pid_t {
+    let deadline = Instant::now() + EARLY_WAIT;
+    // SAFETY: the early pass only makes system calls.
+    let saver = unsafe { fork_with_descriptors() };
+    if saver == 0 {
+        list.save_early();
+        // SAFETY: ends the child without running anything of the daemon.
+        unsafe { libc::_exit(0) }
+    }
+    while saver > 0 && !list.is_saved_early() && Instant::now() < deadline {
+        std::thread::sleep(POLL);
+    }
+    saver
+}
+
+/// # Safety
+/// In a process of its own, with `life` from [`lock_until_death`].
+unsafe fn watch(watched: &Watched) -> ! {
+    // SAFETY: system calls with arguments that live through them. The daemon's threads never return
+    // from the kernel once the mutex is free, so they do not miss their descriptors.
     unsafe {
         let mut all = std::mem::zeroed();
         libc::sigfillset(&raw mut all);
         libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
-        libc::prctl(libc::PR_SET_NAME, c"litefs-guard".as_ptr(), 0, 0, 0);
-        // The daemon's descriptors would keep the connection.
-        let abort = libc::fcntl(abort, libc::F_DUPFD, 3);
-        let bare = libc::fcntl(bare, libc::F_DUPFD, 3);
-        libc::dup2(abort, 0);
-        match bare {
-            -1 => libc::close(1),
-            _ => libc::dup2(bare, 1),
-        };
-        libc::syscall(libc::SYS_close_range, 2, libc::c_uint::MAX, 0);
-        libc::pthread_mutex_lock(life);
-        libc::write(0, c"1".as_ptr().cast(), 1);
-        crate::bare_dir::release_raw(1);
+        // A kill of the daemon by its name, its arguments or its group must not end the guard too.
+        libc::prctl(libc::PR_SET_NAME, NAME.as_ptr(), 0, 0, 0);
+        if let Some(arguments) = &watched.arguments {
+            let at = ptr::with_exposed_provenance_mut::<u8>(arguments.start);
+            at.write_bytes(0, arguments.len());
+            let name_len = NAME.count_bytes().min(arguments.len().saturating_sub(1));
+            at.copy_from_nonoverlapping(NAME.as_ptr().cast(), name_len);
+        }
+        libc::setpgid(0, 0);
+        libc::pthread_mutex_lock(watched.life);
+        let died_at = Instant::now();
+        let early = watched.list.has_writes().then(|| save_early(watched.list));
+        libc::write(watched.abort, c"1".as_ptr().cast(), 1);
+        // First, because a close in the mount would wait for the daemon.
+        libc::close(watched.device);
+        crate::bare_dir::release_raw(watched.bare);
+        watched.list.close_others(watched.held);
+        let deadline = Instant::now() + THREADS_WAIT;
+        while libc::getppid() == watched.daemon && Instant::now() < deadline {
+            std::thread::sleep(POLL);
+        }
+        if let Some(saver) = early {
+            if saver > 0 {
+                libc::kill(saver, libc::SIGKILL);
+                libc::waitpid(saver, ptr::null_mut(), 0);
+            }
+            std::thread::sleep(LEASES_END.saturating_sub(died_at.elapsed()));
+            watched.list.save();
+        }
         libc::_exit(0)
     }
 }
@@ -176,7 +280,7 @@ mod tests {
         }
         fn open(&self, _request: &OpenRequest<'_>) -> Result<OpenAnswer, crate::Errno> {
             Ok(OpenAnswer {
-                serve: Serve::Cached,
+                serve: Serve::Kernel,
                 mark: 0,
             })
         }

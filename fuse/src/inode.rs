@@ -12,10 +12,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::SystemTime;
 
 use fuser::BackingId;
 use parking_lot::{Mutex, RwLock};
 
+use crate::cache::Cached;
 use crate::volume::Serve;
 
 /// Identity of a file on the backing file system.
@@ -36,6 +38,7 @@ pub(crate) struct Node {
     /// Every request of the kernel about the file is answered with an I/O error.
     pub(crate) is_cut_off: AtomicBool,
     pub(crate) open: Mutex<OpenState>,
+    pub(crate) cached: Cached,
 }
 
 /// The paths of a file, as far as the kernel has asked for them.
@@ -54,6 +57,10 @@ pub(crate) struct OpenState {
     pub(crate) handle_count: u32,
     /// Those that can write and not read.
     pub(crate) write_only_count: u32,
+    /// Those that write to the cache, and need a lease for it.
+    pub(crate) leased_count: u32,
+    /// The handles of [`Cache`](crate::cache::Cache). No other count includes them.
+    pub(crate) own_count: u32,
     pub(crate) serve: Option<Serve>,
     pub(crate) file: Option<Arc<File>>,
     pub(crate) file_writable: bool,
@@ -128,10 +135,13 @@ pub(crate) struct Inodes {
 struct Tables {
     by_ino: HashMap<u64, Arc<Node>>,
     by_backing: HashMap<BackingKey, u64>,
-    virtuals: HashMap<PathBuf, u64>,
+    virtuals: HashMap<PathBuf, (u64, Version)>,
     device: u64,
     next: u64,
 }
+
+/// The length and time of a virtual file, where the kernel would keep them for the inode's life.
+pub(crate) type Version = Option<(usize, SystemTime)>;
 
 pub(crate) const ROOT: u64 = 1;
 /// First number that no backing file has.
@@ -174,12 +184,14 @@ impl Inodes {
         node
     }
 
-    pub(crate) fn intern_virtual(&self, path: &Path) -> Arc<Node> {
+    /// Finds or makes the node of a virtual file. Each version gets a node of its own.
+    pub(crate) fn intern_virtual(&self, path: &Path, version: Version) -> Arc<Node> {
         let mut t = self.tables.write();
         if let Some(node) = t
             .virtuals
             .get(path)
-            .and_then(|ino| t.by_ino.get(ino))
+            .filter(|(_, known)| *known == version)
+            .and_then(|(ino, _)| t.by_ino.get(ino))
             .cloned()
         {
             node.lookups.fetch_add(1, Ordering::Relaxed);
@@ -187,12 +199,12 @@ impl Inodes {
         }
         let ino = t.own_number();
         let node = t.put(ino, path, None);
-        t.virtuals.insert(path.to_owned(), node.ino);
+        t.virtuals.insert(path.to_owned(), (node.ino, version));
         node
     }
 
     pub(crate) fn find_virtual(&self, path: &Path) -> Option<u64> {
-        self.tables.read().virtuals.get(path).copied()
+        self.tables.read().virtuals.get(path).map(|(ino, _)| *ino)
     }
 
     pub(crate) fn forget(&self, ino: u64, count: u64) {
@@ -214,7 +226,10 @@ impl Inodes {
             }
             Some(_) => {}
             None => {
-                t.virtuals.remove(&node.names.read().current);
+                let path = node.path();
+                if t.virtuals.get(&path).is_some_and(|(now, _)| *now == ino) {
+                    t.virtuals.remove(&path);
+                }
             }
         }
     }
@@ -321,6 +336,7 @@ impl Tables {
             is_virtual: key.is_none(),
             is_cut_off: AtomicBool::new(false),
             open: Mutex::default(),
+            cached: Cached::default(),
         });
         self.by_ino.insert(ino, node.clone());
         node

@@ -1,13 +1,13 @@
 //! `fuse`: turns kernel requests on a mirrored directory into calls on a [`Volume`].
 //!
 //! The mount shows a backing directory. This crate knows inodes, names, handles and the kernel's
-//! rules of passthrough. The [`Volume`] knows whether a file is a database, its WAL or an ordinary
+//! rules of passthrough and of its cache. The [`Volume`] knows whether a file is a database, its WAL or an ordinary
 //! file.
 //!
 //! ```text
 //! app -> kernel -> [fuser threads] -> MirrorFs --Op--> Volume (may refuse, or act)
 //!          |                              \-> backing file (read, write, truncate, ...)
-//!          \-> backing file directly, where the Volume chose passthrough
+//!          \-> backing file by passthrough, or else the kernel's writeback cache (`cache`)
 //! ```
 //!
 //! Invariants:
@@ -17,10 +17,12 @@
 //!   asks for them. Then the volume learns of a lock before it is granted ([`Volume::before_lock`])
 //!   and after it has ended ([`Volume::unlocked`]).
 //! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]. Code
-//!   that changes the backing directory directly must report that through [`Invalidator`].
+//!   that changes the backing directory directly must report that through [`Invalidator`]. Code
+//!   that reads a file which programs may write opens it as [`Current`].
 
 mod attr;
 mod bare_dir;
+mod cache;
 mod gate;
 mod guard;
 mod inode;
@@ -28,10 +30,12 @@ mod lock_table;
 mod mirror;
 mod mount;
 mod notify;
+mod passthrough;
 mod signals;
 mod volume;
 
 pub use bare_dir::BareDir;
+pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
 pub use gate::Gate;
 pub use guard::{Guard, abort_connection};

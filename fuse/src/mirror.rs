@@ -9,6 +9,7 @@ mod names;
 mod permissions;
 mod requests;
 pub(crate) mod sys;
+mod write_leases;
 mod xattrs;
 
 use std::fs::File;
@@ -16,18 +17,19 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, Request};
-use parking_lot::{Mutex, RwLock};
+use fuser::{Errno, FileAttr, INodeNo, Request};
+use parking_lot::Mutex;
 
 use self::locks::Locks;
 use self::sys::{Res, check, cstr, fstat, stat_at};
 use crate::attr;
+use crate::cache::Cache;
 use crate::inode::{Inodes, Node};
 use crate::mount::MountOptions;
-use crate::notify::Invalidator;
+use crate::notify::{Invalidator, Kernel};
 use crate::volume::{Caller, Op, Volume};
 
 /// How long the kernel may keep names, and attributes of directories; we tell it of every change
@@ -41,14 +43,6 @@ const NO_KEEP: Duration = Duration::ZERO;
 /// those that the kernel can still read.
 pub const KEEP_FILE_ATTRIBUTES: Duration = Duration::from_millis(200);
 
-/// Returns how long the kernel may keep the attributes of a file or directory.
-fn keep_attributes(attr: &FileAttr) -> Duration {
-    match attr.kind {
-        FileType::RegularFile => KEEP_FILE_ATTRIBUTES,
-        _ => KEEP,
-    }
-}
-
 pub(crate) struct MirrorFs<V: Volume> {
     shared: Arc<Shared<V>>,
 }
@@ -58,8 +52,9 @@ pub(crate) struct Shared<V: Volume> {
     volume: Arc<V>,
     root: Arc<OwnedFd>,
     inodes: Arc<Inodes>,
-    want_passthrough: bool,
-    passthrough: AtomicBool,
+    kernel: Kernel,
+    /// `None` with passthrough.
+    cache: Option<Arc<Cache>>,
     is_root: bool,
     allow_other: bool,
     umask: u32,
@@ -71,25 +66,8 @@ pub(crate) struct Shared<V: Volume> {
     handles_made: AtomicU64,
 }
 
-/// Session threads that never wait for other nodes.
-const KEPT_THREADS: usize = 2;
-
-/// Lets the mount ask what the handshake agreed on.
-pub(crate) trait State {
-    fn passthrough_negotiated(&self) -> bool;
-    /// Serves all files from user space.
-    fn passthrough_refused(&self);
-}
-
-impl<V: Volume> State for Shared<V> {
-    fn passthrough_negotiated(&self) -> bool {
-        self.passthrough.load(Ordering::Relaxed)
-    }
-
-    fn passthrough_refused(&self) {
-        self.passthrough.store(false, Ordering::Relaxed);
-    }
-}
+/// Session threads that never wait for other nodes. With the cache they never wait for the volume.
+pub(crate) const KEPT_THREADS: usize = 2;
 
 fn caller(req: &Request) -> Caller {
     Caller {
@@ -103,6 +81,7 @@ impl<V: Volume> MirrorFs<V> {
     pub(crate) fn new(
         volume: Arc<V>,
         options: &MountOptions,
+        has_passthrough: bool,
         thread_count: usize,
     ) -> io::Result<MirrorFs<V>> {
         let backing = &options.backing;
@@ -116,13 +95,17 @@ impl<V: Volume> MirrorFs<V> {
             libc::umask(mask);
             (libc::geteuid() == 0, mask)
         };
+        let kernel = Kernel::default();
+        let cache = (!has_passthrough)
+            .then(|| Cache::start(&options.mount_point, kernel.clone()))
+            .transpose()?;
         Ok(MirrorFs {
             shared: Arc::new(Shared {
                 volume,
                 root: Arc::new(root),
                 inodes: Arc::new(Inodes::new(attr::key(&st))),
-                want_passthrough: options.passthrough,
-                passthrough: AtomicBool::new(false),
+                kernel,
+                cache,
                 is_root,
                 allow_other: options.allow_other,
                 umask,
@@ -139,12 +122,9 @@ impl<V: Volume> MirrorFs<V> {
             inodes: self.shared.inodes.clone(),
             root: self.shared.root.clone(),
             locks: self.shared.locks.clone(),
-            notifier: Arc::new(RwLock::new(None)),
+            kernel: self.shared.kernel.clone(),
+            cache: self.shared.cache.clone(),
         }
-    }
-
-    pub(crate) fn state(&self) -> Arc<dyn State> {
-        self.shared.clone()
     }
 }
 
@@ -232,6 +212,20 @@ impl<V: Volume> Shared<V> {
             let shared = self.clone();
             std::thread::spawn(move || job(&shared));
         }
+    }
+
+    /// Does what calls the volume's hooks. With the cache a hook may wait for a thread that reads
+    /// through the mount, so it must leave session threads for that read (INV-CACHE-3).
+    fn do_hooked(self: &Arc<Self>, may_wait: bool, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        match may_wait || self.cache.is_some() {
+            true => self.do_waiting(job),
+            false => job(self),
+        }
+    }
+
+    /// Returns whether a request comes from the cache's own calls into the mount.
+    fn is_own(&self, caller: Caller) -> bool {
+        (self.cache.as_ref()).is_some_and(|cache| cache.is_own(caller.pid))
     }
 
     fn with_before<T>(&self, op: &Op<'_>, caller: Caller, act: impl FnOnce() -> Res<T>) -> Res<T> {

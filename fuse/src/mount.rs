@@ -1,18 +1,15 @@
 //! Mounts and unmounts, and cleans up after a daemon that was killed.
 
 use std::ffi::CString;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
-use rustix::fs::{Mode, OFlags};
-use rustix::ioctl;
 
-use crate::mirror::MirrorFs;
+use crate::mirror::{KEPT_THREADS, MirrorFs};
 use crate::notify::Invalidator;
 use crate::volume::Volume;
 
@@ -25,7 +22,7 @@ pub struct MountOptions {
     pub backing: PathBuf,
     /// Whether users other than the daemon's may use it.
     pub allow_other: bool,
-    /// Whether to ask the kernel for passthrough.
+    /// Whether to use passthrough where the kernel allows it. Otherwise its writeback cache serves.
     pub passthrough: bool,
     /// Session threads, 2 or more.
     pub threads: usize,
@@ -50,10 +47,13 @@ pub struct Mounted {
 /// # Errors
 /// The error of the kernel or of the mount helper, with the mount point.
 pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mounted> {
-    let thread_count = options.threads.max(2);
-    let fs = MirrorFs::new(volume.clone(), options, thread_count)?;
+    let passthrough = options.passthrough
+        && crate::passthrough::probe(&options.backing)
+            .inspect_err(|error| tracing::debug!(%error, "no passthrough"))
+            .is_ok();
+    let thread_count = options.threads.max(2) + if passthrough { 0 } else { KEPT_THREADS };
+    let fs = MirrorFs::new(volume.clone(), options, passthrough, thread_count)?;
     let invalidator = fs.invalidator();
-    let state = fs.state();
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName("litefs".into()),
@@ -76,15 +76,7 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
             format!("mount {}: {e}", options.mount_point.display()),
         )
     })?;
-    *invalidator.notifier.write() = Some(session.notifier());
-    if state.passthrough_negotiated()
-        && let Err(error) = try_passthrough(&session, &options.backing)
-    {
-        tracing::debug!(%error, "passthrough refused");
-        state.passthrough_refused();
-        volume.passthrough_refused();
-    }
-    let passthrough = state.passthrough_negotiated();
+    (invalidator.kernel).connect(session.notifier(), session.as_fd().as_raw_fd());
     volume.mounted(invalidator.clone(), passthrough);
     Ok(Mounted {
         session: Some(session.spawn()?),
@@ -92,39 +84,6 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
         invalidator,
         passthrough,
     })
-}
-
-/// Finds out whether the kernel serves files of a directory by itself, as it agreed to. The kernel
-/// always agrees, but refuses each file without CAP_SYS_ADMIN, or on a file system that is stacked
-/// on another (`fuse_backing_open` in fs/fuse/passthrough.c).
-fn try_passthrough(device: &impl AsFd, dir: &Path) -> io::Result<()> {
-    let Ok(scratch) = scratch_file(dir) else {
-        return Ok(()); // a full disk, say: the first file will tell
-    };
-    let id = fuser::BackingId::create_raw(device, &scratch)?;
-    // Otherwise the file system stays busy for as long as the mount is there, also once this
-    // process is dead. SAFETY: the request takes a pointer to a u32 (`FUSE_DEV_IOC_BACKING_CLOSE`
-    // in uapi/linux/fuse.h).
-    unsafe { ioctl::ioctl(device, ioctl::Setter::<CLOSE_BACKING, u32>::new(id)) }?;
-    Ok(())
-}
-
-const CLOSE_BACKING: ioctl::Opcode = ioctl::opcode::write::<u32>(229, 2);
-
-/// Makes a file without a name.
-fn scratch_file(dir: &Path) -> io::Result<File> {
-    let mode = Mode::RUSR | Mode::WUSR;
-    let flags = OFlags::RDWR | OFlags::CLOEXEC;
-    match rustix::fs::open(dir, flags | OFlags::TMPFILE, mode) {
-        Ok(file) => Ok(file.into()),
-        // Not every file system can.
-        Err(_) => {
-            let path = dir.join(format!(".litefs-scratch-{}", std::process::id()));
-            let file = rustix::fs::open(&path, flags | OFlags::CREATE | OFlags::EXCL, mode)?;
-            std::fs::remove_file(&path)?;
-            Ok(file.into())
-        }
-    }
 }
 
 impl Mounted {
@@ -156,7 +115,10 @@ impl Mounted {
         let Some(session) = self.session.take() else {
             return Ok(true);
         };
-        *self.invalidator.notifier.write() = None;
+        if let Some(cache) = &self.invalidator.cache {
+            cache.close();
+        }
+        self.invalidator.kernel.disconnect();
         let leave = |session: BackgroundSession| {
             tracing::warn!(
                 mount = %self.mount_point.display(),

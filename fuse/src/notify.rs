@@ -1,8 +1,10 @@
 //! Tells the kernel to forget what it has cached, after the backing directory changed behind its
 //! back.
 
+use std::ffi::OsStr;
 use std::fs::File;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,19 +13,69 @@ use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, RwLock};
 
 use crate::attr;
+use crate::cache::{Cache, Change};
 use crate::inode::{Inodes, Node, ROOT};
 use crate::mirror::locks::Locks;
 use crate::mirror::sys::stat_at;
-use crate::volume::{LockHolder, LockRange};
+use crate::volume::{LockHolder, LockRange, Serve};
 
-/// Handle for invalidations by path. Never use it on a session thread: the kernel may wait there
-/// for us.
+/// The channel for messages to the kernel, and its descriptor, while the mount is there.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Kernel(Arc<RwLock<Option<(Notifier, RawFd)>>>);
+
+impl Kernel {
+    pub(crate) fn connect(&self, notifier: Notifier, device: RawFd) {
+        *self.0.write() = Some((notifier, device));
+    }
+
+    pub(crate) fn disconnect(&self) {
+        *self.0.write() = None;
+    }
+
+    /// Returns the descriptor of `/dev/fuse`.
+    pub(crate) fn device(&self) -> Option<RawFd> {
+        self.0.read_recursive().as_ref().map(|(_, device)| *device)
+    }
+
+    /// Makes the kernel forget a file's attributes. Does not wait.
+    pub(crate) fn forget_attributes(&self, ino: u64) {
+        self.send(|n| n.inval_inode(INodeNo(ino), -1, 0));
+    }
+
+    /// Makes the kernel forget the attributes and `len` bytes from `offset` on; `len` 0 means to
+    /// the end. It writes dirty pages back first, and waits for reads that are under way.
+    pub(crate) fn forget_pages(&self, ino: u64, offset: u64, len: u64) {
+        self.send(|n| n.inval_inode(INodeNo(ino), offset.cast_signed(), len.cast_signed()));
+    }
+
+    /// Puts bytes into the kernel's cache.
+    pub(crate) fn store(&self, ino: u64, offset: u64, data: &[u8]) {
+        self.send(|n| n.store(INodeNo(ino), offset, data));
+    }
+
+    fn forget_name(&self, parent: u64, name: &OsStr) {
+        self.send(|n| n.inval_entry(INodeNo(parent), name));
+    }
+
+    fn send(&self, call: impl FnOnce(&Notifier) -> io::Result<()>) {
+        // Recursive, because one message may wait for a request whose handler sends another.
+        if let Some((notifier, _)) = &*self.0.read_recursive()
+            && let Err(error) = call(notifier)
+        {
+            tracing::debug!(%error, "kernel refused an invalidation");
+        }
+    }
+}
+
+/// Handle for invalidations by path. The kernel may wait for a session thread, and for a directory
+/// that a request holds. So a hook must not invalidate a name.
 #[derive(Clone)]
 pub struct Invalidator {
     pub(crate) inodes: Arc<Inodes>,
     pub(crate) root: Arc<OwnedFd>,
     pub(crate) locks: Arc<Mutex<Locks>>,
-    pub(crate) notifier: Arc<RwLock<Option<Notifier>>>,
+    pub(crate) kernel: Kernel,
+    pub(crate) cache: Option<Arc<Cache>>,
 }
 
 /// A file that the kernel knows, even after a rename or a removal.
@@ -54,10 +106,9 @@ impl KnownFile {
     /// Returns the backing file, if programs have it open and it has no name any more.
     #[must_use]
     pub fn removed(&self) -> Option<Arc<File>> {
-        match self.node.live_path() {
-            Some(_) => None,
-            None => self.node.open_file(),
-        }
+        let is_removed = self.node.live_path().is_none();
+        let open = self.node.open.lock();
+        (open.file.clone()).filter(|_| is_removed && open.handle_count > 0)
     }
 }
 
@@ -72,7 +123,7 @@ impl Invalidator {
     /// session thread may call it.
     pub fn cut_off(&self, file: &KnownFile) {
         file.cut_off(true);
-        self.send(|n| n.inval_inode(INodeNo(file.node.ino), -1, 0));
+        self.kernel.forget_attributes(file.node.ino);
     }
 
     /// Puts a gate at the path `name`, to change `file` behind it. Returns `None` if the kernel does
@@ -80,11 +131,16 @@ impl Invalidator {
     #[must_use]
     pub fn gate(&self, name: &Path, file: &Path) -> Option<crate::Gate> {
         let (parent, name) = (self.find(name.parent()?)?, name.file_name()?);
-        let file = self.find(file)?;
+        let node = self.node(file)?;
+        if let Some(cache) = &self.cache {
+            // `data` must not look a name up while the gate is closed. It reports a failure.
+            let _ = cache.prepare_to_show(&node);
+        }
+        let file = node.ino;
         let gate = self.inodes.gates.add(parent, name, file);
         // This waits for lookups that are under way (`fuse_reverse_inval_entry` locks the parent).
-        self.send(|n| n.inval_entry(INodeNo(parent), name));
-        self.send(|n| n.inval_inode(INodeNo(file), -1, 0));
+        self.kernel.forget_name(parent, name);
+        self.kernel.forget_attributes(file);
         Some(gate)
     }
 
@@ -94,42 +150,100 @@ impl Invalidator {
         let Some(parent) = self.find(path.parent().unwrap_or(Path::new(""))) else {
             return;
         };
-        self.send(|n| n.inval_entry(INodeNo(parent), name));
+        self.kernel.forget_name(parent, name);
         // That keeps the directory's cached listing if the name was never looked up
         // (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
-        self.send(|n| n.inval_inode(INodeNo(parent), 0, 0));
+        self.kernel.forget_pages(parent, 0, 0);
     }
 
     /// Forgets the attributes of a file.
     pub fn attributes(&self, path: &Path) {
         if let Some(ino) = self.find(path) {
-            self.send(|n| n.inval_inode(INodeNo(ino), -1, 0));
+            self.kernel.forget_attributes(ino);
         }
     }
 
-    /// Forgets the attributes and `len` cached bytes from `offset` on; `len` 0 means to the end.
-    pub fn data(&self, path: &Path, offset: u64, len: u64) {
-        if let Some(ino) = self.find(path) {
-            let (offset, len) = (offset.cast_signed(), len.cast_signed());
-            self.send(|n| n.inval_inode(INodeNo(ino), offset, len));
-        }
-    }
-
-    /// Forgets cached bytes, and makes it known that the file has `len` bytes now, of which `last`
-    /// is the last.
+    /// Shows programs a backing file that the daemon has written (INV-CACHE-2). Their next write
+    /// asks the volume again.
     ///
-    /// To forget the attributes alone would not do for a reader: the answer to a question that it
-    /// asked before is dropped then, and the kernel goes by the old length instead of asking again.
-    pub fn grown(&self, path: &Path, len: u64, last: u8) {
-        if let (Some(ino), Some(end)) = (self.find(path), len.checked_sub(1)) {
-            self.send(|n| n.inval_inode(INodeNo(ino), 0, 0));
-            self.send(|n| n.store(INodeNo(ino), end, &[last]));
+    /// # Errors
+    /// The kernel did not learn the new length in time. It may still do so later.
+    pub fn data(&self, path: &Path) -> io::Result<()> {
+        self.show(path, Change::All)
+    }
+
+    /// The same for a file that has changed only from `offset` on. It may keep its old time.
+    ///
+    /// # Errors
+    /// As for [`data`](Self::data).
+    pub fn data_from(&self, path: &Path, offset: u64) -> io::Result<()> {
+        self.show(path, Change::From(offset))
+    }
+
+    fn show(&self, path: &Path, change: Change) -> io::Result<()> {
+        let Some(node) = self.node(path) else {
+            return Ok(());
+        };
+        let Some(cache) = self.cache.as_ref().filter(|cache| cache.is_open()) else {
+            self.kernel.forget_attributes(node.ino);
+            return Ok(());
+        };
+        match cache.show(&node, change) {
+            // Another file has its name, and the kernel learns that one's length at the lookup.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            shown => shown,
         }
+    }
+
+    /// Makes the kernel forget the bytes from `offset` on, and keep the length. A hook of the file
+    /// itself may call this.
+    pub fn pages_from(&self, path: &Path, offset: u64) {
+        if let Some(ino) = self.find(path) {
+            self.kernel.forget_pages(ino, offset, 0);
+        }
+    }
+
+    /// Writes what programs have written to the kernel's cache into the backing file. It does not
+    /// sync. A hook of the file itself must not call this.
+    ///
+    /// # Errors
+    /// The disk fails, or the kernel does not answer in time.
+    pub fn write_back(&self, file: &KnownFile) -> io::Result<()> {
+        (self.cache.as_ref()).map_or(Ok(()), |cache| cache.write_back(&file.node))
+    }
+
+    /// Learns that the daemon writes a file from now on. Its cache must have been written back.
+    /// Does not wait.
+    pub fn take_over(&self, file: &KnownFile) {
+        if let Some(cache) = &self.cache {
+            cache.take_over(&file.node);
+        }
+    }
+
+    /// Makes the next write to a file call [`before_cached_write`](crate::Volume). Does not wait.
+    pub fn ask_before_write(&self, file: &KnownFile) {
+        if let Some(cache) = &self.cache {
+            cache.end_lease(&file.node);
+        }
+    }
+
+    /// Makes [`Current`](crate::Current) show what programs write into their mappings of a file,
+    /// until the last one closes it. This uses the mount.
+    ///
+    /// # Errors
+    /// The file cannot be opened in the mount.
+    pub fn follow_shared_memory(&self, file: &KnownFile) -> io::Result<()> {
+        (self.cache.as_ref()).map_or(Ok(()), |cache| cache.follow_mapped(&file.node))
+    }
+
+    fn node(&self, path: &Path) -> Option<Arc<Node>> {
+        let st = stat_at(self.root.as_raw_fd(), path).ok()?;
+        self.inodes.find_backing(attr::key(&st))
     }
 
     /// Changes bytes of a file in the kernel's cache, and so in the programs that have mapped it.
     pub fn overwrite_cached(&self, file: &KnownFile, offset: u64, data: &[u8]) {
-        self.send(|n| n.store(INodeNo(file.node.ino), offset, data));
+        self.kernel.store(file.node.ino, offset, data);
     }
 
     /// Returns the number that the kernel knows a backing path by, if it does.
@@ -137,45 +251,29 @@ impl Invalidator {
         if path.as_os_str().is_empty() {
             return Some(ROOT);
         }
-        let st = stat_at(self.root.as_raw_fd(), path).ok()?;
-        self.inodes.find_backing(attr::key(&st)).map(|n| n.ino)
+        self.node(path).map(|node| node.ino)
     }
 
     /// Returns how many handles are open on the file behind a path, in all processes.
     #[must_use]
     pub fn handle_count(&self, path: &Path) -> u32 {
-        let Ok(st) = stat_at(self.root.as_raw_fd(), path) else {
-            return 0;
-        };
-        self.inodes
-            .find_backing(attr::key(&st))
-            .map_or(0, |node| node.open.lock().handle_count)
+        (self.node(path)).map_or(0, |node| node.open.lock().handle_count)
     }
 
     /// Returns how many handles can write the file behind a path and not read it.
     #[must_use]
     pub fn write_only_count(&self, path: &Path) -> u32 {
-        let Ok(st) = stat_at(self.root.as_raw_fd(), path) else {
-            return 0;
-        };
-        self.inodes
-            .find_backing(attr::key(&st))
-            .map_or(0, |node| node.open.lock().write_only_count)
+        (self.node(path)).map_or(0, |node| node.open.lock().write_only_count)
     }
 
-    /// Returns whether the file behind a path is open, and the kernel serves it from the backing
-    /// directory.
+    /// Returns whether the file behind a path is open, and programs may have handles whose writes
+    /// the daemon does not see.
     #[must_use]
-    pub fn is_passed_through(&self, path: &Path) -> bool {
-        let Ok(st) = stat_at(self.root.as_raw_fd(), path) else {
-            return false;
-        };
-        self.inodes
-            .find_backing(attr::key(&st))
-            .is_some_and(|node| {
-                let open = node.open.lock();
-                open.handle_count > 0 && open.backing.is_some()
-            })
+    pub fn is_served_by_kernel(&self, path: &Path) -> bool {
+        self.node(path).is_some_and(|node| {
+            let open = node.open.lock();
+            open.handle_count > 0 && open.serve != Some(Serve::Direct)
+        })
     }
 
     /// Returns the holders and waiters of all locks that overlap a range, where locks are served in
@@ -190,9 +288,8 @@ impl Invalidator {
     /// lost its name.
     #[must_use]
     pub fn file(&self, path: &Path) -> Option<KnownFile> {
-        let st = stat_at(self.root.as_raw_fd(), path).ok()?;
         Some(KnownFile {
-            node: self.inodes.find_backing(attr::key(&st))?,
+            node: self.node(path)?,
             inodes: self.inodes.clone(),
         })
     }
@@ -202,14 +299,6 @@ impl Invalidator {
     pub fn forget_file(&self, path: &Path) {
         if let Ok(st) = stat_at(self.root.as_raw_fd(), path) {
             self.inodes.orphan(attr::key(&st));
-        }
-    }
-
-    fn send(&self, call: impl FnOnce(&Notifier) -> std::io::Result<()>) {
-        if let Some(notifier) = &*self.notifier.read()
-            && let Err(error) = call(notifier)
-        {
-            tracing::debug!(%error, "kernel refused an invalidation");
         }
     }
 }

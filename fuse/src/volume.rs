@@ -12,11 +12,10 @@ use crate::notify::Invalidator;
 /// How the reads and writes of an inode are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serve {
-    /// By the kernel, straight from the backing file; falls back to `Cached` where the kernel
-    /// refuses.
-    Passthrough,
-    /// By this process, through the kernel's page cache (writes go through, reads are kept).
-    Cached,
+    /// By the kernel: by passthrough, or else from its writeback cache. The volume sees no write.
+    Kernel,
+    /// The same, for shared memory whose contents need not survive the daemon.
+    SharedMemory,
     /// By this process, every read and write.
     Direct,
 }
@@ -64,7 +63,7 @@ pub enum Op<'a> {
         /// Path relative to the mount.
         path: &'a Path,
     },
-    /// A file served by this process is written.
+    /// A file is written through a handle that this process serves.
     Write {
         /// Path relative to the mount.
         path: &'a Path,
@@ -214,8 +213,8 @@ pub struct LockHolder {
 /// The calls from the mount to its owner.
 ///
 /// `before` may refuse an operation by an errno and may block for as long as the operation may
-/// take; it runs on a session thread (see `may_wait`), so it must not touch the mount. `open` may
-/// touch the mount if `open_may_block` said so.
+/// take. It runs on a session thread (see `may_wait`), so it must not touch the mount, except
+/// through [`Current`](crate::Current). `open` may touch the mount if `open_may_block` said so.
 pub trait Volume: Send + Sync + 'static {
     /// Returns a virtual file's content, if the path names one.
     fn virtual_file(&self, path: &Path) -> Option<VirtualFile>;
@@ -329,8 +328,26 @@ pub trait Volume: Send + Sync + 'static {
     /// It may do what `before_lock` may; the program that unlocks waits for it.
     fn unlocked(&self, _path: &Path, _range: LockRange) {}
 
-    /// Learns that the kernel refuses passthrough for some file of the backing directory.
-    fn passthrough_refused(&self) {}
+    /// Says whether programs may write a file in the writeback cache. `file` is its backing file.
+    /// This must be quick, and must not use the mount.
+    ///
+    /// # Errors
+    /// The errno for the program.
+    fn may_write_cached(&self, _path: &Path, _file: &File) -> Result<(), Errno> {
+        Ok(())
+    }
+
+    /// Returns whether a file that is opened for writing is likely to be written.
+    fn expects_writes(&self, _request: &OpenRequest<'_>) -> bool {
+        true
+    }
+
+    /// Learns that programs are about to write a file in the writeback cache. The mount calls this
+    /// again from time to time while they do. It may use the mount.
+    ///
+    /// `is_first` means that the backing file had everything until now. From now on only
+    /// [`Current`](crate::Current) shows the writes.
+    fn before_cached_write(&self, _path: &Path, _is_first: bool) {}
 
     /// Learns that the mount is there, and whether the kernel agreed to passthrough. No request is
     /// served before this returns (INV-FUSE-3), because even the first request may need

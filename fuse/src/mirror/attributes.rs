@@ -2,6 +2,7 @@
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, TimeOrNow};
@@ -22,7 +23,26 @@ pub(super) struct Change {
     pub(super) mtime: Option<TimeOrNow>,
 }
 
+impl Change {
+    /// Returns whether only the time of the last write is set. The kernel sends that by itself for
+    /// a file in its cache (`fuse_flush_times` in fs/fuse/dir.c).
+    pub(super) fn is_only_mtime(&self) -> bool {
+        let has_permissions = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
+        !has_permissions && self.size.is_none() && self.atime.is_none()
+    }
+}
+
 impl<V: Volume> Shared<V> {
+    /// Sets the time of the last write. The kernel also sends it for files that are removed or cut
+    /// off, and an error would fail the writeback.
+    pub(super) fn set_mtime(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
+        let is_gone = node.live_path().is_none() && node.open_file().is_none();
+        match is_gone || node.is_cut_off.load(Ordering::Acquire) {
+            true => Ok(attr::of_nothing(node.ino, 0, SystemTime::UNIX_EPOCH)),
+            false => self.set_attributes(node, c, caller),
+        }
+    }
+
     pub(super) fn set_attributes(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
         if node.is_virtual {
             return Err(Errno::EPERM);
@@ -58,7 +78,11 @@ impl<V: Volume> Shared<V> {
         }
         if let Some(size) = c.size {
             let op = Op::Truncate { path: &path, size };
-            if self.volume.before(&op, caller)? == Flow::Proceed {
+            let flow = self.volume.before(&op, caller)?;
+            if let Some(cache) = &self.cache {
+                cache.truncating(node, size);
+            }
+            if flow == Flow::Proceed {
                 let size = i64::try_from(size).map_err(|_| Errno::EFBIG)?;
                 let file = match &open {
                     Some(f) if node.open.lock().file_writable => f.clone(),

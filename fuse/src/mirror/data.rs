@@ -1,5 +1,6 @@
 //! The contents of files: reads and writes that the kernel does not serve itself, and syncs.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
@@ -8,9 +9,9 @@ use std::sync::atomic::Ordering;
 use fuser::Errno;
 
 use super::Shared;
-use super::sys::{Res, check, os, sync};
+use super::sys::{Res, check, last, os, sync};
 use crate::inode::Node;
-use crate::volume::{Caller, Op, Volume};
+use crate::volume::{Caller, Op, Serve, Volume};
 
 impl<V: Volume> Shared<V> {
     pub(super) fn read(&self, node: &Node, offset: u64, size: u32) -> Res<Vec<u8>> {
@@ -29,18 +30,43 @@ impl<V: Volume> Shared<V> {
         let Some(file) = node.open_file() else {
             return Err(Errno::EBADF);
         };
-        let mut buf = vec![0; size as usize];
-        let mut len = 0;
-        while len < buf.len() {
-            match file.read_at(&mut buf[len..], offset + len as u64) {
-                Ok(0) => break,
-                Ok(n) => len += n,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return Err(os(&e)),
-            }
+        let len = size as usize;
+        (node.cached.backlog).read(offset, len, || read_backing(&file, offset, len))
+    }
+
+    /// Runs a read or write that bypasses the cache, while other handles of the file use it. Before
+    /// Linux 6.6 the kernel does not keep the two coherent (`fuse_direct_io` in fs/fuse/file.c).
+    pub(super) fn beside_cache<T>(&self, node: &Node, access: impl FnOnce() -> T) -> T {
+        if self.cache.is_none() || node.open.lock().serve == Some(Serve::Direct) {
+            return access();
         }
-        buf.truncate(len);
-        Ok(buf)
+        // This writes dirty pages back first.
+        self.kernel.forget_pages(node.ino, 0, 0);
+        let result = access();
+        self.kernel.forget_pages(node.ino, 0, 0);
+        result
+    }
+
+    /// Writes pages that the kernel writes back. Their writes succeeded long ago, so this never
+    /// waits for the volume, and also serves a file that is cut off.
+    pub(super) fn write_back(&self, node: &Node, offset: u64, data: &[u8]) -> Res<u32> {
+        let (path, file) = (node.path(), node.open_file().ok_or(Errno::EBADF)?);
+        self.volume.may_write_cached(&path, &file)?;
+        let was_behind = !node.cached.backlog.is_empty();
+        if let Err(error) = node.cached.backlog.write(&file, offset, data) {
+            if let Some(cache) = &self.cache {
+                cache.end_lease(node);
+            }
+            if !was_behind {
+                tracing::error!(
+                    file = %path.display(), %error,
+                    "cannot write the file: its last changes are only in memory, and programs get \
+                     this error until the disk takes them; do not stop litefs before that"
+                );
+            }
+            return Err(os(&error));
+        }
+        Ok(u32::try_from(data.len()).unwrap_or(u32::MAX))
     }
 
     pub(super) fn write(&self, node: &Node, offset: u64, data: &[u8], caller: Caller) -> Res<u32> {
@@ -52,6 +78,7 @@ impl<V: Volume> Shared<V> {
             offset,
             data,
         };
+        node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
         self.volume.before(&op, caller)?;
         let write = || {
             let mut done = 0;
@@ -83,9 +110,23 @@ impl<V: Volume> Shared<V> {
             return Ok(());
         }
         let file = node.open_file().ok_or(Errno::EBADF)?;
+        node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
         self.with_before(&Op::Fsync { path: &node.path() }, caller, || {
             sync(&file, is_data_only)
         })
+    }
+
+    /// Answers `lseek(2)` for the next hole or the next data.
+    pub(super) fn seek(&self, node: &Node, offset: i64, whence: i32) -> Res<i64> {
+        let file = node.open_file().ok_or(Errno::EBADF)?;
+        if self.cache.is_some() {
+            // The backing file has holes where the cache has dirty pages. This writes them back.
+            self.kernel.forget_pages(node.ino, 0, 0);
+            node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
+        }
+        // SAFETY: the descriptor is open, and no other code uses its offset.
+        let at = unsafe { libc::lseek(file.as_raw_fd(), offset, whence) };
+        if at < 0 { Err(last()) } else { Ok(at) }
     }
 
     /// Answers `fallocate(2)`. The volume sees it as a truncation.
@@ -112,4 +153,19 @@ impl<V: Volume> Shared<V> {
             check(unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, length) }).map(|_| ())
         })
     }
+}
+
+fn read_backing(file: &File, offset: u64, max_len: usize) -> Res<Vec<u8>> {
+    let mut buf = vec![0; max_len];
+    let mut len = 0;
+    while len < buf.len() {
+        match file.read_at(&mut buf[len..], offset + len as u64) {
+            Ok(0) => break,
+            Ok(n) => len += n,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(os(&e)),
+        }
+    }
+    buf.truncate(len);
+    Ok(buf)
 }

@@ -10,19 +10,45 @@ use std::sync::atomic::Ordering;
 use fuser::{BackingId, Errno, FileAttr, FileHandle, FopenFlags, ReplyCreate, ReplyOpen};
 
 use super::Shared;
-use super::sys::{Res, fstat};
+use super::sys::{Res, fstat, os};
 use crate::attr;
 use crate::inode::{Node, OpenState};
-use crate::volume::{Caller, Op, OpenRequest, Serve, Volume};
+use crate::volume::{Caller, Op, OpenAnswer, OpenRequest, Serve, Volume};
 
-/// The flags of a handle, and the backing file if the kernel serves it.
-type Served = (FopenFlags, Option<Arc<BackingId>>);
+/// How a handle is served. Its number carries this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// By the kernel, without a lease.
+    Kernel,
+    /// By the kernel's cache, and it may write (`write_leases`).
+    Leased,
+    Direct,
+    /// A handle of [`Cache`](crate::cache::Cache). The volume does not learn of it.
+    Own,
+}
+
+/// The answer to an open.
+pub(super) struct Opened {
+    pub(super) handle: FileHandle,
+    pub(super) flags: FopenFlags,
+    /// The backing file, with passthrough.
+    pub(super) backing: Option<Arc<BackingId>>,
+}
+
+impl Kind {
+    pub(super) fn of(handle: FileHandle) -> Kind {
+        let all = [Kind::Kernel, Kind::Leased, Kind::Direct, Kind::Own];
+        all[usize::from(handle.0.to_le_bytes()[1]) % all.len()]
+    }
+}
 
 impl<V: Volume> Shared<V> {
-    pub(super) fn open_now(&self, node: &Node, request: &OpenRequest<'_>, reply: ReplyOpen) {
+    pub(super) fn open_now(&self, node: &Arc<Node>, request: &OpenRequest<'_>, reply: ReplyOpen) {
         if node.is_virtual {
             return match self.open_virtual(node, request) {
-                Ok(mark) => reply.opened(self.handle(mark), FopenFlags::FOPEN_DIRECT_IO),
+                Ok(mark) => {
+                    reply.opened(self.handle(Kind::Kernel, mark), FopenFlags::FOPEN_DIRECT_IO);
+                }
                 Err(e) => reply.error(e),
             };
         }
@@ -30,15 +56,31 @@ impl<V: Volume> Shared<V> {
             Ok(answer) => answer,
             Err(e) => return reply.error(e),
         };
-        match self.add_handle(node, answer.serve, request, |f| reply.open_backing(f)) {
-            Ok((flags, Some(id))) => reply.opened_passthrough(self.handle(answer.mark), flags, &id),
-            Ok((flags, None)) => reply.opened(self.handle(answer.mark), flags),
+        let opened = match self.add_handle(node, answer, request, |f| reply.open_backing(f)) {
+            Ok(opened) => opened,
             Err(e) => {
                 self.volume
                     .released(request.path, request.writable, answer.mark);
-                reply.error(e);
+                return reply.error(e);
             }
+        };
+        if let (Some(cache), Kind::Leased) = (&self.cache, Kind::of(opened.handle)) {
+            self.lease_at_open(cache, node, request);
         }
+        match opened.backing {
+            Some(id) => reply.opened_passthrough(opened.handle, opened.flags, &id),
+            None => reply.opened(opened.handle, opened.flags),
+        }
+    }
+
+    /// Opens a file for the cache itself.
+    pub(super) fn open_own(&self, node: &Node, reply: ReplyOpen) {
+        let mut state = node.open.lock();
+        if let Err(e) = self.ensure_file(node, &mut state, false) {
+            return reply.error(e);
+        }
+        state.own_count += 1;
+        reply.opened(self.handle(Kind::Own, 0), FopenFlags::FOPEN_KEEP_CACHE);
     }
 
     /// Opens a virtual file; returns the mark of the handle.
@@ -54,7 +96,7 @@ impl<V: Volume> Shared<V> {
         Ok(mark)
     }
 
-    /// Creates and opens a file. Returns its attributes, how it is served, and the volume's mark.
+    /// Creates and opens a file. Returns its attributes too.
     pub(super) fn create(
         &self,
         parent: &Node,
@@ -63,7 +105,7 @@ impl<V: Volume> Shared<V> {
         flags: i32,
         caller: Caller,
         reply: &ReplyCreate,
-    ) -> Res<(FileAttr, Served, u8)> {
+    ) -> Res<(FileAttr, Opened)> {
         let path = parent.child(name);
         self.refuse_virtual(&path)?;
         self.volume.before(&Op::Create { path: &path }, caller)?;
@@ -95,14 +137,14 @@ impl<V: Volume> Shared<V> {
                 Self::put_file(&mut node.open.lock(), file, true);
             }
             let opened = self
-                .add_handle(&node, answer.serve, &request, |f| reply.open_backing(f))
+                .add_handle(&node, answer, &request, |f| reply.open_backing(f))
                 .inspect_err(|_| self.inodes.forget(node.ino, 1))?;
             Ok((attr::from_stat(node.ino, &st), opened))
         })();
         match made {
-            Ok((attr, opened)) => {
+            Ok(made) => {
                 self.volume.after(&Op::Create { path: &path }, caller);
-                Ok((attr, opened, answer.mark))
+                Ok(made)
             }
             Err(e) => {
                 self.volume.released(&path, request.writable, answer.mark);
@@ -153,71 +195,82 @@ impl<V: Volume> Shared<V> {
     fn add_handle(
         &self,
         node: &Node,
-        wanted: Serve,
+        answer: OpenAnswer,
         request: &OpenRequest<'_>,
         register: impl FnOnce(&File) -> io::Result<BackingId>,
-    ) -> Res<Served> {
-        let (want_write, is_write_only) = (request.writable, is_write_only(request.flags));
+    ) -> Res<Opened> {
         let mut state = node.open.lock();
+        self.ensure_file(node, &mut state, request.writable)?;
         if state.handle_count == 0 {
-            // The state of earlier handles no longer applies.
-            state.serve = None;
-            state.backing = None;
-        }
-        self.ensure_file(node, &mut state, want_write)?;
-        if state.serve.is_none() {
-            let mut serve = wanted;
-            if serve == Serve::Passthrough {
-                let file = state.file.clone().ok_or(Errno::EIO)?;
-                match self
-                    .passthrough
-                    .load(Ordering::Relaxed)
-                    .then(|| register(&file))
-                {
-                    Some(Ok(id)) => state.backing = Some(Arc::new(id)),
-                    Some(Err(error)) => {
-                        tracing::debug!(path = %node.path().display(), %error, "passthrough refused, serving from user space");
-                        self.volume.passthrough_refused();
-                        serve = Serve::Cached;
-                    }
-                    None => serve = Serve::Cached,
+            state.backing = match (&self.cache, answer.serve, &state.file) {
+                (None, Serve::Kernel | Serve::SharedMemory, Some(file)) => {
+                    let id = register(file).map_err(|error| refused(node, &error))?;
+                    Some(Arc::new(id))
                 }
-            }
-            state.serve = Some(serve);
+                (Some(cache), Serve::Direct, _) => {
+                    cache.take_over(node); // each close has written the cache back
+                    None
+                }
+                _ => None,
+            };
+            state.serve = Some(answer.serve);
         }
-        state.handle_count += 1;
-        state.write_only_count += u32::from(is_write_only);
-        let flags = match state.serve {
-            // The kernel lets a handle whose reads and writes come to us be beside those that it
-            // serves.
-            Some(Serve::Passthrough) if wanted == Serve::Direct => FopenFlags::FOPEN_DIRECT_IO,
-            Some(Serve::Passthrough) => FopenFlags::empty(),
-            Some(Serve::Direct) => FopenFlags::FOPEN_DIRECT_IO,
-            // The close of a reader need not wait until other programs' pages are written back.
-            _ if !want_write && !self.user_space_locks => {
-                FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH
-            }
-            _ => FopenFlags::FOPEN_KEEP_CACHE,
+        let kind = match (state.serve, answer.serve) {
+            // The kernel lets a handle that we serve be beside those that it serves.
+            (Some(Serve::Direct), _) | (_, Serve::Direct) => Kind::Direct,
+            (Some(Serve::Kernel), _) if self.cache.is_some() && request.writable => Kind::Leased,
+            _ => Kind::Kernel,
         };
-        Ok((flags, state.backing.clone()))
+        state.handle_count += 1;
+        state.write_only_count += u32::from(is_write_only(request.flags));
+        state.leased_count += u32::from(kind == Kind::Leased);
+        let mut flags = FopenFlags::empty();
+        flags.set(FopenFlags::FOPEN_DIRECT_IO, kind == Kind::Direct);
+        let is_cached = self.cache.is_some() && state.serve != Some(Serve::Direct);
+        flags.set(FopenFlags::FOPEN_KEEP_CACHE, is_cached);
+        Ok(Opened {
+            handle: self.handle(kind, answer.mark),
+            flags,
+            backing: state.backing.clone(),
+        })
     }
 
-    /// Makes a handle that no other open file has: a number, and the mark of the volume in its
-    /// lowest byte.
-    pub(super) fn handle(&self, mark: u8) -> FileHandle {
+    /// Makes a handle that no other open file has: a number, then a byte for the kind, and the
+    /// volume's mark in the lowest byte.
+    fn handle(&self, kind: Kind, mark: u8) -> FileHandle {
         let number = self.handles_made.fetch_add(1, Ordering::Relaxed);
-        FileHandle(number << 8 | u64::from(mark))
+        FileHandle(number << 16 | (kind as u64) << 8 | u64::from(mark))
     }
 
-    pub(super) fn drop_handle(&self, node: &Node, flags: i32) {
+    pub(super) fn drop_handle(&self, node: &Arc<Node>, handle: FileHandle, flags: i32) {
+        let kind = Kind::of(handle);
         let mut state = node.open.lock();
-        let write_only = u32::from(is_write_only(flags));
-        state.write_only_count = state.write_only_count.saturating_sub(write_only);
-        state.handle_count = state.handle_count.saturating_sub(1);
-        if state.handle_count == 0 {
+        let less =
+            |count: &mut u32, is_counted| *count = count.saturating_sub(u32::from(is_counted));
+        less(&mut state.own_count, kind == Kind::Own);
+        less(&mut state.handle_count, kind != Kind::Own);
+        less(&mut state.leased_count, kind == Kind::Leased);
+        less(&mut state.write_only_count, is_write_only(flags));
+        if state.handle_count > 0 {
+            return;
+        }
+        if state.own_count == 0 {
             *state = OpenState::default();
+            node.cached.backlog.truncate(0); // only that of shared memory can be left
+        } else if let Some(cache) = self.cache.as_ref().filter(|_| kind != Kind::Own) {
+            cache.closed(node);
         }
     }
+}
+
+/// Logs that the kernel refuses passthrough for one file, although it served another.
+fn refused(node: &Node, error: &io::Error) -> Errno {
+    tracing::error!(
+        file = %node.path().display(), %error,
+        "the kernel refuses passthrough for this file, so it cannot be opened; if it is on another \
+         file system than the data directory, set `fuse.passthrough: off`"
+    );
+    os(error)
 }
 
 pub(super) fn mark(fh: FileHandle) -> u8 {

@@ -20,20 +20,24 @@ impl<V: Volume> Shared<V> {
         if self.volume.is_virtual_name(&path) {
             return match self.volume.virtual_file(&path) {
                 Some(file) => {
-                    let node = self.inodes.intern_virtual(&path);
+                    // A lock must stay one inode.
+                    let is_versioned = self.cache.is_some() && !file.is_lock;
+                    let version = is_versioned.then_some((file.data.len(), file.mtime));
+                    let node = self.inodes.intern_virtual(&path, version);
                     Ok((attr::of_virtual(node.ino, &file), NO_KEEP))
                 }
                 None => Ok((attr::negative(), NO_KEEP)),
             };
         }
         match self.stat_path(&path) {
-            Ok(st) => Ok((
-                attr::from_stat(
-                    self.inodes.intern(attr::key(&st), &path, st.st_nlink).ino,
-                    &st,
-                ),
-                self.keep_name(&path),
-            )),
+            Ok(st) => {
+                let node = self.inodes.intern(attr::key(&st), &path, st.st_nlink);
+                // With the cache the kernel keeps the first length that it hears. The daemon may
+                // have changed the file before it could find the node to report that.
+                let again = self.cache.as_ref().and_then(|_| self.stat_node(&node).ok());
+                let attr = attr::from_stat(node.ino, &again.unwrap_or(st));
+                Ok((attr, self.keep_name(&path)))
+            }
             Err(e) if e.code() == libc::ENOENT => Ok((attr::negative(), self.keep_name(&path))),
             Err(e) => Err(e),
         }
@@ -199,7 +203,14 @@ impl<V: Volume> Shared<V> {
     fn name_is_gone(&self, st: &libc::stat, path: &Path) {
         let key = attr::key(st);
         if st.st_nlink <= 1 || is_dir(st) {
-            return self.inodes.orphan(key);
+            let node = self.inodes.find_backing(key);
+            self.inodes.orphan(key);
+            if let Some((cache, node)) = self.cache.as_ref().zip(node)
+                && node.open.lock().handle_count == 0
+            {
+                cache.closed(&node);
+            }
+            return;
         }
         self.inodes.lost_name(key, path, |other| {
             self.stat_path(other).is_ok_and(|st| attr::key(&st) == key)

@@ -60,7 +60,12 @@ impl<V: Volume> Shared<V> {
         request: &OpenRequest<'_>,
         flags: i32,
     ) -> Res<()> {
-        if self.is_root || node.open_file().is_none() {
+        let (has_file, has_programs) = {
+            let open = node.open.lock();
+            (open.file.is_some(), open.handle_count > 0)
+        };
+        // Root is refused only an immutable file. The cache may have kept that open since before.
+        if !has_file || self.is_root && has_programs {
             return Ok(());
         }
         let path = cstr(request.path)?;

@@ -2,9 +2,8 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use fuser::{
@@ -15,11 +14,12 @@ use fuser::{
 };
 
 use super::attributes::Change;
-use super::handles::{mark, writable};
+use super::handles::{Kind, Opened, mark, writable};
 use super::locks::Asked;
-use super::sys::{Res, last, sync};
-use super::{KEEP, KEEP_FILE_ATTRIBUTES, MirrorFs, NO_KEEP, caller, keep_attributes};
+use super::sys::{Res, sync};
+use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller};
 use crate::attr;
+use crate::inode::Node;
 use crate::volume::{LockRange, OpenRequest, Volume};
 
 fn done(reply: ReplyEmpty, result: Res<()>) {
@@ -29,10 +29,24 @@ fn done(reply: ReplyEmpty, result: Res<()>) {
     }
 }
 
-fn entry(reply: ReplyEntry, result: Res<FileAttr>) {
-    match result {
-        Ok(a) => reply.entry_with_ttls(&keep_attributes(&a), &KEEP, &a, Generation(0)),
-        Err(e) => reply.error(e),
+impl<V: Volume> Shared<V> {
+    fn reply_entry(&self, reply: ReplyEntry, result: Res<FileAttr>) {
+        match result {
+            Ok(a) => reply.entry_with_ttls(&self.keep_attributes(&a), &KEEP, &a, Generation(0)),
+            Err(e) => reply.error(e),
+        }
+    }
+
+    fn reply_attr(&self, reply: ReplyAttr, result: Res<FileAttr>) {
+        match result {
+            Ok(a) if self.inodes.gates.is_changing(a.ino.0) => reply.attr(&NO_KEEP, &a),
+            Ok(a) => reply.attr(&self.keep_attributes(&a), &a),
+            Err(e) => reply.error(e),
+        }
+    }
+
+    fn attr(&self, node: &Node) -> Res<FileAttr> {
+        Ok(attr::from_stat(node.ino, &self.stat_node(node)?))
     }
 }
 
@@ -46,11 +60,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             // An older kernel lacks some; nothing depends on them but speed.
             let _ = config.add_capabilities(wanted);
         }
-        if self.shared.want_passthrough
-            && config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
-            && config.set_max_stack_depth(1).is_ok()
-        {
-            self.shared.passthrough.store(true, Ordering::Relaxed);
+        match self.shared.cache {
+            None => crate::passthrough::ask_for(config)?,
+            // Every Linux since 3.15 has it. Without it, each write would come as a request.
+            Some(_) => drop(config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE)),
         }
         if self.shared.user_space_locks {
             config
@@ -68,44 +81,42 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     }
 
     fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        if let Some(gate) = self.shared.inodes.gates.at(parent.0, name) {
-            let name = name.to_owned();
-            return self.shared.do_waiting(move |s| {
-                gate.pass();
-                match s.lookup(parent, &name) {
-                    Ok((a, _)) => reply.entry(&NO_KEEP, &a, Generation(0)),
-                    Err(e) => reply.error(e),
+        let (gate, name) = (self.shared.inodes.gates.at(parent.0, name), name.to_owned());
+        self.shared.do_hooked(gate.is_some(), move |s| {
+            gate.iter().for_each(|gate| gate.pass());
+            match s.lookup(parent, &name) {
+                Ok((a, _)) if gate.is_some() || s.inodes.gates.is_changing(a.ino.0) => {
+                    reply.entry(&NO_KEEP, &a, Generation(0));
                 }
-            });
-        }
-        match self.shared.lookup(parent, name) {
-            Ok((a, _)) if self.shared.inodes.gates.is_changing(a.ino.0) => {
-                reply.entry(&NO_KEEP, &a, Generation(0))
+                Ok((a, keep)) => {
+                    let keep_attributes = keep.min(s.keep_attributes(&a));
+                    reply.entry_with_ttls(&keep_attributes, &keep, &a, Generation(0));
+                }
+                Err(e) => reply.error(e),
             }
-            Ok((a, keep)) => {
-                reply.entry_with_ttls(&keep.min(keep_attributes(&a)), &keep, &a, Generation(0));
-            }
-            Err(e) => reply.error(e),
-        }
+        });
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
         self.shared.inodes.forget(ino.0, nlookup);
     }
 
-    fn getattr(&self, _req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let s = &self.shared;
-        let attr = s.node(ino).and_then(|node| {
-            if node.is_virtual {
-                return Ok((s.virtual_attr(&node)?, NO_KEEP));
-            }
-            let attr = attr::from_stat(node.ino, &s.stat_node(&node)?);
-            Ok((attr, keep_attributes(&attr)))
-        });
-        match attr {
-            Ok((a, _)) if s.inodes.gates.is_changing(ino.0) => reply.attr(&NO_KEEP, &a),
-            Ok((a, keep)) => reply.attr(&keep, &a),
-            Err(e) => reply.error(e),
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let (s, caller) = (&self.shared, caller(req));
+        let node = match s.node(ino) {
+            Ok(node) => node,
+            Err(e) => return reply.error(e),
+        };
+        match (s.cache.clone(), fh.map(Kind::of)) {
+            _ if node.is_virtual => s.do_hooked(false, move |s| match s.virtual_attr(&node) {
+                Ok(a) => reply.attr(&NO_KEEP, &a),
+                Err(e) => reply.error(e),
+            }),
+            (Some(cache), Some(Kind::Leased)) => s.do_waiting(move |s| {
+                let admitted = s.admit_write(&cache, &node, caller);
+                s.reply_attr(reply, admitted.and_then(|()| s.attr(&node)));
+            }),
+            _ => s.reply_attr(reply, s.attr(&node)),
         }
     }
 
@@ -135,21 +146,28 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             atime,
             mtime,
         };
-        let node = match self.shared.node(ino) {
+        let (s, caller) = (&self.shared, caller(req));
+        if s.is_own(caller) {
+            // The cache only wants the kernel to learn the backing file's length and time.
+            return s.reply_attr(reply, s.any_node(ino).and_then(|node| s.attr(&node)));
+        }
+        if s.cache.is_some() && change.is_only_mtime() {
+            return match s
+                .any_node(ino)
+                .and_then(|n| s.set_mtime(&n, &change, caller))
+            {
+                Ok(a) => reply.attr(&NO_KEEP, &a),
+                Err(e) => reply.error(e),
+            };
+        }
+        let node = match s.node(ino) {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
-        let answer = |reply: ReplyAttr, changed| match changed {
-            Ok(a) => reply.attr(&keep_attributes(&a), &a),
-            Err(e) => reply.error(e),
-        };
-        let caller = caller(req);
-        match size.is_some() && self.shared.volume.may_wait(&node.path()) {
-            false => answer(reply, self.shared.set_attributes(&node, &change, caller)),
-            true => self
-                .shared
-                .do_waiting(move |s| answer(reply, s.set_attributes(&node, &change, caller))),
-        }
+        let may_wait = size.is_some() && s.volume.may_wait(&node.path());
+        s.do_hooked(may_wait, move |s| {
+            s.reply_attr(reply, s.set_attributes(&node, &change, caller));
+        });
     }
 
     fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -173,11 +191,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         rdev: u32,
         reply: ReplyEntry,
     ) {
-        let s = &self.shared;
-        let made = s
-            .node(parent)
-            .and_then(|parent| s.make_node(&parent, name, mode, rdev, caller(req)));
-        entry(reply, made);
+        let (name, caller) = (name.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let make = |parent: Arc<Node>| s.make_node(&parent, &name, mode, rdev, caller);
+            s.reply_entry(reply, s.node(parent).and_then(make));
+        });
     }
 
     fn mkdir(
@@ -189,11 +207,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _umask: u32,
         reply: ReplyEntry,
     ) {
-        let s = &self.shared;
-        let made = s
-            .node(parent)
-            .and_then(|parent| s.make_dir(&parent, name, mode, caller(req)));
-        entry(reply, made);
+        let (name, caller) = (name.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let make = |parent: Arc<Node>| s.make_dir(&parent, &name, mode, caller);
+            s.reply_entry(reply, s.node(parent).and_then(make));
+        });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -201,22 +219,19 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(parent) => parent.child(name),
             Err(e) => return reply.error(e),
         };
-        let caller = caller(req);
-        match self.shared.volume.may_wait(&path) {
-            false => done(reply, self.shared.unlink(&path, caller, 0)),
-            true => self
-                .shared
-                .do_waiting(move |s| done(reply, s.unlink(&path, caller, 0))),
-        }
+        let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&path));
+        (self.shared).do_hooked(may_wait, move |s| done(reply, s.unlink(&path, caller, 0)));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let s = &self.shared;
-        done(
-            reply,
-            s.node(parent)
-                .and_then(|p| s.unlink(&p.child(name), caller(req), libc::AT_REMOVEDIR)),
-        );
+        let path = self.shared.node(parent).map(|parent| parent.child(name));
+        let caller = caller(req);
+        self.shared.do_hooked(false, move |s| {
+            done(
+                reply,
+                path.and_then(|path| s.unlink(&path, caller, libc::AT_REMOVEDIR)),
+            );
+        });
     }
 
     fn symlink(
@@ -227,11 +242,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         target: &Path,
         reply: ReplyEntry,
     ) {
-        let s = &self.shared;
-        let made = s
-            .node(parent)
-            .and_then(|parent| s.make_symlink(&parent, link_name, target, caller(req)));
-        entry(reply, made);
+        let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let make = |parent: Arc<Node>| s.make_symlink(&parent, &name, &target, caller);
+            s.reply_entry(reply, s.node(parent).and_then(make));
+        });
     }
 
     fn rename(
@@ -244,16 +259,18 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        let s = &self.shared;
-        let result = s.node(parent).and_then(|a| {
-            let (from, to) = (a.child(name), s.node(newparent)?.child(newname));
-            s.refuse_special_from(&from, &to)?;
-            if flags.bits() & libc::RENAME_EXCHANGE != 0 {
-                s.refuse_special_from(&to, &from)?;
-            }
-            s.rename(&from, &to, flags.bits(), caller(req))
+        let (name, newname, caller) = (name.to_owned(), newname.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let result = s.node(parent).and_then(|a| {
+                let (from, to) = (a.child(&name), s.node(newparent)?.child(&newname));
+                s.refuse_special_from(&from, &to)?;
+                if flags.bits() & libc::RENAME_EXCHANGE != 0 {
+                    s.refuse_special_from(&to, &from)?;
+                }
+                s.rename(&from, &to, flags.bits(), caller)
+            });
+            done(reply, result);
         });
-        done(reply, result);
     }
 
     fn link(
@@ -264,11 +281,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
-        let s = &self.shared;
-        let made = s
-            .node(ino)
-            .and_then(|node| s.link(&node, newparent, newname, caller(req)));
-        entry(reply, made);
+        let (name, caller) = (newname.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let link = |node: Arc<Node>| s.link(&node, newparent, &name, caller);
+            s.reply_entry(reply, s.node(ino).and_then(link));
+        });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -276,6 +293,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
+        if self.shared.is_own(caller(req)) {
+            return self.shared.open_own(&node, reply);
+        }
         let path = node.path();
         let request = OpenRequest {
             path: &path,
@@ -289,31 +309,30 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         {
             return reply.error(e);
         }
-        if !self.shared.volume.open_may_block(&request) {
-            return self.shared.open_now(&node, &request, reply);
+        let (writable, caller) = (request.writable, request.caller);
+        let open = move |s: &Arc<Shared<V>>| {
+            let request = OpenRequest {
+                path: &node.path(),
+                writable,
+                create: false,
+                flags: flags.0,
+                caller,
+            };
+            s.open_now(&node, &request, reply);
+        };
+        if self.shared.volume.open_may_block(&request) {
+            let shared = self.shared.clone();
+            std::thread::spawn(move || open(&shared));
+        } else {
+            self.shared.do_hooked(false, open);
         }
-        let (shared, writable, caller) = (self.shared.clone(), request.writable, request.caller);
-        std::thread::spawn(move || {
-            let path = node.path();
-            shared.open_now(
-                &node,
-                &OpenRequest {
-                    path: &path,
-                    writable,
-                    create: false,
-                    flags: flags.0,
-                    caller,
-                },
-                reply,
-            );
-        });
     }
 
     fn read(
         &self,
         _req: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         offset: u64,
         size: u32,
         _flags: OpenFlags,
@@ -323,10 +342,21 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let s = &self.shared;
         // Not EIO for a file that is cut off: SQLite would call it corrupt (`unixRead` in
         // os_unix.c), and some programs remove such a database.
-        let node = s.node(ino).map_err(|_| Errno::ESTALE);
-        match node.and_then(|node| s.read(&node, offset, size)) {
+        let Ok(node) = s.node(ino) else {
+            return reply.error(Errno::ESTALE);
+        };
+        let answer = |read: Res<Vec<u8>>| match read {
             Ok(data) => reply.data(&data),
             Err(e) => reply.error(e),
+        };
+        match Kind::of(fh) {
+            _ if node.is_virtual => {
+                s.do_hooked(false, move |s| answer(s.read(&node, offset, size)))
+            }
+            Kind::Direct => s.do_hooked(false, move |s| {
+                answer(s.beside_cache(&node, || s.read(&node, offset, size)));
+            }),
+            _ => answer(s.read(&node, offset, size)),
         }
     }
 
@@ -334,29 +364,34 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         &self,
         req: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         offset: u64,
         data: &[u8],
-        _write_flags: WriteFlags,
+        write_flags: WriteFlags,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let node = match self.shared.node(ino) {
-            Ok(node) => node,
-            Err(e) => return reply.error(e),
-        };
-        let answer = |reply: ReplyWrite, written| match written {
+        let (s, caller) = (&self.shared, caller(req));
+        let answer = |written| match written {
             Ok(n) => reply.written(n),
             Err(e) => reply.error(e),
         };
-        let caller = caller(req);
-        if !self.shared.volume.may_wait(&node.path()) {
-            return answer(reply, self.shared.write(&node, offset, data, caller));
+        if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            return answer(s.any_node(ino).and_then(|n| s.write_back(&n, offset, data)));
         }
+        let node = match s.node(ino) {
+            Ok(node) => node,
+            Err(e) => return answer(Err(e)),
+        };
         let data = data.to_vec();
-        self.shared
-            .do_waiting(move |s| answer(reply, s.write(&node, offset, &data, caller)));
+        s.do_hooked(s.volume.may_wait(&node.path()), move |s| {
+            let write = || s.write(&node, offset, &data, caller);
+            answer(match Kind::of(fh) {
+                Kind::Direct => s.beside_cache(&node, write),
+                _ => write(),
+            });
+        });
     }
 
     fn flush(
@@ -433,14 +468,18 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let Ok(node) = self.shared.any_node(ino) else {
             return reply.ok();
         };
-        let released = node.clone();
-        self.shared.release_locks(node, fh, move |s| {
-            s.drop_handle(&released, flags.0);
-            if !released.is_virtual || mark(fh) != 0 {
-                s.volume
-                    .released(&released.path(), writable(flags.0), mark(fh));
-            }
-            reply.ok();
+        if Kind::of(fh) == Kind::Own {
+            self.shared.drop_handle(&node, fh, flags.0);
+            return reply.ok();
+        }
+        self.shared.do_hooked(false, move |s| {
+            s.release_locks(node.clone(), fh, move |s| {
+                s.drop_handle(&node, fh, flags.0);
+                if !node.is_virtual || mark(fh) != 0 {
+                    s.volume.released(&node.path(), writable(flags.0), mark(fh));
+                }
+                reply.ok();
+            });
         });
     }
 
@@ -456,13 +495,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
-        let caller = caller(req);
-        match self.shared.volume.may_wait(&node.path()) {
-            false => done(reply, self.shared.fsync(&node, datasync, caller)),
-            true => self
-                .shared
-                .do_waiting(move |s| done(reply, s.fsync(&node, datasync, caller))),
-        }
+        let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&node.path()));
+        (self.shared).do_hooked(may_wait, move |s| {
+            done(reply, s.fsync(&node, datasync, caller))
+        });
     }
 
     fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -578,21 +614,27 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let s = &self.shared;
-        let prepared = s
-            .node(parent)
-            .and_then(|parent| s.create(&parent, name, mode, flags, caller(req), &reply));
-        // One time for both: the kernel looks the name up once more when it is over.
-        let keep = KEEP_FILE_ATTRIBUTES.min(s.keep_name(name.as_ref()));
-        match prepared {
-            Ok((a, (flags, Some(id)), mark)) => {
-                reply.created_passthrough(&keep, &a, Generation(0), s.handle(mark), flags, &id);
+        let (name, caller) = (name.to_owned(), caller(req));
+        self.shared.do_hooked(false, move |s| {
+            let create = |parent: Arc<Node>| s.create(&parent, &name, mode, flags, caller, &reply);
+            let (
+                a,
+                Opened {
+                    handle,
+                    flags,
+                    backing,
+                },
+            ) = match s.node(parent).and_then(create) {
+                Ok(made) => made,
+                Err(e) => return reply.error(e),
+            };
+            // One time for both: the kernel looks the name up once more when it is over.
+            let keep = s.keep_attributes(&a).min(s.keep_name(name.as_ref()));
+            match backing {
+                Some(id) => reply.created_passthrough(&keep, &a, Generation(0), handle, flags, &id),
+                None => reply.created(&keep, &a, Generation(0), handle, flags),
             }
-            Ok((a, (flags, None), mark)) => {
-                reply.created(&keep, &a, Generation(0), s.handle(mark), flags)
-            }
-            Err(e) => reply.error(e),
-        }
+        });
     }
 
     fn fallocate(
@@ -605,11 +647,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let s = &self.shared;
-        let result = s
-            .node(ino)
-            .and_then(|node| s.allocate(&node, offset, length, mode, caller(req)));
-        done(reply, result);
+        let caller = caller(req);
+        self.shared.do_hooked(false, move |s| {
+            let allocate = |node: Arc<Node>| s.allocate(&node, offset, length, mode, caller);
+            done(reply, s.node(ino).and_then(allocate));
+        });
     }
 
     fn lseek(
@@ -621,16 +663,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let at = self.shared.node(ino).and_then(|node| {
-            let file = node.open_file().ok_or(Errno::EBADF)?;
-            // SAFETY: the descriptor is open, and no other code uses its offset.
-            let at = unsafe { libc::lseek(file.as_raw_fd(), offset, whence) };
-            if at < 0 { Err(last()) } else { Ok(at) }
+        self.shared.do_hooked(false, move |s| {
+            match s.node(ino).and_then(|node| s.seek(&node, offset, whence)) {
+                Ok(at) => reply.offset(at),
+                Err(e) => reply.error(e),
+            }
         });
-        match at {
-            Ok(at) => reply.offset(at),
-            Err(e) => reply.error(e),
-        }
     }
 
     fn copy_file_range(

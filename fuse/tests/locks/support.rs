@@ -36,9 +36,9 @@ impl Volume for Plain {
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
         let is_journal = request.path.to_string_lossy().ends_with("-journal");
         let serve = if is_journal {
-            Serve::Cached
+            Serve::Direct
         } else {
-            Serve::Passthrough
+            Serve::Kernel
         };
         Ok(OpenAnswer { serve, mark: 0 })
     }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use fuse::{Current, CurrentMetadata};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 /// Appends to the last part of a path.
@@ -28,12 +29,24 @@ pub(crate) fn read_full(file: &File, buf: &mut [u8], offset: u64) -> std::io::Re
     Ok(done)
 }
 
+/// Returns the length of a backing file as programs see it, or 0 if there is no such file.
+pub(crate) fn current_len(path: &Path) -> u64 {
+    CurrentMetadata::at(path).map_or(0, |metadata| metadata.len)
+}
+
+/// Returns whether a path names an ordinary file that programs see as empty.
+pub(crate) fn is_empty_file(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|file| {
+        file.is_file() && CurrentMetadata::of(&file).is_ok_and(|current| current.len == 0)
+    })
+}
+
 /// Returns whether a file has the content of a SQLite database.
 #[must_use]
 pub fn is_database(path: &Path) -> bool {
     let mut head = [0; DB_HEADER_LEN];
-    open_regular(path)
-        .and_then(|f| std::os::unix::fs::FileExt::read_exact_at(&f, &mut head, 0))
+    (open_regular(path).and_then(Current::of))
+        .and_then(|file| file.read_exact_at(&mut head, 0))
         .is_ok_and(|()| DbHeader::parse(&head).is_some())
 }
 

@@ -1,5 +1,6 @@
 //! Small parts that every other folder may use. They import no other folder.
 
+pub mod cache_note;
 mod changes;
 pub mod clock;
 pub mod db_filter;

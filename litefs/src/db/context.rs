@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use ltx::Pos;
 use parking_lot::Mutex;
 
-use super::capture::live_index::IndexReader;
 use super::{Db, Loans, OnPosition, diverged, log};
 use crate::base::disk::{Disk, RealDisk};
 use crate::base::history::History;
@@ -99,7 +98,7 @@ pub struct NodeRole {
 pub struct MountState {
     /// When a read-only database in a rollback mode gets a WAL.
     pub replica_wal: crate::config::WalPolicy,
-    /// The kernel serves files straight from the backing directory.
+    /// The kernel serves files straight from the backing directory, and not from its cache.
     pub passthrough: AtomicBool,
     /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.
     pub invalidator: Mutex<Option<fuse::Invalidator>>,
@@ -109,8 +108,8 @@ pub struct MountState {
     pub bare: OnceLock<fuse::BareDir>,
     /// Threads of litefs whose requests the mount lets through. A leaf lock.
     pub own_threads: Mutex<HashSet<u32>>,
-    /// Reads wal-indexes through the mount.
-    pub index_reader: IndexReader,
+    /// Tells the next start that programs wrote to the kernel's cache. The guard holds its lock.
+    pub cache_note: Option<crate::base::cache_note::CacheNote>,
     /// Programs that outlived a former daemon.
     pub survivors: Survivors,
 }
@@ -194,8 +193,8 @@ impl NodeContext {
         self.is_primary() && !self.role.is_draining.load(Ordering::Acquire)
     }
 
-    /// Returns whether programs and litefs share the backing file of a wal-index (passthrough).
-    pub(crate) fn shm_is_shared(&self) -> bool {
+    /// Returns whether programs read and write the backing files, and not the kernel's cache.
+    pub(crate) fn has_passthrough(&self) -> bool {
         self.mount.passthrough.load(Ordering::Acquire)
     }
 
@@ -218,16 +217,18 @@ impl NodeContext {
     /// Returns whether programs have a file open whose reads and writes the kernel serves by
     /// itself.
     #[must_use]
-    pub fn is_passed_through(&self, path: &std::path::Path) -> bool {
-        let invalidator = self.mount.invalidator.lock().clone();
-        invalidator.is_some_and(|inv| inv.is_passed_through(path))
+    pub fn is_served_by_kernel(&self, path: &std::path::Path) -> bool {
+        (self.invalidator()).is_some_and(|inv| inv.is_served_by_kernel(path))
+    }
+
+    /// Returns the way to the kernel, while there is a mount. It holds no lock, because a call may
+    /// wait for a directory that a pending commit has locked.
+    pub(super) fn invalidator(&self) -> Option<fuse::Invalidator> {
+        self.mount.invalidator.lock().clone()
     }
 
     pub(super) fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
-        // Release the lock first. The call may wait for a directory that a pending commit has
-        // locked.
-        let invalidator = self.mount.invalidator.lock().clone();
-        if let Some(inv) = invalidator {
+        if let Some(inv) = self.invalidator() {
             call(&inv);
         }
     }

@@ -32,6 +32,9 @@ impl Db {
         if !is_burst || self.node.history.is_wanted() || !is_long() || is_pinned() {
             return Ok(false);
         }
+        // The guard of a killed daemon may fail to save the kernel's cache. Not under `inner`,
+        // because a checkpoint holds the file while it waits for that lock.
+        self.files.write_back()?;
         let mut inner = self.lock();
         if inner.trouble.is_some() || self.log.end_pos() != inner.pos {
             return Ok(false);

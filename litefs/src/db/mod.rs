@@ -64,7 +64,6 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use capture::live_index::MountedIndex;
 use files::DbFiles;
 use files::markers::Marker;
 use files::stamp::Stamp;
@@ -79,6 +78,7 @@ pub use context::{CommitGate, Hooks, MountState, NodeContext, NodeDirs, NodeRole
 pub use drop::Ended;
 pub use error::{Busy, DbError};
 pub use files::paths::DbPaths;
+pub(crate) use files::stamp::COARSE_TICK;
 pub(crate) use quorum_commit::pending::is_same_file;
 pub(crate) use replica::apply::from_log as record_from_log;
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot};
@@ -120,8 +120,8 @@ pub struct Db {
     old_file: Mutex<Option<replica::old_file::OldFile>>,
     /// A program without POSIX locks has written the database while it was read-only.
     has_lockless_writer: AtomicBool,
-    /// Never held while the mount is used.
-    mounted_index: Mutex<MountedIndex>,
+    /// The wal-index that programs use could not be opened in the mount.
+    is_index_unreadable: AtomicBool,
     /// Before `published`. Never held together with `inner`.
     journal_writers: Mutex<JournalWriters>,
     /// The WAL whose name was removed last.
@@ -158,6 +158,9 @@ impl std::fmt::Debug for Db {
 pub enum Trust {
     /// Power may have been lost: files, WAL and log may each be older than the others.
     Nothing,
+    /// Only the daemon died, but the files may lack writes that were in the kernel's cache of the
+    /// mount. The log and the journals have every write.
+    LogAndJournals,
     /// Only the daemon died. The files have every write.
     PageCache,
     /// The last run synced everything, and no database was open. Any later change was made by hand.
@@ -165,6 +168,13 @@ pub enum Trust {
     /// The node is running, and a program may be writing the new database. The caller captures it
     /// between two transactions.
     Running,
+}
+
+impl Trust {
+    /// Returns whether the database file and its WAL have every write of the last run.
+    fn covers_files(self) -> bool {
+        !matches!(self, Trust::Nothing | Trust::LogAndJournals)
+    }
 }
 
 /// The state that threads can read without the database's lock.
@@ -213,7 +223,7 @@ impl Db {
             wal_users: AtomicU32::new(0),
             old_file: Mutex::default(),
             has_lockless_writer: AtomicBool::new(false),
-            mounted_index: Mutex::default(),
+            is_index_unreadable: AtomicBool::new(false),
             journal_writers: Mutex::default(),
             removed: Mutex::default(),
             cut_off: Mutex::default(),

@@ -165,6 +165,10 @@ impl Db {
         readers: Readers,
         unconfirmed: Option<Unconfirmed>,
     ) {
+        // Only a program without locks can have written since its writes were revoked.
+        if let Err(error) = self.files.write_back() {
+            inner.trouble = Some(crate::base::chain(&error));
+        }
         let serving = readers.serving();
         inner.access = Access::ReadOnly(Box::new(ReadOnly {
             readers,
@@ -179,6 +183,8 @@ impl Db {
         let mut handles = self.handles.lock();
         handles.serving = serving;
         self.is_writable.store(false, Ordering::Release);
+        drop(handles);
+        self.files.take_over();
     }
 
     /// Makes the programs the writers. The files have all of the log.

@@ -91,6 +91,32 @@ impl LiteVolume {
         Ok(Flow::Proceed)
     }
 
+    /// Prepares the capture of writes that go to the kernel's cache.
+    pub(super) fn follow_cached_writes(&self, path: &Path, is_first: bool) {
+        let note = self.node.mount.cache_note.as_ref();
+        if let Some(note) = note.filter(|_| is_first && self.is_primary_at(path))
+            && let Err(error) = note.set(true)
+        {
+            tracing::error!(%error, "cannot write the file `cache` in data.dir");
+        }
+        match Role::of(path) {
+            // The marks on the backing files would only fire at the writeback.
+            Role::Main if is_first => self.watcher.file_opened(path, true),
+            Role::Wal(main) => {
+                if is_first {
+                    self.watcher.wal_opened(&main, true);
+                }
+                if let Some(db) = self.owner(&main) {
+                    db.attach_index();
+                    if is_first {
+                        db.wait_for_capture();
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     fn before_truncate(&self, path: &Path, size: u64) -> Result<Flow, Errno> {
         match Role::of(path) {
             Role::Main => {
@@ -128,13 +154,11 @@ impl LiteVolume {
                     self.commit_journal(&db)?;
                 }
             }
-            Role::Shm(main) if size <= FRESH_SHM_LEN => {
-                if let Some(db) = self.owner(&main) {
-                    db.detach_index();
-                    if size == FRESH_SHM_LEN && self.write_fresh_index(path, &main).unwrap_or(false)
-                    {
-                        return Ok(Flow::Done);
-                    }
+            Role::Shm(main) if size == FRESH_SHM_LEN => {
+                if self.owner(&main).is_some()
+                    && self.write_fresh_index(path, &main).unwrap_or(false)
+                {
+                    return Ok(Flow::Done);
                 }
             }
             _ => {}

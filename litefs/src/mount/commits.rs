@@ -58,7 +58,7 @@ impl LiteVolume {
         }
     }
 
-    /// Delays the sync of a WAL that is written by passthrough. With `synchronous=FULL`, a commit
+    /// Delays the sync of a WAL whose writes the kernel serves. With `synchronous=FULL`, a commit
     /// can still fail there.
     pub(super) fn before_wal_sync(&self, db: &Arc<Db>) -> Result<(), Errno> {
         let held = db

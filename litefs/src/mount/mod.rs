@@ -27,6 +27,8 @@ mod rules;
 pub mod watcher;
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -262,6 +264,9 @@ impl fuse::Volume for LiteVolume {
             return false;
         };
         self.replica_at(&main).is_some_and(|db| db.serves_readers())
+            || self
+                .owner(&main)
+                .is_some_and(|db| db.has_commits_behind_file())
     }
 
     fn is_virtual_name(&self, path: &Path) -> bool {
@@ -403,8 +408,7 @@ impl fuse::Volume for LiteVolume {
             let several = self.databases_of(path);
             return several.iter().any(|db| self.commits_wait(db));
         };
-        self.owner(&main)
-            .is_some_and(|db| self.commits_wait(&db) || db.needs_index_attached())
+        self.owner(&main).is_some_and(|db| self.commits_wait(&db))
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
@@ -503,10 +507,7 @@ impl fuse::Volume for LiteVolume {
                         .any(|d| d.published().page_count > 0)
             }
             Op::Link { from, to } => is_database(from) || is_database(to),
-            Op::Write { path, file, .. } => {
-                self.replica_at(path).is_some()
-                    && is_same_file(file, &self.node.dirs.files.join(path))
-            }
+            Op::Write { path, file, .. } => self.may_write_cached(path, file).is_err(),
             Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
                 matches!(Role::of(path), Role::Wal(_)) || db.was_written_by_program()
             }),
@@ -549,31 +550,38 @@ impl fuse::Volume for LiteVolume {
             .mount
             .passthrough
             .store(passthrough, Ordering::Release);
-        *self.node.mount.invalidator.lock() = Some(invalidator);
+        *self.node.mount.invalidator.lock() = Some(invalidator.clone());
         // Start the guard before the first request. If the daemon is killed while one request waits
         // for another, all programs in the mount would hang.
         let own = MountRecord::of(&self.node.dirs.mount, String::new(), 0);
         let connection = own.as_ref().and_then(MountRecord::connection);
         let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
-        let start = |connection| fuse::Guard::start(connection, bare);
-        match connection.map(start).transpose() {
-            Ok(guard) => *self.node.mount.guard.lock() = guard,
-            Err(error) => tracing::info!(
+        let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);
+        match fuse::Guard::start(&invalidator, connection, bare, held) {
+            Ok(guard) => *self.node.mount.guard.lock() = Some(guard),
+            Err(error) => tracing::warn!(
                 %error,
-                "the mount has no guard process: if this process is killed, programs in the mount \
-                 may hang until you run `fusermount3 -uz`"
+                "the mount has no guard process: if this process is killed, the last commits may \
+                 be lost, and programs in the mount may hang until you run `fusermount3 -uz`"
             ),
         }
     }
 
-    fn passthrough_refused(&self) {
-        if self.node.mount.passthrough.swap(false, Ordering::AcqRel) {
-            tracing::warn!(
-                files = %self.node.dirs.files.display(),
-                "the kernel refuses passthrough for these files (needs Linux 6.9, CAP_SYS_ADMIN, and a file system that is \
-                 not stacked on another); serving from user space, slower"
-            );
+    fn may_write_cached(&self, path: &Path, file: &File) -> Result<(), Errno> {
+        let is_replicated =
+            self.replica_at(path).is_some() && is_same_file(file, &self.node.dirs.files.join(path));
+        match is_replicated {
+            true => Err(Errno::EROFS),
+            false => Ok(()),
         }
+    }
+
+    fn expects_writes(&self, request: &OpenRequest<'_>) -> bool {
+        !self.is_own(request.caller) && self.is_primary_at(request.path)
+    }
+
+    fn before_cached_write(&self, path: &Path, is_first: bool) {
+        self.follow_cached_writes(path, is_first);
     }
 }
 

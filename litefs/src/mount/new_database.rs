@@ -1,11 +1,11 @@
 //! Handles SQLite's first open of a database: the empty file (`db::write_access::empty_file`), and
 //! a new wal-index.
 
-use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
 
+use fuse::Current;
 use fuse::{Errno, OpenAnswer, OpenRequest};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
@@ -14,6 +14,7 @@ use sqlite_format::wal_index::{self, WalIndexHeader};
 use super::names::{Role, strip_suffix};
 use super::{LiteVolume, MARK_READER, refuse};
 use crate::base::chain;
+use crate::base::files::{current_len, is_empty_file};
 
 impl LiteVolume {
     /// Returns whether SQLite is opening a missing or empty file as a new database. Few other
@@ -28,7 +29,10 @@ impl LiteVolume {
             && !self.is_own(request.caller)
             && (self.store.at(path)).is_none_or(|db| db.published().page_count == 0)
             && match std::fs::symlink_metadata(self.node.dirs.files.join(path)) {
-                Ok(m) => m.is_file() && m.len() == 0 && !self.store.is_hard_linked(path),
+                Ok(_) => {
+                    is_empty_file(&self.node.dirs.files.join(path))
+                        && !self.store.is_hard_linked(path)
+                }
                 Err(_) => request.create,
             }
     }
@@ -76,10 +80,10 @@ impl LiteVolume {
         let wal = strip_suffix(path, "-shm")
             .map(|db| crate::base::files::with_suffix(&db, "-wal"))
             .unwrap_or_default();
-        if std::fs::metadata(files.join(wal)).is_ok_and(|m| m.len() > 0) {
+        if current_len(&files.join(wal)) > 0 {
             return Ok(false);
         }
-        let main = File::open(files.join(main))?;
+        let main = Current::open(&files.join(main))?;
         let mut head = [0; DB_HEADER_LEN];
         main.read_exact_at(&mut head, 0)?;
         let Some(db) = DbHeader::parse(&head).filter(DbHeader::is_wal) else {
@@ -103,7 +107,7 @@ impl LiteVolume {
         let shm = std::fs::OpenOptions::new()
             .write(true)
             .open(files.join(path))?;
-        if !self.node.shm_is_shared() && shm.metadata()?.len() > 0 {
+        if !self.node.has_passthrough() && shm.metadata()?.len() > 0 {
             // A dead program left this file. Its length would not change, so the kernel would keep
             // the cached pages.
             return Ok(false);

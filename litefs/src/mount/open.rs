@@ -12,7 +12,6 @@ use super::{
     LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, refuse, report,
 };
 use crate::db::Db;
-use crate::mount::watcher::may_become_database;
 
 impl LiteVolume {
     pub(super) fn open_in_role(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
@@ -63,7 +62,7 @@ impl LiteVolume {
         }
         if own {
             return Ok(OpenAnswer {
-                serve: self.serve_on_replica(request.path),
+                serve: self.serve_in_any_role(request.path),
                 mark: MARK_OWN,
             });
         }
@@ -96,7 +95,7 @@ impl LiteVolume {
             {
                 // With PERSIST or `locking_mode=EXCLUSIVE`, a write of the header commits. litefs
                 // must see that write.
-                Serve::Cached
+                Serve::Direct
             }
             _ => changing,
         }
@@ -105,35 +104,26 @@ impl LiteVolume {
     /// Chooses a way to serve a file that suits every role of this node. The choice cannot change
     /// while the file is open.
     pub(super) fn serve_in_any_role(&self, path: &Path) -> Serve {
-        if self.may_be_borrowed(path) {
-            return Serve::Direct;
-        }
-        let (Role::Main | Role::Wal(_)) = Role::of(path) else {
-            return Serve::Passthrough;
-        };
-        let is_database = || match Role::of(path) {
-            Role::Wal(main) => self.has_main(&main),
-            _ => {
-                self.store.at(path).is_some()
-                    || may_become_database(&self.node.dirs.files.join(path))
+        match Role::of(path) {
+            Role::Wal(main) if self.may_be_borrowed(path) || self.may_wait_for_quorum(&main) => {
+                Serve::Direct
             }
-        };
-        // Assume that commits wait until the starting node knows otherwise (INV-QUORUM-3).
-        let is_held = || match Role::of(path) {
-            Role::Wal(main) => {
-                let name = main.to_str().and_then(|name| name.parse().ok());
-                name.is_some_and(|name| {
-                    self.node.hooks.gate.get().is_none() || self.node.gate_of(&name).is_some()
-                })
-            }
-            _ => false,
-        };
-        match self.node.role.is_candidate
-            && (is_held() || !self.node.shm_is_shared() && is_database())
-        {
-            true => Serve::Direct,
-            false => Serve::Passthrough,
+            Role::Shm(main) if self.has_main(&main) => Serve::SharedMemory,
+            // litefs reads a journal in the hooks of that journal, when the kernel cannot write it
+            // back. The cache would save no request either: SQLite syncs after a few writes.
+            Role::Journal(_) if !self.node.has_passthrough() => Serve::Direct,
+            _ => Serve::Kernel,
         }
+    }
+
+    /// Returns whether the commits of a database wait for a quorum whenever this node is the
+    /// primary. A starting node assumes so until it knows otherwise (INV-QUORUM-3).
+    fn may_wait_for_quorum(&self, main: &Path) -> bool {
+        let name = main.to_str().and_then(|name| name.parse().ok());
+        self.node.role.is_candidate
+            && name.is_some_and(|name| {
+                self.node.hooks.gate.get().is_none() || self.node.gate_of(&name).is_some()
+            })
     }
 
     /// Returns whether a journal was left by a finished transaction with its header zeroed.
@@ -142,27 +132,6 @@ impl LiteVolume {
         File::open(self.node.dirs.files.join(path))
             .and_then(|f| f.read_exact_at(&mut head, 0))
             .is_ok_and(|()| journal::is_zeroed_header(&head))
-    }
-
-    /// Chooses how to serve a file on a replica.
-    ///
-    /// Without passthrough, the kernel must not cache the database or its WAL. litefs changes them
-    /// behind the kernel, which may ignore a new length while one of its own requests is under way.
-    fn serve_on_replica(&self, path: &Path) -> Serve {
-        if self.node.role.is_candidate || self.may_be_borrowed(path) {
-            return self.serve_in_any_role(path);
-        }
-        let main = match Role::of(path) {
-            Role::Main => path.to_owned(),
-            Role::Wal(main) => main,
-            Role::Shm(_) | Role::Journal(_) => return Serve::Passthrough,
-        };
-        let is_replicated = self.store.at(&main).is_some();
-        if is_replicated && !self.node.shm_is_shared() {
-            Serve::Direct
-        } else {
-            Serve::Passthrough
-        }
     }
 
     /// Returns whether a replica's database has pages.
@@ -180,7 +149,7 @@ impl LiteVolume {
     }
 
     fn open_on_replica(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        let serve = self.serve_on_replica(request.path);
+        let serve = self.serve_in_any_role(request.path);
         let answer = |mark| Ok(OpenAnswer { serve, mark });
         match Role::of(request.path) {
             Role::Main => match self.store.at(request.path) {

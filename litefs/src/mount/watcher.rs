@@ -19,13 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use fuse::Current;
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use parking_lot::{Condvar, Mutex};
 use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
 
 use crate::base::chain;
-use crate::base::files::{is_database, with_suffix};
-use crate::db::{Db, DbError, NodeContext, Scanned};
+use crate::base::files::{is_database, open_regular, read_full, with_suffix};
+use crate::db::{COARSE_TICK, Db, DbError, NodeContext, Scanned};
 use crate::store::Store;
 
 /// The time from the first write of a commit to the first check.
@@ -180,7 +181,8 @@ impl Watcher {
         let Some(watches) = &mut marks.watches else {
             return false;
         };
-        match watches.add(&path, WatchMask::MODIFY | WatchMask::ONESHOT) {
+        let add = |path: &Path| watches.add(path, WatchMask::MODIFY | WatchMask::ONESHOT);
+        match Current::with_watched_path(&path, add) {
             Ok(watch) => {
                 if let Some(old) = marks.by_watch.insert(watch.clone(), look.clone())
                     && old != *look
@@ -529,6 +531,7 @@ impl Watcher {
         };
         // Closing the descriptor releases the locks.
         if taken {
+            std::thread::sleep(COARSE_TICK); // a stamp counts only once it is this old
             db.capture_untraced(Some(&|| true))
         } else {
             Ok(Scanned::Busy)
@@ -573,11 +576,10 @@ impl Running {
 
 /// Returns whether a file is empty or begins like a database, so that it may become one.
 pub(crate) fn may_become_database(path: &Path) -> bool {
-    use std::io::Read;
-    let mut head = Vec::new();
-    crate::base::files::open_regular(path)
-        .and_then(|f| f.take(MAGIC.len() as u64).read_to_end(&mut head))
-        .is_ok_and(|_| MAGIC.starts_with(&head))
+    let mut head = [0; MAGIC.len()];
+    (open_regular(path).and_then(Current::of))
+        .and_then(|file| read_full(&file, &mut head, 0))
+        .is_ok_and(|len| MAGIC.starts_with(&head[..len]))
 }
 
 const MAGIC: &[u8] = b"SQLite format 3\0";

@@ -170,10 +170,7 @@ impl ProxyNode for Proxied {
         let Some(db) = self.ports.store.get(name.as_str()) else {
             return true;
         };
-        match self.ports.node.shm_is_shared() {
-            true => db.is_last_seen(),
-            false => tokio::task::block_in_place(|| db.is_last_seen()),
-        }
+        db.is_last_seen()
     }
 
     fn changes(&self) -> Changes {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
+use crate::base::cache_note::CacheNote;
 use crate::base::disk::{Disk, RealDisk};
 use crate::db::Trust;
 use crate::survivors::MountRecord;
@@ -25,6 +26,8 @@ pub mod steps {
 
 /// How long to wait for a daemon that was killed to release the directory.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
+/// The same, once that daemon is known to be dead. Its guard has its descriptors until it wakes.
+const GUARD_WAIT: Duration = Duration::from_secs(20);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 /// How long to wait for the programs of a daemon that was killed.
 const PROGRAMS_WAIT: Duration = Duration::from_secs(10);
@@ -175,12 +178,20 @@ impl DataDir {
     pub(crate) fn lock(&self) -> anyhow::Result<File> {
         let path = self.root.join("lock");
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
-        let deadline = Instant::now() + LOCK_WAIT;
+        let began = Instant::now();
+        let patience = || match self
+            .mounts()
+            .last()
+            .is_some_and(MountRecord::is_daemon_dead)
+        {
+            true => GUARD_WAIT,
+            false => LOCK_WAIT,
+        };
         loop {
             let how = rustix::fs::FlockOperation::NonBlockingLockExclusive;
             match rustix::fs::flock(&file, how) {
                 Ok(()) => return Ok(file),
-                Err(e) if Instant::now() > deadline => anyhow::bail!(
+                Err(e) if began.elapsed() > patience() => anyhow::bail!(
                     "{} is in use by another litefs ({e}); stop it, or give this one another data.dir",
                     self.root.display()
                 ),
@@ -188,6 +199,12 @@ impl DataDir {
                 Err(_) => std::thread::sleep(LOCK_POLL),
             }
         }
+    }
+
+    /// Waits until the guard of a daemon that was killed has saved the kernel's cache.
+    pub(crate) fn wait_for_former_guard(&self) -> anyhow::Result<CacheNote> {
+        let path = self.root.join("cache");
+        CacheNote::open(&path).with_context(|| format!("lock {}", path.display()))
     }
 
     /// Waits until nothing is left of the programs of a daemon that was killed; their keepers end

@@ -18,6 +18,8 @@
 //! | INV-SURV-2 | the new mount shows every commit that was acknowledged to such a program |
 //! | INV-SURV-3 | once the next mount is there, no read transaction begins on the old files |
 //!
+//! Without passthrough such a program can commit for a moment only (`fuse::cache`).
+//!
 //! Freezing takes ext4 and CAP_LINUX_IMMUTABLE. Without them the node waits for the programs to
 //! end.
 
@@ -54,6 +56,14 @@ pub struct MountRecord {
     pub is_cut_off: bool,
 }
 
+/// The state of the process that served a mount.
+struct DaemonStat {
+    is_litefs: bool,
+    is_exiting: bool,
+    /// Some thread has not ended yet.
+    has_threads: bool,
+}
+
 impl MountRecord {
     /// Describes the FUSE mount at a path, served by a process (0: not known); nothing if there is
     /// none.
@@ -80,17 +90,33 @@ impl MountRecord {
         self.device.strip_prefix("0:")?.parse().ok()
     }
 
+    /// Returns whether its daemon is known, and has ended or is ending.
+    #[must_use]
+    pub fn is_daemon_dead(&self) -> bool {
+        self.daemon != 0 && self.daemon_stat().is_none_or(|stat| stat.is_exiting)
+    }
+
+    fn daemon_stat(&self) -> Option<DaemonStat> {
+        /// Set from the start of `do_exit` (include/linux/sched.h).
+        const PF_EXITING: u64 = 4;
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.daemon)).ok()?;
+        // From field 3 of proc_pid_stat(5) on.
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let number = |no: usize| fields.get(no - 3)?.parse::<u64>().ok();
+        Some(DaemonStat {
+            is_litefs: stat.contains(" (litefs) "),
+            is_exiting: number(9)? & PF_EXITING != 0,
+            has_threads: fields.first() != Some(&"Z") || number(20)? > 1,
+        })
+    }
+
     /// Aborts the connection of a daemon that was killed and cannot end, since a thread of it waits
     /// for itself.
     pub fn abort_if_dead(&self) {
-        let daemon = PathBuf::from(format!("/proc/{}", self.daemon));
-        let stat = fs::read_to_string(daemon.join("stat")).unwrap_or_default();
-        let is_zombie = stat.split_once(" (litefs) Z").is_some();
         // Once all its threads are gone, so is the connection, and its number may be a stranger's.
-        let has_threads = || fs::read_dir(daemon.join("task")).is_ok_and(|all| all.count() > 1);
+        let is_stuck = |stat: DaemonStat| stat.is_litefs && stat.is_exiting && stat.has_threads;
         if let Some(connection) = self.connection()
-            && is_zombie
-            && has_threads()
+            && self.daemon_stat().is_some_and(is_stuck)
         {
             tracing::warn!(
                 daemon = self.daemon,

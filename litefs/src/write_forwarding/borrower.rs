@@ -298,7 +298,7 @@ impl Borrower {
         }
         let ports = &self.roles.ports;
         let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
-        if ports.node.is_passed_through(&wal) {
+        if ports.node.is_served_by_kernel(&wal) {
             // Programs that already have the WAL open commit first, and the node sends afterwards.
             // If the primary refuses such a commit, it must be kept as diverged.
             ports.data_dir.set_was_primary(true)?;

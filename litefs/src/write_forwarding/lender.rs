@@ -220,17 +220,6 @@ impl Lender {
 impl LoansApi for Lender {
     fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
-        let node = &self.roles.ports.node;
-        if !node.role.is_candidate && !node.shm_is_shared() {
-            return Err(NodeError::Conflict {
-                what: format!(
-                    "{name} cannot be lent: a fixed primary needs passthrough to lend it"
-                ),
-                remedy:
-                    "run the program on the primary, or allow passthrough there (fuse.passthrough)"
-                        .to_owned(),
-            });
-        }
         let deadline = Instant::now() + PATIENCE;
         let failed = loop {
             match self.try_lend(&db, id) {

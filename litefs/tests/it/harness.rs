@@ -28,6 +28,15 @@ pub(crate) fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
 
 pub(crate) const NOBODY: u32 = 65534;
 
+/// Adds the choice of `LITEFS_TEST_PASSTHROUGH` to keys of `fuse` that make none. With `off`, every
+/// test runs on the writeback cache.
+fn with_chosen_path(keys: &str) -> String {
+    match std::env::var("LITEFS_TEST_PASSTHROUGH") {
+        Ok(mode) if !keys.contains("passthrough") => format!("{keys}, passthrough: \"{mode}\""),
+        _ => keys.to_owned(),
+    }
+}
+
 /// A running node; ended and unmounted when dropped.
 pub(crate) struct Node {
     pub(crate) dir: PathBuf,
@@ -211,7 +220,7 @@ impl Node {
             data = self.data().display(),
             port = self.port,
             more_data = self.options.data_keys,
-            more_fuse = self.options.fuse_keys,
+            more_fuse = with_chosen_path(&self.options.fuse_keys),
             lease = self.options.lease.clone().unwrap_or_else(|| {
                 format!(
                     "{{type: static, candidate: {candidate}, hostname: primary, advertise-url: \"{url}\", \

@@ -52,6 +52,7 @@ mod tools;
 mod unreplicated;
 mod upgrade;
 mod witness;
+mod writeback;
 
 use std::path::PathBuf;
 

@@ -106,7 +106,7 @@ fn nodes_without_root_replicate_and_survive_their_daemon() {
     let said = sh(&primary, script);
     assert!(said.starts_with("text\ntext\n3 2 600\n"), "{said}");
     assert!(
-        primary.log().contains("slower"),
+        primary.log().contains("passthrough=false"),
         "the kernel needs root for passthrough"
     );
 }

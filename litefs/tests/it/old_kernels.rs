@@ -1,5 +1,4 @@
-//! What kernels without FUSE passthrough do otherwise: the daemon serves each file, and sees shared
-//! memory late.
+//! What differs on kernels without FUSE passthrough. `writeback` has more about their cache.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -10,7 +9,7 @@ use crate::election::create;
 use crate::harness::{Cluster, Node, Options, PATIENCE, wait_for};
 use crate::loans::insert;
 
-const OFF: &str = ", passthrough: \"off\"";
+pub(crate) const OFF: &str = ", passthrough: \"off\"";
 /// Keys of `fuse` for a node with passthrough, and for one without.
 pub(crate) const BOTH_PATHS: [&str; 2] = ["", OFF];
 

@@ -1259,6 +1259,8 @@ fn a_database_that_could_not_be_compared_after_a_power_cut_is_compared_by_the_ne
     checkpoint(&db, &Known::default(), 1).unwrap();
     let n = last(&db).unwrap() + 1;
     step(&mut db, n).unwrap();
+    // A close writes the kernel's cache back, where that serves the files.
+    drop(fs::File::open(primary.path(&format!("{}-wal", NORMAL.name))).unwrap());
     sync_below(&image.at.join("data/files"));
     image.cut();
     primary.kill();

@@ -48,12 +48,10 @@ fn commits_without_a_daemon_are_kept_and_the_next_daemon_cuts_the_writer_off() {
     assert_same(&primary, &replica, "a.db");
 
     primary.kill();
-    // Only with passthrough does the kernel take commits without the daemon.
-    let has_passthrough = primary.log().contains("passthrough=true");
-    for _ in 0..5 {
-        assert_eq!(insert(&old).is_ok(), has_passthrough);
-    }
-    let acknowledged = if has_passthrough { 6 } else { 1 };
+    // Without passthrough the kernel takes commits only until the lease of their file ends.
+    let count = (0..5).take_while(|_| insert(&old).is_ok()).count();
+    assert!(count == 5 || !primary.log().contains("passthrough=true"));
+    let acknowledged = 1 + i64::try_from(count).unwrap();
     primary.launch();
     assert!(primary.log().contains("restart them"), "{}", primary.log());
 
@@ -416,7 +414,7 @@ fn a_program_that_outlived_the_daemon_reads_no_older_state() {
     }
 }
 
-/// On a busy machine the process that watches over a daemon may learn of its death after the next one has mounted.
+/// On a busy machine the process that watches over a daemon may learn of its death after the next one has started.
 #[test]
 fn a_guard_that_comes_late_does_not_end_the_next_mount() {
     let dir = testkit::fixture!();
@@ -426,16 +424,23 @@ fn a_guard_that_comes_late_does_not_end_the_next_mount() {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let is_guard = |pid: &i32| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm"));
-        name.is_ok_and(|name| name == "litefs-guard\n")
+        name.is_ok_and(|name| name == "fuse-guard\n")
     };
     let mut children = children.split_whitespace().map(|pid| pid.parse().unwrap());
     let guard: i32 = children.find(is_guard).expect("a guard");
     // SAFETY: the process is the daemon's, and stopped: it cannot end.
     unsafe { libc::kill(guard, libc::SIGSTOP) };
     node.kill();
-    node.launch();
+    node.spawn();
+    // The guard has the daemon's descriptors, and so its lock of the data directory.
+    let (lock, next) = (node.data().join("lock"), node.pid());
+    wait_for("the next daemon to wait for the lock", || {
+        let mut all = std::fs::read_dir(format!("/proc/{next}/fd")).unwrap();
+        all.any(|fd| std::fs::read_link(fd.unwrap().path()).is_ok_and(|file| file == lock))
+    });
     // SAFETY: as above.
     unsafe { libc::kill(guard, libc::SIGCONT) };
+    node.wait_until_ready();
     wait_for("the guard to end", || !is_guard(&guard));
     insert(&node.open("a.db")).unwrap();
 }

@@ -148,7 +148,7 @@ impl Ports {
     pub(crate) fn unheld(&self) -> Vec<String> {
         let is_unheld = |db: &Arc<Db>| {
             let wal = with_suffix(std::path::Path::new(db.name().as_str()), "-wal");
-            self.node.gate_of(db.name()).is_some() && self.node.is_passed_through(&wal)
+            self.node.gate_of(db.name()).is_some() && self.node.is_served_by_kernel(&wal)
         };
         let unheld = self.store.all().into_iter().filter(is_unheld);
         unheld.map(|db| db.name().to_string()).collect()

@@ -8,8 +8,7 @@
 //! - a WAL that went back to an earlier state;
 //! - writes made while the daemon was down.
 
-use std::fs::File;
-
+use fuse::Current;
 use ltx::{PageSize, Pgno};
 
 use super::commit::Range;
@@ -62,7 +61,7 @@ impl Db {
                 return Ok(Scanned::Clean);
             }
         }
-        let main = match File::open(&self.paths.main) {
+        let main = match Current::open(&self.paths.main) {
             Ok(file) => file,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Scanned::Clean),
             Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
@@ -100,7 +99,7 @@ impl Db {
         if self.files.journal_state()? != before
             || nobody_writes.is_some_and(|ask| !ask())
             || Stamp::of(&main).map_err(DbError::io("stat", &self.paths.main))? != stamp
-            || !stamp.is_settled()
+            || !stamp.is_settled(self.node.has_passthrough())
         {
             return Ok(Scanned::Busy);
         }
@@ -145,11 +144,7 @@ impl Db {
     /// Compares a database that has a WAL, if neither file changes meanwhile. The result is
     /// provisional until SQLite uses the WAL, because a program may still be copying the files.
     fn capture_still_view(&self, inner: &mut Inner, stamp: Stamp) -> Result<Scanned, DbError> {
-        let wal_stamp = || {
-            std::fs::metadata(&self.paths.wal)
-                .ok()
-                .map(|m| Stamp::from(&m))
-        };
+        let wal_stamp = || Stamp::at(&self.paths.wal);
         let before = wal_stamp();
         let view = match self.find(inner, true)? {
             Found::Whole(view) => view,
@@ -159,8 +154,9 @@ impl Db {
         let is_in_use = self.is_index_open();
         let seen = self.prepare_view(inner, &view)?;
         let main_stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
-        let is_still = before.is_some_and(|s| s.is_settled()) && before == wal_stamp();
-        if !is_still || main_stamp != stamp || !stamp.is_settled() {
+        let is_still = before.is_some_and(|s| s.is_settled(self.node.has_passthrough()))
+            && before == wal_stamp();
+        if !is_still || main_stamp != stamp || !stamp.is_settled(self.node.has_passthrough()) {
             return Ok(Scanned::Busy);
         }
         if !is_in_use {
@@ -212,8 +208,8 @@ impl Db {
             });
             return Err(self.busy(Busy::BehindWal));
         }
-        match std::fs::metadata(&self.paths.main) {
-            Ok(m) if inner.stamp == Some(Stamp::from(&m)) && !inner.file.is_replaced() => Ok(()),
+        match Current::open(&self.paths.main).and_then(|main| Stamp::of(&main)) {
+            Ok(stamp) if inner.stamp == Some(stamp) && !inner.file.is_replaced() => Ok(()),
             // A program may go on using a file that litefs cannot read as a database.
             Ok(_) => self.capture_view(&mut inner, false).map(drop),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),

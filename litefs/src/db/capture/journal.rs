@@ -14,6 +14,7 @@
 
 use std::fs::File;
 
+use fuse::Current;
 use ltx::{PageSize, Pgno, Txid, page_checksum};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
@@ -74,7 +75,7 @@ impl Db {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(DbError::io("open", &self.paths.journal)(e)),
         };
-        let main = match File::open(&self.paths.main) {
+        let main = match Current::open(&self.paths.main) {
             Ok(file) => file,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
@@ -117,7 +118,7 @@ impl Db {
         if before == now {
             // Every commit changes page 1, so this is a rollback. Free-list leaves may keep their
             // new bytes.
-            candidates.extend(journal::freelist_leaves(&main).map_err(io())?);
+            candidates.extend(journal::freelist_leaves(&*main).map_err(io())?);
         }
 
         self.commit_changed(inner, &main, header.page_size, page_count, candidates)?;

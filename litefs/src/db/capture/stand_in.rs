@@ -14,6 +14,7 @@
 
 use std::time::{Duration, Instant};
 
+use fuse::{Current, CurrentMetadata};
 use ltx::Pgno;
 
 use crate::db::files::view::View;
@@ -96,8 +97,8 @@ impl Inner {
 impl Db {
     /// Inspects the file at the database's name as SQLite reads it, with or without the WAL.
     pub(in crate::db) fn find(&self, inner: &Inner, with_wal: bool) -> Result<Found, DbError> {
-        let len = match std::fs::metadata(&self.paths.main) {
-            Ok(m) => m.len(),
+        let len = match CurrentMetadata::at(&self.paths.main) {
+            Ok(m) => m.len,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Found::Nothing),
             Err(e) => return Err(DbError::io("look at", &self.paths.main)(e)),
         };
@@ -175,7 +176,7 @@ impl Db {
             return stand_in.is_some_and(|since| since.what == StandIn::Part && since.is_told);
         }
         let was_replicated = self.log.end().is_some();
-        let len = std::fs::metadata(&self.paths.main).map_or(0, |m| m.len());
+        let len = crate::base::files::current_len(&self.paths.main);
         was_replicated && len > 0 && !crate::base::files::is_database(&self.paths.main)
     }
 
@@ -192,8 +193,12 @@ impl Db {
         if self.node.is_primary() && inner.in_doubt().is_none() {
             // A handoff takes the locks again and again, which keeps the watcher from doing this.
             let main = &self.paths.main;
-            let file = main.metadata().map_err(DbError::io("look at", main))?;
-            self.handle_stand_in(&mut inner, what, Stamp::from(&file))?;
+            let stamp = Current::open(main).and_then(|main| Stamp::of(&main));
+            self.handle_stand_in(
+                &mut inner,
+                what,
+                stamp.map_err(DbError::io("look at", main))?,
+            )?;
         }
         Ok(true)
     }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 
+use fuse::Current;
 use ltx::{PageSize, Pgno};
 use sqlite_format::page_sum;
 use sqlite_format::wal::{
@@ -19,7 +20,7 @@ use sqlite_format::wal_index::{self, WalIndexHeader};
 use super::commit::{KEEP_BUFFER, Range};
 use super::full_scan::MAX_RANGE_LEN;
 use super::live_index::LiveHeader;
-use crate::base::files::read_full;
+use crate::base::files::{current_len, read_full};
 use crate::db::log::WalCursor;
 use crate::db::quorum_commit::oversized::Frames;
 use crate::db::quorum_commit::pending::UNSIGNED;
@@ -82,6 +83,9 @@ impl Db {
         let Some(wal) = inner.as_writable().and_then(|w| w.wal.file.as_ref()) else {
             return false;
         };
+        let Ok(wal) = &wal.try_clone().and_then(Current::of) else {
+            return true; // look again later
+        };
         let (Some(cursor), Some(page_size)) = (inner.cursor, inner.page_size) else {
             return wal.metadata().is_ok_and(|m| m.len() > 0);
         };
@@ -111,19 +115,14 @@ impl Db {
         let has_wal = self.files.has_wal_bytes();
         if !has_wal {
             // Each commit writes the file then, or makes a WAL.
-            let main = std::fs::metadata(&self.paths.main);
-            return main.map_or(inner.page_count == 0, |main| {
-                inner.stamp == Some(crate::db::Stamp::from(&main))
-            });
-        }
-        if !self.node.shm_is_shared() {
-            return false; // reading the wal-index may wait
+            let stamp = self.files.stamp();
+            return stamp.map_or(inner.page_count == 0, |stamp| inner.stamp == Some(stamp));
         }
         let index_change = inner.as_writable().and_then(|w| w.wal.index_change);
         let Some((cursor, change)) = index_change.filter(|(c, _)| inner.cursor == Some(*c)) else {
             return false;
         };
-        let Ok(LiveHeader::Valid(index)) = self.live_header() else {
+        let LiveHeader::Valid(index) = self.live_header() else {
             return false;
         };
         index.mx_frame == cursor.frame_no
@@ -138,7 +137,7 @@ impl Db {
 
     /// Captures the commits that the frames alone show. A wal-index may be stale after a power cut.
     pub(in crate::db) fn capture_wal_by_frames(&self, inner: &mut Inner) -> Result<(), DbError> {
-        while self.capture_wal_with(inner, |_| Ok(Some(Extent::Frames)))? == Step::More {}
+        while self.capture_wal_with(inner, |_| Some(Extent::Frames))? == Step::More {}
         Ok(())
     }
 
@@ -150,7 +149,7 @@ impl Db {
     ) -> Result<(), DbError> {
         inner.writable()?.wal.index_change = None;
         while self.capture_wal_with(inner, |header| {
-            Ok((index.salts == header.salts).then_some(Extent::Index(index)))
+            (index.salts == header.salts).then_some(Extent::Index(index))
         })? == Step::More
         {}
         inner.writable()?.wal.index_change = None;
@@ -160,10 +159,10 @@ impl Db {
     fn capture_wal_with(
         &self,
         inner: &mut Inner,
-        extent: impl Fn(&WalHeader) -> Result<Option<Extent>, DbError>,
+        extent: impl Fn(&WalHeader) -> Option<Extent>,
     ) -> Result<Step, DbError> {
         if inner.writable()?.wal.file.is_none() {
-            if std::fs::metadata(&self.paths.main).map_or(0, |m| m.len()) == 0 {
+            if current_len(&self.paths.main) == 0 {
                 // The WAL is left over from a removed database. SQLite reads no WAL without a
                 // database, and deletes one beside an empty file.
                 return Ok(Step::Done);
@@ -174,19 +173,30 @@ impl Db {
                 Err(e) => return Err(DbError::io("open", &self.paths.wal)(e)),
             }
         }
+        let step = self.with_wal(inner, |inner, wal| self.capture_frames(inner, wal, extent))?;
+        Ok(step.unwrap_or(Step::Done))
+    }
+
+    /// Calls `read` with the WAL as programs see it. Returns `None` if no WAL is open.
+    pub(super) fn with_wal<T>(
+        &self,
+        inner: &mut Inner,
+        read: impl FnOnce(&mut Inner, &File) -> Result<T, DbError>,
+    ) -> Result<Option<T>, DbError> {
         let Some(wal) = inner.writable()?.wal.file.take() else {
-            return Ok(Step::Done);
+            return Ok(None);
         };
-        let step = self.capture_frames(inner, &wal, extent);
-        inner.writable()?.wal.file = Some(wal);
-        step
+        let wal = Current::of(wal).map_err(DbError::io("look at", &self.paths.wal))?;
+        let result = read(inner, &wal);
+        inner.writable()?.wal.file = Some(wal.into_backing());
+        result.map(Some)
     }
 
     fn capture_frames(
         &self,
         inner: &mut Inner,
         wal: &File,
-        extent: impl Fn(&WalHeader) -> Result<Option<Extent>, DbError>,
+        extent: impl Fn(&WalHeader) -> Option<Extent>,
     ) -> Result<Step, DbError> {
         let io = || DbError::io("read", &self.paths.wal);
         let mut head = [0; WAL_HEADER_LEN];
@@ -196,7 +206,7 @@ impl Db {
         let Ok(header) = WalHeader::decode(&head) else {
             return Ok(Step::Done);
         };
-        let Some(extent) = extent(&header)? else {
+        let Some(extent) = extent(&header) else {
             return Ok(Step::Done);
         };
         self.begin_round(inner, wal, &header)?;
@@ -251,13 +261,13 @@ impl Db {
     }
 
     /// Returns how far the WAL is committed, if it has a commit.
-    fn committed_extent(&self, header: &WalHeader) -> Result<Option<Extent>, DbError> {
-        Ok(match self.live_header()? {
+    fn committed_extent(&self, header: &WalHeader) -> Option<Extent> {
+        match self.live_header() {
             LiveHeader::Absent => Some(Extent::Frames),
             LiveHeader::Valid(index) if index.salts == header.salts => Some(Extent::Index(index)),
             // Other salts: this round has no commit yet, or it ended and is captured (INV-DB-2).
             LiveHeader::Valid(_) | LiveHeader::Invalid => None,
-        })
+        }
     }
 
     /// Captures a burst of transactions, and reads only the last version of each page. The
@@ -281,8 +291,8 @@ impl Db {
             return Ok(None);
         }
         let (first, last) = (start.frame_no + 1, index.mx_frame);
-        let pgnos = self.read_index(move |shm| wal_index::read_pages(shm, first, last))?;
-        let Some(pgnos) = pgnos.flatten() else {
+        let shm = self.live_index();
+        let Some(pgnos) = shm.and_then(|shm| wal_index::read_pages(&shm, first, last)) else {
             return Ok(None);
         };
         let lock_pgno = page_size.lock_pgno();
@@ -485,7 +495,7 @@ impl Db {
     pub(in crate::db) fn has_page_sums(&self, inner: &mut Inner) -> Result<bool, DbError> {
         let known = &mut inner.writable()?.wal.has_page_sums;
         Ok(*known.get_or_insert_with(|| {
-            File::open(&self.paths.main)
+            Current::open(&self.paths.main)
                 .is_ok_and(|main| crate::db::files::view::has_page_sums(&main))
         }))
     }
@@ -514,7 +524,8 @@ impl Db {
             let mut data = vec![0; page_size.len()];
             if main.is_none() {
                 main = Some(
-                    File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?,
+                    Current::open(&self.paths.main)
+                        .map_err(DbError::io("open", &self.paths.main))?,
                 );
             }
             if let Some(file) = &main {

@@ -3,8 +3,10 @@
 use ltx::{Checksum, page_checksum};
 
 use crate::base::disk::OpenMode;
+use crate::base::files::current_len;
 use crate::db::diverged::{Divergence, Reason};
 use crate::db::files::view::View;
+use crate::db::state::FileState;
 use crate::db::{Db, DbError, Inner, Stamp, steps};
 
 impl Db {
@@ -25,6 +27,24 @@ impl Db {
             self.mark_replaced()?;
         }
         Ok(())
+    }
+
+    /// Returns whether a database in a rollback mode has commits that are only in its WAL.
+    ///
+    /// Only litefs gives such a database a WAL. Its user expects the file to have all commits, and
+    /// may remove the companions without a thought.
+    #[must_use]
+    pub fn has_commits_behind_file(&self) -> bool {
+        let is_captured = |inner: &Inner| {
+            inner.cursor.is_some_and(|cursor| cursor.frame_no > 0)
+                && inner.file == FileState::Captured
+        };
+        self.is_writable()
+            && self.files.is_behind_wal().unwrap_or(false)
+            && matches!(self.wal_is_in_file(), Ok(false))
+            && self
+                .lock_if_writable()
+                .is_some_and(|inner| is_captured(&inner))
     }
 
     /// Leaves the last commit in doubt if other nodes have it, the wal-index never showed it, and
@@ -144,7 +164,7 @@ impl Db {
                 (header.salts.0, header.salts.1) == (captured.salt1, captured.salt2)
                     && end.frame_no < captured.frame_no
             }
-            None => captured.frame_no > 0 && self.paths.wal.metadata().is_ok_and(|m| m.len() > 1),
+            None => captured.frame_no > 0 && current_len(&self.paths.wal) > 1,
         })
     }
 

@@ -21,6 +21,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use fuse::Current;
 use ltx::{Checksum, Pgno, page_checksum};
 use sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalFrameHeader, WalHeader, WalSalts,
@@ -79,12 +80,8 @@ impl Db {
     /// Captures the commits that a checkpoint has copied into the file. Returns whether everything
     /// is captured.
     fn capture_copied(&self, inner: &mut Inner) -> Result<bool, DbError> {
-        let Some(wal) = inner.writable()?.wal.file.take() else {
-            return Ok(true);
-        };
-        let captured = self.capture_copied_of(inner, &wal);
-        inner.writable()?.wal.file = Some(wal);
-        captured
+        let captured = self.with_wal(inner, |inner, wal| self.capture_copied_of(inner, wal))?;
+        Ok(captured.unwrap_or(true))
     }
 
     fn capture_copied_of(&self, inner: &mut Inner, wal: &File) -> Result<bool, DbError> {
@@ -99,7 +96,8 @@ impl Db {
         if round.head(at.frame_no + 1).map_err(io())?.is_none() {
             return Ok(true);
         }
-        let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
+        let main =
+            Current::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
         let copied = round.copied_to(&main, inner, at.frame_no);
         let Some(last) = copied.map_err(io())? else {
             return Ok(false);
@@ -235,7 +233,7 @@ fn last_round(inner: &Inner) -> Option<WalCursor> {
 /// Returns the start of a WAL's current round.
 pub(in crate::db) fn round_in(wal: &Path) -> Option<WalCursor> {
     let mut head = [0; WAL_HEADER_LEN];
-    read_full(&File::open(wal).ok()?, &mut head, 0).ok()?;
+    read_full(&*Current::open(wal).ok()?, &mut head, 0).ok()?;
     let header = WalHeader::decode(&head).ok()?;
     Some(start_in(&header, None))
 }

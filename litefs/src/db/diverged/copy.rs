@@ -29,6 +29,13 @@ pub(in crate::db) fn write(
         }
         return writer.finish().map(drop);
     }
+    if view.main().is_cached() {
+        for pgno in (1..=view.page_count).filter_map(Pgno::new) {
+            view.page(pgno, &mut page)?;
+            to.write_all(&page)?;
+        }
+        return Ok(());
+    }
     io::copy(&mut File::open(main)?, &mut to)?;
     for pgno in view.wal_pages().filter(|p| p.get() <= view.page_count) {
         view.page(pgno, &mut page)?;

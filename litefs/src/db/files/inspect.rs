@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
+use fuse::{Current, CurrentMetadata};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
 
 use super::DbFiles;
-use crate::base::files::{read_full, with_suffix};
+use crate::base::files::{current_len, read_full, with_suffix};
 use crate::db::{DbError, Stamp};
 
 /// What the rollback journal holds.
@@ -27,17 +28,17 @@ impl DbFiles {
 
     /// Returns the stamp of the database file, if it exists.
     pub(in crate::db) fn stamp(&self) -> Option<Stamp> {
-        self.paths.main.metadata().ok().map(|m| Stamp::from(&m))
+        Stamp::at(&self.paths.main)
     }
 
     /// Returns whether SQLite sees a WAL. It ignores an empty one (`unixAccess` in os_unix.c).
     pub(in crate::db) fn has_wal_bytes(&self) -> bool {
-        self.paths.wal.metadata().is_ok_and(|m| m.len() > 0)
+        current_len(&self.paths.wal) > 0
     }
 
     /// Returns how many handles the mount has on the file with this suffix, including litefs's own.
     pub(in crate::db) fn handle_count(&self, suffix: &str) -> u32 {
-        let invalidator = self.node.mount.invalidator.lock().clone();
+        let invalidator = self.node.invalidator();
         invalidator.map_or(0, |inv| {
             inv.handle_count(&with_suffix(&self.paths.relative, suffix))
         })
@@ -50,7 +51,8 @@ impl DbFiles {
     /// the file alone, and would undo the commits in the WAL.
     pub(in crate::db) fn is_behind_wal(&self) -> Result<bool, DbError> {
         let has_wal = self.has_wal_bytes();
-        let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
+        let main =
+            Current::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
         Ok(has_wal && !is_wal_mode(&main))
     }
 
@@ -59,7 +61,7 @@ impl DbFiles {
     /// The header alone does not decide. A replica may have given a WAL to a database in a rollback
     /// mode. Programs use that WAL until the last one closes the database.
     pub(in crate::db) fn is_read_through_wal(&self, main: &File) -> bool {
-        std::fs::metadata(&self.paths.wal).is_ok_and(|m| m.len() > 0 || is_wal_mode(main))
+        CurrentMetadata::at(&self.paths.wal).is_ok_and(|m| m.len > 0 || is_wal_mode(main))
     }
 
     /// Returns whether a transaction may be half in the file, which a journal would undo.
@@ -86,7 +88,8 @@ impl DbFiles {
             // Begun and not yet synced: the database has not been written.
             return Ok(JournalState::None);
         }
-        let stamp = Stamp::of(&journal).map_err(DbError::io("stat", &self.paths.journal))?;
+        let stamp =
+            Stamp::of_descriptor(&journal).map_err(DbError::io("stat", &self.paths.journal))?;
         Ok(JournalState::Zeroed(stamp))
     }
 
@@ -108,20 +111,20 @@ impl DbFiles {
 
     /// Returns whether a program has the database file open with `O_WRONLY`.
     pub(in crate::db) fn is_being_copied(&self) -> bool {
-        let invalidator = self.node.mount.invalidator.lock().clone();
+        let invalidator = self.node.invalidator();
         invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
     }
 
     /// Returns whether the file is there and empty.
     pub(in crate::db) fn is_empty_file(&self) -> bool {
-        std::fs::symlink_metadata(&self.paths.main).is_ok_and(|m| m.is_file() && m.len() == 0)
+        crate::base::files::is_empty_file(&self.paths.main)
     }
 
     /// Returns whether the database file is in the state that its journal saved.
     pub(in crate::db) fn is_rolled_back(&self) -> Result<bool, DbError> {
         let (Ok(journal), Ok(main)) = (
             File::open(&self.paths.journal),
-            File::open(&self.paths.main),
+            Current::open(&self.paths.main),
         ) else {
             return Ok(true);
         };

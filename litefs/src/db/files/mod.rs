@@ -6,10 +6,12 @@
 //! | `permissions` | keeps a private database private on replicas |
 //! | `inspect`, `stamp` | the state of the files, and whether they changed |
 //! | `view` | reads pages as SQLite's readers see them |
+//! | `cache` | keeps them in step with the kernel's cache |
 //! | `overwrite` | keeps uncaptured bytes before litefs overwrites them |
 //! | `fold` | copies a WAL into the database file |
 //! | `markers` | tell the next start what was under way |
 
+mod cache;
 pub(super) mod dirs;
 mod fold;
 pub(super) mod inspect;
@@ -53,11 +55,13 @@ impl DbFiles {
 
     /// Makes the database file, its WAL and their names durable.
     pub(super) fn sync(&self) -> Result<(), DbError> {
+        self.write_back()?;
         self.sync_each(&[&self.paths.main, &self.paths.wal, self.dir()])
     }
 
     /// Makes the bytes of the database file and of its WAL durable.
     pub(super) fn sync_contents(&self) -> Result<(), DbError> {
+        self.write_back()?;
         self.sync_each(&[&self.paths.main, &self.paths.wal])
     }
 

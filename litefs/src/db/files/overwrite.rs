@@ -17,10 +17,38 @@ use crate::base::files::{read_full, with_suffix};
 use crate::db::files::DbFiles;
 use crate::db::{Db, DbError, Inner, steps};
 
+/// The backing file of a database, open for writing. Programs see the changes when it is dropped.
+#[derive(Debug)]
+pub(in crate::db) struct Overwrite<'a> {
+    file: File,
+    files: &'a DbFiles,
+}
+
+impl std::ops::Deref for Overwrite<'_> {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.file
+    }
+}
+
+impl Drop for Overwrite<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.files.node.show(&self.files.paths.relative) {
+            tracing::error!(
+                db = %self.files.name, %error,
+                "the kernel has not learned the new length of the database: programs that have it \
+                 open get I/O errors, and must open it again"
+            );
+            self.files.end_connections();
+        }
+    }
+}
+
 impl Db {
     /// Opens or creates the database file in order to overwrite it. Copies an uncaptured file
     /// first.
-    pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<File, DbError> {
+    pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<Overwrite<'_>, DbError> {
         let file = self.files.open_main()?;
         self.restrict_if_empty(&file)?;
         if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
@@ -31,7 +59,7 @@ impl Db {
 
     /// Opens the database file for a rollback, which SQLite does whatever the file holds. Copies a
     /// file that replaced a replicated database first.
-    pub(in crate::db) fn open_to_roll_back(&self) -> Result<File, DbError> {
+    pub(in crate::db) fn open_to_roll_back(&self) -> Result<Overwrite<'_>, DbError> {
         let file = self.files.open_main()?;
         let is_replicated = self.log.end().is_some_and(|end| end.commit > 0);
         if is_replicated && !may_be_database(&file) {
@@ -42,16 +70,18 @@ impl Db {
 }
 
 impl DbFiles {
-    pub(in crate::db) fn open_main(&self) -> Result<File, DbError> {
+    fn open_main(&self) -> Result<Overwrite<'_>, DbError> {
+        self.write_back()?;
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(false);
         how.custom_flags(libc::O_NOFOLLOW);
-        how.open(&self.paths.main)
-            .map_err(DbError::io("write", &self.paths.main))
+        let file = (how.open(&self.paths.main)).map_err(DbError::io("write", &self.paths.main))?;
+        Ok(Overwrite { file, files: self })
     }
 
     /// Copies the database file and its WAL and journal to `quarantine`, durably.
     pub(in crate::db) fn keep_copy_of_files(&self) -> Result<(), DbError> {
+        self.write_back()?;
         let p = &self.paths;
         let stamp = crate::base::clock::wall_ms();
         for (path, suffix) in [(&p.main, ""), (&p.journal, "-journal"), (&p.wal, "-wal")] {
@@ -91,10 +121,10 @@ impl DbFiles {
         // All files get the same stamp, because SQLite finds a WAL by its database's name.
         let stamp = crate::base::clock::wall_ms();
         for (path, suffix) in names {
-            let Ok(m) = fs::symlink_metadata(path) else {
+            if fs::symlink_metadata(path).is_err() {
                 continue;
-            };
-            if suffix.is_empty() && m.is_file() && m.len() == 0 {
+            }
+            if suffix.is_empty() && self.is_empty_file() {
                 continue;
             }
             let kept = self.in_quarantine(&format!("local-file-{stamp}{suffix}"))?;

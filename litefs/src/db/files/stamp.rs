@@ -1,6 +1,18 @@
-//! Tells by its size, time and inode whether a file was written.
+//! Tells by its size, time, inode and change counter whether a file was written.
 
 use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use fuse::{Current, CurrentMetadata};
+
+use crate::base::files::{open_regular, read_full};
+
+/// Longer than a tick of any kernel.
+pub(crate) const COARSE_TICK: Duration = Duration::from_millis(20);
+/// Where the header of a database has its change counter.
+const COUNTER_OFFSET: u64 = 24;
 
 /// The metadata that changes when a file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -8,27 +20,49 @@ pub(in crate::db) struct Stamp {
     pub(in crate::db) size: u64,
     pub(in crate::db) mtime: (i64, i64),
     pub(in crate::db) ino: u64,
+    /// Commits in a rollback mode change this, also within one tick of the clock.
+    pub(in crate::db) counter: [u8; 4],
 }
 
 impl Stamp {
-    pub(in crate::db) fn of(file: &File) -> std::io::Result<Stamp> {
-        Ok(Stamp::from(&file.metadata()?))
+    /// Returns the stamp of a file as programs see it.
+    pub(in crate::db) fn of(file: &Current) -> io::Result<Stamp> {
+        Stamp::new(file.stat()?, file)
     }
 
-    /// Returns whether any later write changes the stamp. Before Linux 6.13, file times are as
-    /// coarse as the kernel's tick.
-    pub(in crate::db) fn is_settled(&self) -> bool {
-        if has_fine_times() {
+    /// Returns the stamp of the file at a path, if there is one.
+    pub(in crate::db) fn at(path: &Path) -> Option<Stamp> {
+        let file = open_regular(path).and_then(Current::of);
+        file.and_then(|file| Stamp::of(&file)).ok()
+    }
+
+    /// Returns the stamp of this very descriptor, whatever the kernel's cache has beyond it.
+    pub(in crate::db) fn of_descriptor(file: &File) -> io::Result<Stamp> {
+        Stamp::new(CurrentMetadata::from(&file.metadata()?), file)
+    }
+
+    fn new(metadata: CurrentMetadata, file: &File) -> io::Result<Stamp> {
+        let mut counter = [0; 4];
+        read_full(file, &mut counter, COUNTER_OFFSET)?;
+        Ok(Stamp {
+            size: metadata.len,
+            mtime: metadata.mtime,
+            ino: metadata.ino,
+            counter,
+        })
+    }
+
+    /// Returns whether any later write changes the stamp. File times are as coarse as the kernel's
+    /// tick before Linux 6.13, and always in FUSE's cache (no `FS_MGTIME` in fs/fuse/inode.c).
+    pub(in crate::db) fn is_settled(&self, has_passthrough: bool) -> bool {
+        if has_passthrough && has_fine_times() {
             return true;
         }
         let now = i128::from(crate::base::clock::wall_ms());
         let mtime = i128::from(self.mtime.0) * 1000 + i128::from(self.mtime.1) / 1_000_000;
-        (now - mtime).unsigned_abs() > COARSE_TICK_MS
+        (now - mtime).unsigned_abs() > COARSE_TICK.as_millis()
     }
 }
-
-/// Longer than a tick of any kernel.
-const COARSE_TICK_MS: u128 = 20;
 
 fn has_fine_times() -> bool {
     static FINE: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
@@ -41,15 +75,4 @@ fn has_fine_times() -> bool {
             _ => false,
         }
     })
-}
-
-impl From<&std::fs::Metadata> for Stamp {
-    fn from(m: &std::fs::Metadata) -> Stamp {
-        use std::os::unix::fs::MetadataExt;
-        Stamp {
-            size: m.len(),
-            mtime: (m.mtime(), m.mtime_nsec()),
-            ino: m.ino(),
-        }
-    }
 }

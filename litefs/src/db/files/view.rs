@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 
+use fuse::Current;
 use ltx::{PageSize, Pgno, page_checksum};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::page_sum;
@@ -17,8 +18,8 @@ pub(in crate::db) struct View {
     pub(in crate::db) page_size: PageSize,
     pub(in crate::db) page_count: u32,
     pub(in crate::db) header: DbHeader,
-    main: File,
-    wal: Option<File>,
+    main: Current,
+    wal: Option<Current>,
     /// Page to its last committed frame.
     frames: HashMap<Pgno, u32>,
     /// Where the committed part of the WAL ends.
@@ -43,7 +44,7 @@ impl View {
         with_wal: bool,
         page_size: Option<PageSize>,
     ) -> Result<Option<View>, DbError> {
-        let main = match File::open(&paths.main) {
+        let main = match Current::open(&paths.main) {
             Ok(file) => file,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(DbError::io("open", &paths.main)(e)),
@@ -134,7 +135,7 @@ impl View {
         Ok(())
     }
 
-    pub(in crate::db) fn main(&self) -> &File {
+    pub(in crate::db) fn main(&self) -> &Current {
         &self.main
     }
 
@@ -215,7 +216,7 @@ const SCAN_THREADS: usize = 2;
 const PIECE_LEN: usize = 8 << 20;
 
 type Wal = (
-    Option<File>,
+    Option<Current>,
     HashMap<Pgno, u32>,
     Option<(WalHeader, WalCursor)>,
     Option<u32>,
@@ -225,7 +226,7 @@ type Wal = (
 fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
     let none = (None, HashMap::new(), None, None);
     let io = || DbError::io("read", &paths.wal);
-    let wal = match File::open(&paths.wal) {
+    let wal = match Current::open(&paths.wal) {
         Ok(file) => file,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(none),
         Err(e) => return Err(io()(e)),

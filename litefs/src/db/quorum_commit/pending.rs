@@ -102,7 +102,7 @@ impl Db {
         if is_gone() {
             return Ok(None);
         }
-        if self.paths.main.metadata().map_or(0, |m| m.len()) == 0 {
+        if crate::base::files::current_len(&self.paths.main) == 0 {
             // SQLite never writes a WAL before its database, so a program is copying the files in.
             return Ok(None);
         }
@@ -138,7 +138,7 @@ impl Db {
             return Ok(None); // SQLite rewrites the checksums after this
         };
         if self.is_borrowed() && commit.tx_count > 1 {
-            // The earlier commits were written by passthrough, and have taken place already.
+            // The earlier commits were served by the kernel, and have taken place already.
             let captured = inner.cursor;
             self.capture_wal_locked(&mut inner)?;
             if inner.cursor == captured {
@@ -192,9 +192,9 @@ impl Db {
     /// Returns whether a transaction that begins now sees a commit.
     fn is_shown(&self, pending: PendingCommit) -> bool {
         match self.live_header() {
-            Ok(LiveHeader::Absent) => true,
-            Ok(LiveHeader::Valid(index)) => pending.is_shown_by(&index),
-            Ok(LiveHeader::Invalid) | Err(_) => false,
+            LiveHeader::Absent => true,
+            LiveHeader::Valid(index) => pending.is_shown_by(&index),
+            LiveHeader::Invalid => false,
         }
     }
 

@@ -178,7 +178,7 @@ impl Db {
         tracing::warn!(db = %self.name, pages = missing.len(), pos = %inner.pos, "pages lost by the files were written back from the log");
         inner.checksums = expected;
         inner.cursor = None;
-        inner.stamp = Stamp::of(&main).ok();
+        inner.stamp = Stamp::of_descriptor(&main).ok();
         Ok(true)
     }
 

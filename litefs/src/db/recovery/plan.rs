@@ -109,7 +109,7 @@ pub(super) fn plan(found: &Found) -> Vec<Step> {
         // Without a log, the files that have the database's names are not its own.
         add(!found.is_log_empty, Step::RollBack);
         add(trust == Trust::CleanEnd, Step::KeepChangedFile);
-        let is_trusted = trust != Trust::Nothing;
+        let is_trusted = trust.covers_files();
         add(true, Step::CompareReplica { is_trusted });
     }
     add(is_healing, Step::EndHealing);

@@ -49,7 +49,7 @@ impl Db {
         let stamp = self.files.stamp();
         let is_replaced = trust == Trust::CleanEnd && inner.page_count > 0 && stamp != end_stamp;
         let has_unwritten_commit = self.wal_ends_before_log(inner)?;
-        if trust != Trust::Nothing
+        if trust.covers_files()
             && !is_replaced
             && !has_unwritten_commit
             && inner.page_count > 0
@@ -62,10 +62,14 @@ impl Db {
             inner.trouble = Some("a transaction of several databases was under way".into());
             return Ok(());
         }
-        // A primary's files are older than its log only after a power cut or a rollback. The
+        // A primary's files are older than its log only after lost writes or a rollback. The
         // rollback of a transaction over several databases stands. Perhaps only one log has it, and
         // it was never acknowledged.
-        let cannot_be_older = trust != Trust::Nothing && journal != Rollback::Done;
+        let cannot_be_older = match journal {
+            Rollback::OfSeveral => trust != Trust::Nothing,
+            Rollback::Done => false,
+            Rollback::None | Rollback::Left => trust.covers_files(),
+        };
         let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
             true => Age::Newer,
             false => self.age_of_files(inner)?,

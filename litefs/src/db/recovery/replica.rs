@@ -24,7 +24,7 @@ impl Db {
         let Ok(main) = File::open(&self.paths.main) else {
             return Ok(());
         };
-        let is_as_left = Stamp::of(&main).ok() == end_stamp;
+        let is_as_left = Stamp::of_descriptor(&main).ok() == end_stamp;
         match is_as_left || self.has_captured_first_page(inner, &main) {
             true => Ok(()),
             false => self.files.keep_copy_of_files(),

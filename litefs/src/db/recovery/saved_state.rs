@@ -1,7 +1,5 @@
 //! Saves the position and page checksums now and then, and brings them to the log's end at a start.
 
-use std::fs::File;
-
 use ltx::{Decoder, PageSize, Pos};
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +47,10 @@ impl Db {
             Ok(loaded) => Some(loaded),
             Err(Unusable::Missing) => None,
             Err(why) if trust == Trust::Nothing => {
-                tracing::info!(db = %self.name, %why, "power was lost while page checksums were written: all pages are read");
+                tracing::info!(
+                    db = %self.name, path = %self.paths.meta.join("page-checksums.*").display(), %why,
+                    "page checksums are not whole, as after a power cut: all pages are read"
+                );
                 None
             }
             Err(why) => {
@@ -74,7 +75,7 @@ impl Db {
             end_stamp: loaded
                 .as_ref()
                 .and_then(|(_, extra)| extra.end)
-                .map(stamp_from),
+                .map(|end| stamp_from(end, self.files.stamp())),
             has_checksums: self.restore_checksums(inner, loaded)?,
         })
     }
@@ -126,7 +127,7 @@ impl Db {
             inner.pos = loaded.at;
             inner.checksums = loaded.checksums;
             inner.cursor = extra.cursor.map(cursor_from);
-            inner.stamp = extra.stamp.map(stamp_from);
+            inner.stamp = (extra.stamp).map(|saved| stamp_from(saved, self.files.stamp()));
         } else if self.log.end().is_some() && self.log.base().0 > 0 {
             // The state before the log's first record is unknown, so all pages must be read.
             self.take_log_end(inner);
@@ -208,9 +209,7 @@ impl Db {
                 inner.stamp = self.files.stamp();
             }
         }
-        let end = durable
-            .then(|| Stamp::of(&File::open(&self.paths.main).ok()?).ok())
-            .flatten();
+        let end = durable.then(|| self.files.stamp()).flatten();
         let extra = SavedState {
             name: self.name.to_string(),
             end: end.map(stamp_into),
@@ -233,11 +232,13 @@ impl Db {
     }
 }
 
-fn stamp_from((size, s, ns, ino): (u64, i64, i64, u64)) -> Stamp {
+/// The change counter is not saved, so it is taken from the file as it is `now`.
+fn stamp_from((size, s, ns, ino): (u64, i64, i64, u64), now: Option<Stamp>) -> Stamp {
     Stamp {
         size,
         mtime: (s, ns),
         ino,
+        counter: now.map(|now| now.counter).unwrap_or_default(),
     }
 }
 

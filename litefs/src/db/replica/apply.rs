@@ -514,11 +514,7 @@ impl Db {
             };
         }
         let file = self.open_to_overwrite(inner)?;
-        write_file(&*self.node.disk, &file, pages)
-            .map_err(DbError::io("write", &self.paths.main))?;
-        self.node
-            .invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
-        Ok(())
+        write_file(&*self.node.disk, &file, pages).map_err(DbError::io("write", &self.paths.main))
     }
 
     /// Recomputes the checksums of a half-written file. A delta snapshot must start from its real

@@ -119,9 +119,12 @@ impl ReplicaFile {
             });
             // After an error the old seal stays, and the file is compared.
             seal = Seal::of(&self.backing).unwrap_or(seal);
-            match written {
-                Ok(Written::Torn(_)) => self.files.end_connections(),
-                _ => node.invalidate(|inv| inv.data(&paths.relative, 0, 0)),
+            let written = written.map(|written| match (written, node.show(&paths.relative)) {
+                (Written::All, Err(error)) => Written::Torn(io()(error)),
+                (written, _) => written,
+            });
+            if matches!(written, Ok(Written::Torn(_))) {
+                self.files.end_connections();
             }
             written.map_err(io())
         });
@@ -157,7 +160,7 @@ impl ReplicaFile {
         mut change: impl FnMut() -> T,
     ) -> Result<Option<T>, DbError> {
         let DbFiles { node, paths, .. } = &self.files;
-        let invalidator = node.mount.invalidator.lock().clone();
+        let invalidator = node.invalidator();
         let journal = with_suffix(&paths.relative, "-journal");
         let Some(gate) = invalidator.and_then(|inv| inv.gate(&journal, &paths.relative)) else {
             return Ok(None);

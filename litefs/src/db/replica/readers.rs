@@ -207,8 +207,6 @@ impl Db {
         if matches!(self.set_readers(inner, Readers::None), Readers::Wal(_)) {
             inner.read_only().synced = None;
             self.files.remove_wal(steps::RELEASE_REMOVE)?;
-            self.node
-                .invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
         }
         Ok(true)
     }
@@ -249,9 +247,6 @@ impl Db {
     /// The disk fails. The log has what was not copied into the file.
     pub fn close_for_unmount(&self) -> Result<(), DbError> {
         let is_in_use = self.handles_in_mount() > 0;
-        if !is_in_use {
-            self.detach_index_for_unmount();
-        }
         let checked = self.check_for_foreign_writes();
         let mut inner = self.lock();
         self.is_closed.store(true, Ordering::Release);

@@ -24,7 +24,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self};
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -165,7 +164,7 @@ impl ReplicaWal {
                 &self.wal_header.encode(),
                 0,
             )
-            .and_then(|()| self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal")))
+            .and_then(|()| self.show_from(paths, 0))
             .map_err(DbError::io("write", &paths.wal))
     }
 
@@ -188,8 +187,7 @@ impl ReplicaWal {
         if !self.header_is_written {
             self.begin_again(paths)?;
             self.header_is_written = true;
-            self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal"))
-                .map_err(DbError::io("read", &paths.wal))?;
+            (self.show_from(paths, 0)).map_err(DbError::io("read", &paths.wal))?;
         }
         Ok(())
     }
@@ -341,8 +339,12 @@ impl ReplicaWal {
         }
         self.buffer = buffer;
         self.header_is_written = true;
-        self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal"))
-            .map_err(io())?;
+        let changed = if first == 1 {
+            0
+        } else {
+            frame_offset(page_size, first)
+        };
+        self.show_from(paths, changed).map_err(io())?;
         crash_point(steps::REPLICA_WAL_INDEX);
         let mut frame_no = self.header.mx_frame;
         for pgno in pages.pgnos() {
@@ -360,20 +362,10 @@ impl ReplicaWal {
         })
     }
 
-    /// Invalidates the kernel's cache of a file that litefs wrote.
-    fn tell_kernel(&self, file: &File, relative: &Path) -> io::Result<()> {
-        if self.node.shm_is_shared() {
-            self.node.invalidate(|inv| inv.attributes(relative));
-            return Ok(());
-        }
-        let len = file.metadata()?.len();
-        let mut last = [0];
-        if len > 0 {
-            file.read_exact_at(&mut last, len - 1)?;
-        }
-        self.node
-            .invalidate(|inv| inv.grown(relative, len, last[0]));
-        Ok(())
+    /// Shows programs the bytes that litefs wrote into the WAL from `offset` on.
+    fn show_from(&self, paths: &DbPaths, offset: u64) -> io::Result<()> {
+        let wal = with_suffix(&paths.relative, "-wal");
+        self.node.show_from(&wal, offset)
     }
 
     /// Returns whether the database file has all frames.

@@ -157,7 +157,7 @@ impl Db {
         let size = delta.page_size;
         let len = u64::from(delta.page_count) * u64::from(size.get());
         if file.metadata().map_err(io())?.len() < len
-            && let Err(error) = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)
+            && let Err(error) = rustix::fs::fallocate(&*file, FallocateFlags::empty(), 0, len)
             && error != Errno::OPNOTSUPP
         {
             tracing::error!(db = %self.name, path = %main.display(), %error, "there is no room for the pages that the primary sent; the database is as it was");

@@ -148,7 +148,7 @@ impl OutgoingSnapshot {
             return Ok(Vec::new());
         }
         let io = || DbError::io("read", &self.db.paths.main);
-        let main = File::open(&self.db.paths.main).map_err(io())?;
+        let main = fuse::Current::open(&self.db.paths.main).map_err(io())?;
         let mut is_fresh = false;
         let mut elsewhere: Option<[BTreeMap<Pgno, Vec<u8>>; 2]> = None;
         let mut pages = Vec::with_capacity(wanted.len());

@@ -75,7 +75,7 @@ impl Db {
             return Ok(Hold::Lasting);
         }
         if !self.paths.journal.exists() {
-            let stamp = Stamp::of(&main).map_err(DbError::io("stat", path))?;
+            let stamp = Stamp::of_descriptor(&main).map_err(DbError::io("stat", path))?;
             return Ok(Hold::WithoutJournal(FileStamp(stamp)));
         }
         // In the exclusive mode SQLite keeps the journal open, with a header of zeros. In other
@@ -100,13 +100,13 @@ impl Db {
         let mut names = suffixes
             .iter()
             .map(|suffix| with_suffix(&self.paths.relative, suffix));
-        names.any(|name| self.node.is_passed_through(&name))
+        self.node.has_passthrough() && names.any(|name| self.node.is_served_by_kernel(&name))
     }
 
     /// Notes that the WAL is about to be unlinked. Programs may still have it open.
     pub fn wal_loses_name(&self) {
         let wal = with_suffix(&self.paths.relative, "-wal");
-        let invalidator = self.node.mount.invalidator.lock().clone();
+        let invalidator = self.node.invalidator();
         let file = invalidator.and_then(|inv| inv.file(&wal));
         *self.removed.lock() = file
             .zip(self.files.main_ino())
@@ -152,8 +152,14 @@ impl Db {
         let Some(wal) = self.removed_wal() else {
             return Ok(());
         };
-        if let Some(removed) = &*self.removed.lock() {
-            removed.file.cut_off(true);
+        let file = self
+            .removed
+            .lock()
+            .as_ref()
+            .map(|removed| removed.file.clone());
+        if let Some((inv, file)) = self.node.invalidator().zip(file) {
+            inv.cut_off(&file);
+            (inv.write_back(&file)).map_err(DbError::io("write back", &self.paths.wal))?;
         }
         end_writes(&wal)?;
         let is_free = std::fs::metadata(&self.paths.wal).map_or(true, |m| m.len() == 0);
@@ -256,7 +262,7 @@ impl Db {
             }
             *self.cut_off.lock() = CutOff::UnderWay;
         }
-        let invalidator = self.node.mount.invalidator.lock().clone();
+        let invalidator = self.node.invalidator();
         let files: Vec<fuse::KnownFile> = invalidator
             .iter()
             .flat_map(|inv| names.iter().filter_map(move |name| inv.file(name)))
@@ -265,8 +271,8 @@ impl Db {
         files.iter().for_each(|file| file.cut_off(true));
         // After this, no new transaction can begin, and earlier requests are answered.
         std::thread::sleep(2 * fuse::KEEP_FILE_ATTRIBUTES);
-        let replaced = self
-            .bring_back_wal(end_writes)
+        let replaced = (self.files.write_back())
+            .and_then(|()| self.bring_back_wal(end_writes))
             .and_then(|()| Ok(replace()?));
         match &replaced {
             Ok(()) => {
@@ -312,7 +318,7 @@ impl Db {
 
     fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
         let zeros = [0; 2 * HEADER_LEN];
-        if !self.node.shm_is_shared() {
+        if !self.node.has_passthrough() {
             self.node
                 .invalidate(|inv| inv.overwrite_cached(index, 0, &zeros));
         }

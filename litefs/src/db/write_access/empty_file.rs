@@ -119,7 +119,7 @@ impl Db {
         self.keep_aside_strangers()?;
         let file = self.open_to_overwrite(inner)?;
         write_file(&*self.node.disk, &file, pages).map_err(io())?;
-        (self.node).invalidate(|inv| inv.data(&self.paths.relative, 0, 0));
+        drop(file);
         if self.begins_without_wal() {
             self.set_readers(inner, Readers::of_file(&self.files, main)?);
             return Ok(true);

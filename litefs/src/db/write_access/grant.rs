@@ -1,7 +1,5 @@
 //! Grants writes: litefs leaves the files as SQLite would, and releases SQLite's locks.
 
-use std::path::Path;
-
 use crate::base::disk::crash_point;
 use crate::db::files::markers::Marker;
 use crate::db::replica::readers::Readers;
@@ -69,8 +67,7 @@ impl Db {
     pub fn sync_idle(&self) -> Result<(), DbError> {
         let unsynced = |inner: &Inner| {
             let is_due = is_unsynced(inner);
-            let stamp = |path: &Path| path.metadata().ok().map(|m| Stamp::from(&m));
-            is_due.then(|| (inner.pos, stamp(&self.paths.main), stamp(&self.paths.wal)))
+            is_due.then(|| (inner.pos, self.files.stamp(), Stamp::at(&self.paths.wal)))
         };
         let Some(before) = self.inner.try_lock().and_then(|inner| unsynced(&inner)) else {
             return Ok(());

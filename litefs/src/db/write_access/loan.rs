@@ -15,11 +15,11 @@
 //! - INV-LOAN-2: if the primary crashes or loses power during a loan, its log wins over its files.
 //!   A marker exists for as long as this applies.
 //!
-//! INV-LOAN-1 has one exception: programs that opened the WAL with passthrough before the loan
+//! INV-LOAN-1 has one exception: programs that opened the WAL before the loan
 //! began. Their commits are captured first and sent afterwards. If they diverge, the borrower keeps
 //! them (`db::diverged`).
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Db {
         }
     }
 
-    /// Prepares to forward a commit that a program wrote by passthrough and is about to sync. The
+    /// Prepares to forward a commit that the kernel served and a program is about to sync. The
     /// wal-index does not show it yet. Returns the WAL offset and the position at which it begins,
     /// if there is one.
     ///
@@ -167,15 +167,14 @@ impl Db {
     pub fn hold_synced(&self) -> Result<Option<(u64, Pos)>, DbError> {
         let mut inner = self.lock();
         self.check_not_in_doubt(&inner)?;
-        if !self.node.shm_is_shared() || !self.is_index_open() || inner.forwarded().is_some() {
-            // The daemon sees each write anyway. Or this is a checkpoint, which copies no pending
-            // commit.
+        if !self.trusts_index() || inner.forwarded().is_some() {
+            // Only the wal-index tells a pending commit from those that have taken place.
             return Ok(None);
         }
         self.capture_wal_locked(&mut inner)?;
         let before = inner.pos;
         let io = || DbError::io("read", &self.paths.wal);
-        let wal = File::open(&self.paths.wal).map_err(io())?;
+        let wal = fuse::Current::open(&self.paths.wal).map_err(io())?;
         let mut head = [0; WAL_HEADER_LEN];
         if read_full(&wal, &mut head, 0).map_err(io())? < head.len() {
             return Ok(None);
@@ -226,7 +225,11 @@ impl Db {
                 .disk
                 .set_len(steps::role::PENDING_UNDO, &wal, begin)
         })
-        .map_err(DbError::io("cut", &self.paths.wal))
+        .map_err(DbError::io("cut", &self.paths.wal))?;
+        // The sync holds the file, so the kernel keeps its length. It reads zeros after `begin`.
+        let wal = crate::base::files::with_suffix(&self.paths.relative, "-wal");
+        self.node.invalidate(|inv| inv.pages_from(&wal, begin));
+        Ok(())
     }
 
     fn log_forwarded(&self, inner: &mut Inner, pos: Pos) -> Result<(), DbError> {

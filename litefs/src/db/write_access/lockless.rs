@@ -76,7 +76,7 @@ impl Seal {
     pub(in crate::db) fn of(main: &File) -> io::Result<Seal> {
         let mut header = [0; DB_HEADER_LEN];
         read_full(main, &mut header, 0)?;
-        let stamp = Stamp::of(main)?;
+        let stamp = Stamp::of_descriptor(main)?;
         Ok(Seal { stamp, header })
     }
 }

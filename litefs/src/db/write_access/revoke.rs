@@ -184,6 +184,7 @@ impl Db {
                 return Ok(Try::Blocked(Busy::Lock(name)));
             }
         }
+        self.files.write_back()?;
         crash_point(steps::role::FENCE_LOCKED);
         let is_good = match &files.shm {
             Some(shm) => {
@@ -293,6 +294,7 @@ impl Db {
             give_back();
             return Ok(Try::Blocked(Busy::Journal));
         };
+        self.files.write_back()?;
         crash_point(steps::role::FENCE_LOCKED);
         if self.is_in_doubt()
             && self.roll_back_journal()? != Rollback::Left

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
+use crate::base::cache_note::CacheNote;
 use crate::base::chain;
 use crate::config::{Resolved, Role};
 use crate::exec::{Signals, asks_to_stop};
@@ -18,6 +19,7 @@ const SURVIVOR_POLL: Duration = Duration::from_millis(200);
 pub(crate) struct Claimed {
     pub(super) data_dir: DataDir,
     pub(super) outlived: Outlived,
+    pub(super) cache_note: CacheNote,
     /// The keepers of this node's programs inherit this lock.
     pub(crate) programs_lock: Option<File>,
     lock: File,
@@ -41,6 +43,7 @@ impl Claimed {
         }
         let lock = data_dir.lock()?;
         let programs = data_dir.wait_for_former_programs()?;
+        let cache_note = data_dir.wait_for_former_guard()?;
         let mut former = data_dir.mounts();
         if let Some(stale) = DataDir::describe_mount(&config.fuse.dir, 0)
             && !former.iter().any(|m| m.mount_id == stale.mount_id)
@@ -52,6 +55,7 @@ impl Claimed {
         Ok(outlived.map(|outlived| Claimed {
             data_dir,
             outlived,
+            cache_note,
             programs_lock: Some(programs),
             lock,
         }))

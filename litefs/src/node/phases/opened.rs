@@ -46,15 +46,17 @@ impl Opened {
             Role::Candidate | Role::Follower => !last_session.is_replica,
         };
         let was_replica = opens_as_primary && last_session.is_dead_replica;
-        let node = make_context(config, &data_dir, opens_as_primary, was_replica, key)?;
+        let node = make_context(config, claimed, opens_as_primary, was_replica, key)?;
         let dialer = security::start(secrets, config, &node)?;
         let local = LocalClients::beside(&listener, &dialer)?;
         node.mount
             .survivors
             .remember(&outlived.mounts, &outlived.programs);
-        let trust = match node.role.was_replica.load(Ordering::Acquire) {
-            true => Trust::Nothing,
-            false => last_session.trust,
+        let trust = match last_session.trust {
+            _ if was_replica => Trust::Nothing,
+            // The guard may have been killed too, or the kernel may have dropped pages before it.
+            Trust::PageCache if claimed.cache_note.is_set() => Trust::LogAndJournals,
+            trust => trust,
         };
         let started = std::time::Instant::now();
         let store = {
@@ -68,6 +70,7 @@ impl Opened {
             node.role.is_primary.store(false, Ordering::Release);
         }
         data_dir.begin_session(is_primary, !store.has_broken())?;
+        (claimed.cache_note.set(false)).context("reset the file `cache` in data.dir")?;
         node.role.was_replica.store(false, Ordering::Release);
         tracing::info!(
             databases = store.all().len(),
@@ -126,12 +129,12 @@ impl Opened {
 
 fn make_context(
     config: &Resolved,
-    data_dir: &DataDir,
+    claimed: &Claimed,
     is_primary: bool,
     was_replica: bool,
     key: Option<crate::encryption::Key>,
 ) -> anyhow::Result<Arc<NodeContext>> {
-    let role = config.lease.role;
+    let (role, data_dir) = (config.lease.role, &claimed.data_dir);
     if role == Role::Primary {
         data_dir.set_was_primary(true)?;
         if data_dir.cluster_id()?.is_none() {
@@ -169,6 +172,7 @@ fn make_context(
         mount: MountState {
             passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
             replica_wal: config.fuse.replica_wal,
+            cache_note: Some(claimed.cache_note.clone()),
             ..MountState::default()
         },
         node_id: match role.is_elected() {

@@ -13,7 +13,6 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::{self, Shm as _, WalIndex, WalIndexHeader};
 
 use super::{ReplicaWal, open_backing};
-use crate::base::files::with_suffix;
 use crate::db::capture::wal::is_unsigned;
 use crate::db::files::DbFiles;
 use crate::db::files::view::has_page_sums;
@@ -120,7 +119,7 @@ impl ReplicaWal {
             .publish(&header)
             .map_err(|e| DbError::io("publish", &paths.shm)(io::Error::other(e)))?;
         self.header = header;
-        self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal"))
+        self.show_from(paths, 0)
             .map_err(DbError::io("read", &paths.wal))
     }
 
@@ -165,6 +164,7 @@ impl ReplicaWal {
                 .map_err(io())?;
             before = head.checksum;
         }
+        (self.show_from(paths, frame_offset(page_size, first))).map_err(io())?;
         let header = WalIndexHeader {
             frame_checksum: before,
             ..self.header

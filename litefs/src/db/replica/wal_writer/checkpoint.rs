@@ -132,8 +132,7 @@ impl ReplicaWal {
                 .set_len(steps::REPLICA_WAL_CUT, &self.main_backing, len)
                 .map_err(DbError::io("truncate", &paths.main))?;
         }
-        self.tell_kernel(&self.main_backing, &paths.relative)
-            .map_err(DbError::io("read", &paths.main))
+        (self.node.show(&paths.relative)).map_err(DbError::io("read", &paths.main))
     }
 
     /// Resets the WAL if no reader uses it.

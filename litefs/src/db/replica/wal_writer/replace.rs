@@ -10,7 +10,6 @@ use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader, WalSalts};
 use sqlite_format::wal_index::WalIndexHeader;
 
 use super::ReplicaWal;
-use crate::base::files::with_suffix;
 use crate::db::{DbError, DbPaths, steps};
 
 impl ReplicaWal {
@@ -146,10 +145,9 @@ impl ReplicaWal {
             .disk
             .sync_data(steps::REPLACE_WRITTEN, &self.main_backing)
             .map_err(io())?;
-        self.tell_kernel(&self.wal, &with_suffix(&paths.relative, "-wal"))
+        self.show_from(paths, 0)
             .map_err(DbError::io("read", &paths.wal))?;
-        self.node.invalidate(|inv| inv.data(&paths.relative, 0, 0));
-        Ok(())
+        self.node.show(&paths.relative).map_err(io())
     }
 
     /// Stops serving files that were replaced. A reader finishes its transaction, and gets
@@ -164,6 +162,7 @@ impl ReplicaWal {
             .node
             .disk
             .write_all_at(steps::REPLACE_INDEX, &self.main_backing, &nothing, 0)
+            .and_then(|()| self.node.show(&paths.relative))
             .and_then(|()| self.index.publish(&header).map_err(io::Error::other));
         if let Err(error) = ended {
             tracing::warn!(path = %paths.main.display(), %error, "programs that have the replaced file open keep reading the old one");
