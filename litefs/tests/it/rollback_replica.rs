@@ -189,6 +189,33 @@ fn a_long_reader_keeps_its_state_through_checkpoints_of_a_new_primary() {
 }
 
 #[test]
+fn removing_the_companions_on_a_new_primary_undoes_no_commit() {
+    for keys in BOTH_PATHS {
+        let dir = testkit::fixture!();
+        let options = Options {
+            fuse_keys: format!("{keys}, replica-wal: always"),
+            ..Options::default()
+        };
+        let cluster = Cluster::start(dir.path(), 2, &options);
+        let (old, new) = (cluster.primary(), cluster.others(cluster.primary())[0]);
+        insert(&create(&cluster.nodes[old], "a.db", "delete"), "first").unwrap();
+        cluster.wait_until_level("a.db");
+        let db = cluster.nodes[new].open("a.db");
+        assert_eq!(count(&db), 1);
+        cluster.promote(new);
+        insert(&db, "in the WAL").unwrap();
+        for companion in ["a.db-wal", "a.db-shm"] {
+            fs::remove_file(cluster.nodes[new].path(companion)).unwrap();
+        }
+        insert(&db, "after the removal").unwrap();
+        cluster.assert_same("a.db");
+        assert_eq!(count(&cluster.nodes[old].open("a.db")), 3);
+        drop(db);
+        assert!(!cluster.nodes[new].path("a.db-wal").exists());
+    }
+}
+
+#[test]
 fn with_replica_wal_avoid_replication_waits_for_a_long_reader() {
     let dir = testkit::fixture!();
     let pair = Pair::start(dir.path(), ", replica-wal: avoid");
