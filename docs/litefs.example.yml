@@ -27,7 +27,7 @@ fuse:
   dir: "/litefs"
   allow-other: false # true: other users too; needs user_allow_other in /etc/fuse.conf
   debug: false
-  passthrough: auto # off: never let the kernel serve files by itself
+  passthrough: auto # off: always use the kernel's writeback cache
   threads: 4
 
 # The API for other nodes and for the litefs command.
