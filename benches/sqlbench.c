@@ -4,8 +4,8 @@
 ** build: cc -O2 -o sqlbench sqlbench.c -lsqlite3
 **
 ** workload          one operation is
-** ins1-wal-normal   a transaction of 1 insert, WAL, synchronous=NORMAL; also ins100-: of 100 inserts;
-**                   with @1000 at the end, no more than 1000 a second
+** ins1-wal-normal   a transaction of 1 insert, WAL, synchronous=NORMAL; also ins100-: of 100 inserts, or any number;
+**                   with @1000 at the end, no more than 1000 a second; with +8, by 8 connections at once
 ** ins1-wal-full     the same, synchronous=FULL
 ** ins1-delete       the same in a rollback mode, synchronous=FULL; also -truncate, -persist
 ** upd1-wal-normal   an update of a random row out of 10000
@@ -14,24 +14,22 @@
 ** open              opening that database, reading a row, closing it
 ** mixed3            one writer and three readers, a process each; two lines, reads and writes, without latencies
 ** lag:READDIR       an insert here until a reader of READDIR (the mount of a replica) sees it; about 200 a second at most
+**
+** SQLBENCH_DB       names the database of the ins and upd workloads; without it each run makes a new one
+** SQLBENCH_MARKS    stops before and after the measured part, so that the caller can read counters: see mark()
 */
 #include <sqlite3.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
-#include <time.h>
 #include <unistd.h>
+
+#include "latencies.h"
 
 #define BIG "big.db"
 #define BIG_MIB 100
 #define BIG_ROWS 200000 /* at least so many, for the range of random ids */
-
-static double now(void) {
-  struct timespec t;
-  clock_gettime(CLOCK_MONOTONIC, &t);
-  return (double)t.tv_sec + (double)t.tv_nsec * 1e-9;
-}
 
 static void die(sqlite3 *db, const char *what) {
   fprintf(stderr, "sqlbench: %s: %s\n", what, db ? sqlite3_errmsg(db) : "failed");
@@ -63,35 +61,23 @@ static sqlite3 *open_db(const char *dir, const char *name) {
   return db;
 }
 
-/* ---- latencies ---- */
-
-static double *latencies;
-static size_t latency_count, latency_room;
-
-static void record(double seconds) {
-  if (latency_count == latency_room) {
-    latency_room = latency_room ? latency_room * 2 : 65536;
-    latencies = realloc(latencies, latency_room * sizeof *latencies);
-    if (!latencies) die(0, "memory");
-  }
-  latencies[latency_count++] = seconds;
+/* With SQLBENCH_MARKS, prints how many operations are done, and waits for a line of input. */
+static void mark(double ops) {
+  if (!getenv("SQLBENCH_MARKS")) return;
+  printf("mark %.0f\n", ops);
+  fflush(stdout);
+  if (getchar() == EOF) die(0, "waiting at a mark");
 }
 
-static int by_value(const void *a, const void *b) {
-  double x = *(const double *)a, y = *(const double *)b;
-  return (x > y) - (x < y);
+/* Begins the measured part of a workload, and returns the time. */
+static double begin(void) {
+  mark(0);
+  return now();
 }
 
-static void report(const char *workload, double ops, double seconds) {
-  static const double parts[] = {.5, .99, .9, .999, 1}; /* of the operations, and how long they took at most */
-  printf("%s %.1f", workload, ops / seconds);
-  if (latency_count)
-    qsort(latencies, latency_count, sizeof *latencies, by_value);
-  for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) {
-    size_t at = (size_t)((double)latency_count * parts[i]);
-    printf(" %.1f", latency_count ? latencies[at < latency_count ? at : latency_count - 1] * 1e6 : 0.);
-  }
-  printf("\n");
+static void end(const char *workload, double ops, double seconds) {
+  mark(ops);
+  report(workload, ops, seconds);
 }
 
 /* ---- workloads ---- */
@@ -100,40 +86,83 @@ static const char *const FILL =
     "with recursive c(x) as (select 1 union all select x+1 from c where x<10000) "
     "insert into t(k,v) select x,randomblob(100) from c";
 
-static void write_rows(const char *dir, const char *w, double seconds) {
-  char name[64];
-  snprintf(name, sizeof name, "%s-%d.db", w, (int)getpid());
+#define MAX_WRITERS 64
+
+/* One connection of a writing workload. */
+struct writer {
+  sqlite3 *db;
+  sqlite3_stmt *stmt;
+  int batch;
+  double rate, start, seconds;
+  long in_time; /* transactions that ended within those seconds */
+  pthread_t thread;
+};
+
+static void *write_until_end(void *arg) {
+  struct writer *w = arg;
+  double t = now();
+  for (long ops = 0; t - w->start < w->seconds; ops++) {
+    while (w->rate > 0 && t < w->start + (double)ops / w->rate) t = now();
+    double before = t;
+    if (w->batch > 1) run_sql(w->db, "begin");
+    for (int i = 0; i < w->batch; i++) step(w->stmt, SQLITE_DONE);
+    if (w->batch > 1) run_sql(w->db, "commit");
+    t = now();
+    record(t - before);
+    w->in_time += t - w->start < w->seconds;
+  }
+  return 0;
+}
+
+static struct writer open_writer(const char *dir, const char *name, const char *w, int is_first) {
   sqlite3 *db = open_db(dir, name);
   run_sql(db, strstr(w, "delete")     ? "pragma journal_mode=delete"
               : strstr(w, "truncate") ? "pragma journal_mode=truncate"
               : strstr(w, "persist")  ? "pragma journal_mode=persist"
                                       : "pragma journal_mode=wal");
   run_sql(db, strstr(w, "normal") ? "pragma synchronous=normal" : "pragma synchronous=full");
-  run_sql(db, "create table t(id integer primary key, k int, v blob); create index tk on t(k)");
-  int batch = strstr(w, "ins100") ? 100 : 1;
-  sqlite3_stmt *stmt;
-  if (!strncmp(w, "upd", 3)) {
-    run_sql(db, FILL);
-    stmt = prepare(db, "update t set v=randomblob(100) where id=1+abs(random())%10000");
-  } else {
-    stmt = prepare(db, "insert into t(k,v) values(abs(random())%100000,randomblob(100))");
-  }
+  run_sql(db, "create table if not exists t(id integer primary key, k int, v blob); "
+              "create index if not exists tk on t(k)");
+  int updates = !strncmp(w, "upd", 3);
+  if (updates && is_first) run_sql(db, FILL);
   const char *at = strchr(w, '@');
-  double rate = at ? atof(at + 1) : 0;
-  double start = now(), t = start;
-  long ops = 0;
-  for (; t - start < seconds; ops++) {
-    while (rate > 0 && t < start + (double)ops / rate) t = now();
-    double before = t;
-    if (batch > 1) run_sql(db, "begin");
-    for (int i = 0; i < batch; i++) step(stmt, SQLITE_DONE);
-    if (batch > 1) run_sql(db, "commit");
-    t = now();
-    record(t - before);
+  return (struct writer){
+      .db = db,
+      .stmt = prepare(db, updates ? "update t set v=randomblob(100) where id=1+abs(random())%10000"
+                                  : "insert into t(k,v) values(abs(random())%100000,randomblob(100))"),
+      .batch = updates ? 1 : atoi(w + 3),
+      .rate = at ? atof(at + 1) : 0,
+  };
+}
+
+static void write_rows(const char *dir, const char *w, double seconds) {
+  char own_name[64];
+  snprintf(own_name, sizeof own_name, "%s-%d.db", w, (int)getpid());
+  const char *name = getenv("SQLBENCH_DB") ? getenv("SQLBENCH_DB") : own_name, *plus = strchr(w, '+');
+  int count = plus ? atoi(plus + 1) : 1;
+  if (atoi(w + 3) < 1) die(0, "the number of rows");
+  if (count < 1 || count > MAX_WRITERS) die(0, "the number of connections");
+  struct writer writers[MAX_WRITERS];
+  for (int i = 0; i < count; i++) writers[i] = open_writer(dir, name, w, i == 0);
+  double start = begin();
+  for (int i = 0; i < count; i++) {
+    writers[i].start = start;
+    writers[i].seconds = seconds;
+    if (i && pthread_create(&writers[i].thread, 0, write_until_end, &writers[i])) die(0, "a thread");
   }
-  sqlite3_finalize(stmt);
-  report(w, (double)ops, t - start);
-  sqlite3_close(db);
+  write_until_end(&writers[0]);
+  long in_time = writers[0].in_time;
+  for (int i = 1; i < count; i++) {
+    pthread_join(writers[i].thread, 0);
+    in_time += writers[i].in_time;
+  }
+  /* Several connections end one by one, as each wakes from its busy timeout. That time does not count. */
+  if (count > 1) end(w, (double)in_time, seconds);
+  else end(w, (double)latency_count, now() - start);
+  for (int i = 0; i < count; i++) {
+    sqlite3_finalize(writers[i].stmt);
+    sqlite3_close(writers[i].db);
+  }
 }
 
 /* Makes the database that the reading workloads share, or completes it. */
@@ -153,7 +182,7 @@ static void make_big(const char *dir) {
 }
 
 static void open_and_read(const char *dir, const char *w, double seconds) {
-  double start = now(), t = start;
+  double start = begin(), t = start;
   long ops = 0;
   for (; t - start < seconds; ops++) {
     double before = t;
@@ -165,7 +194,7 @@ static void open_and_read(const char *dir, const char *w, double seconds) {
     t = now();
     record(t - before);
   }
-  report(w, (double)ops, t - start);
+  end(w, (double)ops, t - start);
 }
 
 static void read_rows(const char *dir, const char *w, double seconds) {
@@ -175,7 +204,7 @@ static void read_rows(const char *dir, const char *w, double seconds) {
   sqlite3_stmt *stmt = prepare(db, scan ? "select sum(length(v)) from big" : "select length(v) from big where id=?");
   if (scan) step(stmt, SQLITE_ROW); /* warm */
   srandom(1);
-  double start = now(), t = start;
+  double start = begin(), t = start;
   long ops = 0;
   for (; t - start < seconds; ops++) {
     double before = t;
@@ -184,7 +213,7 @@ static void read_rows(const char *dir, const char *w, double seconds) {
     t = now();
     record(t - before);
   }
-  report(w, (double)ops * (scan ? 100 : 1), t - start);
+  end(w, (double)ops * (scan ? 100 : 1), t - start);
   sqlite3_finalize(stmt);
   sqlite3_close(db);
 }
@@ -197,6 +226,7 @@ static void one_writer_three_readers(const char *dir, double seconds) {
   sqlite3_close(db);
   int pipe_ends[2];
   if (pipe(pipe_ends)) die(0, "pipe");
+  mark(0);
   for (int i = 0; i < 4; i++) {
     pid_t child = fork();
     if (child < 0) die(0, "fork");
@@ -222,6 +252,7 @@ static void one_writer_three_readers(const char *dir, double seconds) {
     else reads += result[1];
   }
   while (wait(0) > 0) {}
+  mark(writes * seconds);
   printf("mixed3-read %.1f 0 0\nmixed3-write %.1f 0 0\n", reads, writes);
 }
 

@@ -5,56 +5,32 @@ usage: tls.py [-n ROUNDS] [--mib MIB] LITEFS [DIR]
 """
 
 import argparse
-import json
 import os
 import sqlite3
 import statistics
 import subprocess
-import tempfile
 import time
-from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 
-from quorum import start, stop
+from harness.nodes import Cluster
+from harness.processes import scratch, seconds, wait
 
 COMMITS = 2000
-PATIENCE = 300  # seconds
 
 
-def connect(mount: str, name: str) -> sqlite3.Connection:
-    return sqlite3.connect(f"{mount}/{name}", isolation_level=None, timeout=30)
+def connect(mount: Path, name: str) -> sqlite3.Connection:
+    return sqlite3.connect(mount / name, isolation_level=None, timeout=30)
 
 
-def wait_for(is_so: Callable[[], bool], pause: float) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not is_so():
-        if time.monotonic() > deadline:
-            raise TimeoutError("a replica does not follow")
-        time.sleep(pause)
-
-
-def seconds(work: Callable[[], object]) -> float:
-    began = time.perf_counter()
-    work()
-    return time.perf_counter() - began
-
-
-def position(mount: str, name: str) -> str | None:
-    try:
-        with open(f"{mount}/{name}-pos") as file:
-            return file.read()
-    except OSError:
-        return None
-
-
-def lag_ms(writer: sqlite3.Connection, replica: str) -> float:
+def lag_ms(writer: sqlite3.Connection, replica: Path) -> float:
     """Returns the median time from the start of an insert until a replica's reader sees the row."""
     with closing(connect(replica, "a.db")) as reader:
 
         def insert_and_see() -> None:
             row = writer.execute("INSERT INTO t VALUES(1)").lastrowid
             newest = "SELECT max(rowid) FROM t"
-            wait_for(lambda: reader.execute(newest).fetchall() == [(row,)], 0.00002)
+            wait("a row", lambda: reader.execute(newest).fetchall() == [(row,)], 0.00002)
 
         times = []
         for _ in range(COMMITS // 10):
@@ -63,45 +39,34 @@ def lag_ms(writer: sqlite3.Connection, replica: str) -> float:
     return statistics.median(times) * 1000
 
 
-def copy_rate(litefs: str, top: str, keys: str, mib: int, mount: str, url: str) -> float:
+def copy_rate(cluster: Cluster, mib: int) -> float:
     """Returns the MB a second at which a new node gets a database."""
-    with closing(connect(mount, "big.db")) as db:
+    with closing(connect(cluster.primary.mount, "big.db")) as db:
         db.executescript(
             "CREATE TABLE t(v); WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT"
             f" {mib}) INSERT INTO t SELECT randomblob(1 << 20) FROM n"
         )
-    goal = position(mount, "big.db")
-    wait_for(lambda: all(position(f"{top}/node{i}/mnt", "big.db") == goal for i in range(3)), 0.1)
+    for node in cluster.nodes:
+        node.catch_up(cluster.primary, "big.db")
     os.sync()
-    lease = {"type": "static", "candidate": False, "advertise-url": url}
-    with open(f"{top}/new.yml", "w") as config:
-        config.write(f"{keys}data: {{dir: {top}/new/data}}\nfuse: {{dir: {top}/new/mnt}}\n")
-        config.write(f'http: {{addr: "127.0.0.1:0"}}\nlease: {json.dumps(lease)}\n')
-    node = subprocess.Popen([litefs, "mount", "-config", config.name], stderr=subprocess.DEVNULL)
-    try:
-        took = seconds(lambda: wait_for(lambda: position(f"{top}/new/mnt", "big.db") == goal, 0.02))
-    finally:
-        stop([node])
+    took = seconds(lambda: cluster.add_replica().catch_up(cluster.primary, "big.db"))
     return mib * 2**20 / 1e6 / took
 
 
-def measure(litefs: str, top: str, has_secret: bool, mib: int) -> list[float]:
+def measure(litefs: Path, top: Path, has_secret: bool, mib: int) -> list[float]:
     subprocess.run([litefs, "secret", "new", f"{top}/secret"], check=True, capture_output=True)
-    keys = f"security: {{secret-file: {top}/secret}}\n" if has_secret else ""
-    running, mount, port = start(litefs, top, keys)
-    url = f"http://127.0.0.1:{port}"
-    try:
+    security = {"security": {"secret-file": f"{top}/secret"}} if has_secret else {}
+    with Cluster(litefs, top, 3, {"durability": "quorum", **security}) as cluster:
+        mount, url = cluster.primary.mount, cluster.primary.url
         with closing(connect(mount, "a.db")) as db:
             db.executescript("PRAGMA journal_mode=wal; PRAGMA synchronous=1; CREATE TABLE t(v)")
             times = [seconds(lambda: db.execute("INSERT INTO t VALUES(1)")) for _ in range(COMMITS)]
-        to_async = [litefs, "cluster", "durability", "async", "-url", url]
+        to_async = [str(litefs), "cluster", "durability", "async", "-url", url]
         subprocess.run(to_async, check=True, stdout=subprocess.DEVNULL)
         with closing(connect(mount, "a.db")) as db:
             db.execute("PRAGMA synchronous=1")
-            lag = lag_ms(db, min({f"{top}/node0/mnt", f"{top}/node1/mnt"} - {mount}))
-        return [lag, statistics.median(times) * 1000, copy_rate(litefs, top, keys, mib, mount, url)]
-    finally:
-        stop(running)
+            lag = lag_ms(db, min({node.mount for node in cluster.nodes} - {mount}))
+        return [lag, statistics.median(times) * 1000, copy_rate(cluster, mib)]
 
 
 def main() -> None:
@@ -113,8 +78,8 @@ def main() -> None:
     args = parser.parse_args()
     rounds: list[list[float]] = []
     for has_secret in [False, True] * args.n:
-        with tempfile.TemporaryDirectory(prefix="litefs-tls.", dir=args.dir) as top:
-            rounds.append(measure(os.path.abspath(args.litefs), top, has_secret, args.mib))
+        with scratch(args.dir) as top:
+            rounds.append(measure(Path(args.litefs).resolve(), top, has_secret, args.mib))
     print(f"{'median (least to most)':28}{'without TLS':>26}{'with TLS':>26}")
     names = ["replication lag, ms", "quorum commit, ms", f"copy of {args.mib} MiB, MB/s"]
     for name, values in zip(names, zip(*rounds, strict=True), strict=True):

@@ -1,0 +1,81 @@
+"""The directories in which `speed` and `requests` run SQLite."""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from .nodes import WITHOUT_PASSTHROUGH, Cluster
+from .processes import Failure, Process, scratch, unmount, wait
+from .programs import MIRROR, need
+
+# What `--floor` adds: `mirror-` and a mode of fuse/examples/mirror.rs.
+FLOORS = ["mirror-passthrough"]
+
+
+@dataclass(frozen=True)
+class Directory:
+    path: Path
+    # The column's heading. It says whether the kernel granted passthrough.
+    title: str
+    replica: Path | None = None
+
+
+def is_known(name: str) -> bool:
+    return bool(re.fullmatch(r"plain|.+=.+", name)) or has_daemon(name)
+
+
+def has_daemon(name: str) -> bool:
+    return bool(re.fullmatch(r"(litefs|other)(-off)?|mirror-\w+", name))
+
+
+@contextmanager
+def opened(
+    name: str,
+    litefs: Path,
+    other: Path | None,
+    has_replica: bool = False,
+    env: Mapping[str, str] | None = None,
+) -> Iterator[Directory]:
+    """Makes a contender's directory. Its daemon gets `env`."""
+    with ExitStack() as stack:
+        title, _, given = name.partition("=")
+        top = stack.enter_context(scratch(given))
+        program, _, mode = name.partition("-")
+        if not has_daemon(name):
+            yield Directory(top, title)
+        elif program == "mirror":
+            yield stack.enter_context(mirror(top, mode, env))
+        elif path := {"litefs": litefs, "other": other}[program]:
+            settings = WITHOUT_PASSTHROUGH if mode == "off" else None
+            cluster = stack.enter_context(Cluster(path, top, settings=settings, env=env))
+            yield primary(cluster, name, has_replica)
+        else:
+            raise Failure(f"{name} needs --other PROGRAM")
+
+
+def primary(cluster: Cluster, name: str, has_replica: bool) -> Directory:
+    has_passthrough = "passthrough=true" in cluster.primary.process.log.read_text()
+    title = f"{name} ({'with' if has_passthrough else 'no'} passthrough)"
+    if not has_replica:
+        return Directory(cluster.primary.mount, title)
+    replica = cluster.add_replica()
+    wait("the replica", replica.is_ready)
+    return Directory(cluster.primary.mount, title, replica.mount)
+
+
+@contextmanager
+def mirror(top: Path, mode: str, env: Mapping[str, str] | None) -> Iterator[Directory]:
+    backing, mount = top / "data", top / "mnt"
+    backing.mkdir()
+    mount.mkdir()
+    try:
+        with Process([need(MIRROR), backing, mount, mode], top / "log", env) as process:
+            has_passthrough = "passthrough true" in process.read_line()
+            if has_passthrough and mode != "passthrough":
+                raise Failure(f"the mirror has no mode {mode}")
+            is_refused = mode == "passthrough" and not has_passthrough
+            yield Directory(mount, f"mirror ({'no ' if is_refused else ''}{mode})")
+    finally:
+        unmount(mount)

@@ -1,0 +1,121 @@
+"""The command line."""
+
+import argparse
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import directories, sqlbench, systems
+from .programs import TARGET
+
+TABLES = ["speed", "peers", "growth", "requests"]
+USAGE = """\
+Prints the tables of docs/benchmarks.md. `make bench` builds and installs what they need.
+
+parts (default: speed):
+  speed         SQLite in a mount, as a ratio to a plain directory
+  peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
+  growth        size, number of databases, number of replicas, and memory
+  requests      FUSE requests for each operation; this also runs in scripts/vm
+  all           these four
+  instructions  compares the instruction counts of the debug build with a baseline
+
+BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
+CONTENDERS = f"""\
+contenders of speed and requests:
+  plain, litefs, litefs-off (without passthrough), other, other-off, mirror-MODE
+  (fuse/examples/mirror.rs), and NAME=DIR for a directory that is already there
+contenders of peers:
+  {", ".join(systems.SYSTEMS)}"""
+
+
+@dataclass(frozen=True)
+class Options:
+    parts: list[str]
+    rounds: int
+    seconds: float
+    litefs: Path
+    other: Path | None
+    # Of `speed` and `requests`.
+    workloads: list[str]
+    directories: list[str]
+    replica: bool
+    # Of `peers`.
+    loads: list[systems.Load]
+    systems: list[str]
+    # Of `growth`.
+    sizes_mb: list[int]
+    database_counts: list[int]
+    replica_counts: list[int]
+    # Of `instructions`.
+    update: bool
+
+
+def words(text: str) -> list[str]:
+    return [word for word in text.split(",") if word]
+
+
+def steps(text: str) -> list[int]:
+    return sorted({int(word) for word in words(text)} - {0})
+
+
+def loads(text: str) -> list[systems.Load]:
+    pairs = (word.split("x") for word in words(text))
+    return [systems.Load(int(rows), int(connections)) for rows, connections in pairs]
+
+
+def parser() -> argparse.ArgumentParser:
+    made = argparse.ArgumentParser(
+        prog="scripts/bench",
+        description=USAGE,
+        epilog=CONTENDERS,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = made.add_argument
+    add("parts", nargs="*", metavar="PART")
+    add("-n", type=int, default=3, metavar="ROUNDS", help="of speed and peers (3)")
+    add("-s", type=float, default=2, metavar="SECONDS", help="of each run (2)")
+    add("-w", type=words, default=sqlbench.WORKLOADS, metavar="WORKLOAD,...", help="see sqlbench.c")
+    add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
+    add("--litefs", type=Path, default=TARGET / "release/litefs", metavar="PROGRAM")
+    add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
+    add("--floor", action="store_true", help="adds mounts that only mirror a directory")
+    add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
+    add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
+    add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")
+    add("--databases", type=steps, default="1,10,100,1000", help="growth: COUNT,...; 0 for none")
+    add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
+    add("--update", action="store_true", help="instructions: writes the baseline")
+    return made
+
+
+def parse() -> Options:
+    command = parser()
+    args = command.parse_intermixed_args()
+    parts = TABLES if args.parts == ["all"] else args.parts or ["speed"]
+    if parts != ["instructions"] and not set(parts) <= set(TABLES):
+        command.error(f"name some of {', '.join(TABLES)}, or only all, or only instructions")
+    if args.n < 1 or args.s <= 0:
+        command.error("rounds and seconds must be above 0")
+    for name in args.c:
+        if name not in systems.SYSTEMS and not directories.is_known(name):
+            command.error(f"unknown contender {name}")
+    dirs = [name for name in args.c if name not in systems.SYSTEMS]
+    dirs = dirs or ["plain", "litefs", "litefs-off"]
+    dirs += directories.FLOORS if args.floor else []
+    dirs += ["other"] if args.other else []
+    return Options(
+        parts=parts,
+        rounds=args.n,
+        seconds=args.s,
+        litefs=args.litefs.resolve(),
+        other=args.other and args.other.resolve(),
+        workloads=args.w,
+        directories=list(dict.fromkeys(dirs)),
+        replica=args.replica,
+        loads=args.loads,
+        systems=[name for name in args.c if name in systems.SYSTEMS] or list(systems.SYSTEMS),
+        sizes_mb=args.sizes,
+        database_counts=args.databases,
+        replica_counts=args.replicas,
+        update=args.update,
+    )

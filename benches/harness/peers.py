@@ -1,0 +1,49 @@
+"""Compares the commits of litefs with those of other systems.
+
+The systems take turns. Each starts empty in each round, and is alone on the machine. A cell has the
+medians of all rounds.
+"""
+
+import os
+from collections import defaultdict
+
+from . import report, sqlbench
+from .options import Options
+from .processes import Failure, scratch
+from .report import number
+from .sqlbench import Result
+from .systems import SYSTEMS, Load, version
+
+
+def run(options: Options) -> None:
+    results: dict[str, dict[Load, list[Result]]] = defaultdict(lambda: defaultdict(list))
+    for round_index in range(options.rounds):
+        for name in options.systems[:: -1 if round_index % 2 else 1]:
+            try:
+                with scratch() as top, SYSTEMS[name].start(options.litefs, top) as commit:
+                    for load in options.loads:
+                        os.sync()
+                        results[name][load].append(commit(load, options.seconds))
+            except Failure as failure:
+                report.failed(name, failure)
+    versions = sorted({version(name) for name in results} - {""})
+    title = "Commits a second (median and 99 %, in ms)"
+    report.table(title, "", "at its return a commit is", *map(heading, options.loads))
+    for name in options.systems:
+        cells = (cell(results[name][load], options.rounds) for load in options.loads)
+        report.row(SYSTEMS[name].title, SYSTEMS[name].promise, *cells)
+    if versions:
+        print(f"\nVersions: {', '.join(versions)}.")
+
+
+def heading(load: Load) -> str:
+    rows = "1 row" if load.rows == 1 else f"{load.rows} rows"
+    return rows if load.connections == 1 else f"{rows}, {load.connections} connections"
+
+
+def cell(results: list[Result], rounds: int) -> str:
+    if not results:
+        return "failed"
+    rate, median_us, p99_us = sqlbench.median_of(results)
+    note = f", failed {rounds - len(results)} of {rounds} times" if len(results) < rounds else ""
+    return f"**{number(rate)}** ({number(median_us / 1000)}, {number(p99_us / 1000)}){note}"

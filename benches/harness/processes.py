@@ -1,0 +1,132 @@
+"""Starts processes and scratch directories, waits for them, and leaves none behind."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+PATIENCE = 300  # seconds
+
+
+class Failure(Exception):
+    """A measurement cannot be taken. The text says why."""
+
+
+def wait(what: str, is_so: Callable[[], object], pause: float = 0.005) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not is_so():
+        if time.monotonic() > deadline:
+            raise Failure(f"waited {PATIENCE} s in vain for {what}")
+        time.sleep(pause)
+
+
+def seconds(work: Callable[[], object]) -> float:
+    start = time.perf_counter()
+    work()
+    return time.perf_counter() - start
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+        return [stack.enter_context(server).getsockname()[1] for server in servers]
+
+
+def disk() -> str:
+    return os.environ.get("BENCH_DIR") or tempfile.gettempdir()
+
+
+@contextmanager
+def scratch(parent: str | Path | None = None) -> Iterator[Path]:
+    path = Path(tempfile.mkdtemp(prefix="litefs-bench.", dir=parent or disk())).resolve()
+    try:
+        yield path
+    finally:
+        subprocess.run(["rm", "-rf", "--one-file-system", path])
+
+
+def is_mounted(path: Path) -> bool:
+    """Also sees a mount whose daemon is gone, which `os.path.ismount` does not."""
+    return " {} ".format(str(path).replace(" ", "\\040")) in Path("/proc/self/mounts").read_text()
+
+
+def unmount(path: Path) -> None:
+    if is_mounted(path):
+        subprocess.run(["fusermount3", "-u", "-z", path])
+
+
+class Process:
+    """A server with pipes for its input and output, and a file for its errors.
+
+    It has a session of its own, so that Ctrl-C reaches only the harness, which ends it in order.
+    """
+
+    def __init__(
+        self, command: Sequence[object], log: Path, env: Mapping[str, str] | None = None
+    ) -> None:
+        self.log = log
+        with log.open("w") as errors:
+            self.child = subprocess.Popen(
+                [str(word) for word in command],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                env={**os.environ, **(env or {})},
+                text=True,
+                start_new_session=True,
+            )
+
+    def __enter__(self) -> "Process":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        stop([self])
+
+    def failure(self, what: str) -> Failure:
+        last_lines = "\n".join(self.log.read_text().splitlines()[-10:])
+        return Failure(f"{self.log.parent.name} {what}\n{last_lines}".strip())
+
+    def wait_for(self, what: str, is_so: Callable[[], object]) -> None:
+        wait(what, lambda: self.child.poll() is not None or is_so())
+        self.check_is_running()
+
+    def check_is_running(self) -> None:
+        if self.child.poll() is not None:
+            raise self.failure(f"ended with code {self.child.returncode}")
+
+    def write_line(self, line: str) -> None:
+        print(line, file=self.child.stdin, flush=True)
+
+    def read_line(self) -> str:
+        assert self.child.stdout
+        if line := self.child.stdout.readline():
+            return line.strip()
+        raise self.failure(f"ended with code {self.child.wait()}")
+
+    def cpu_seconds(self) -> float:
+        """Reads the process's CPU clock: the ticks of /proc/PID/stat are too coarse."""
+        # MAKE_PROCESS_CPUCLOCK(pid, CPUCLOCK_SCHED) in Linux's posix-timers.h
+        return time.clock_gettime(~self.child.pid << 3 | 2)
+
+    def memory_mb(self, field: str = "VmRSS") -> float:
+        """Returns a field of /proc/PID/status: `VmRSS` is resident now, `VmHWM` was the most."""
+        lines = Path(f"/proc/{self.child.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(field)) * 1024 / 1e6
+
+
+def stop(processes: Sequence[Process]) -> None:
+    """Ends all at once, so that a primary does not hand its role to the next one to end."""
+    for process in processes:
+        process.child.terminate()
+    for process in processes:
+        with process.child as child:
+            try:
+                child.wait(PATIENCE)
+            except subprocess.TimeoutExpired:
+                print(f"bench: killed after {PATIENCE} s: {child.args!r}", file=sys.stderr)
+                child.kill()
