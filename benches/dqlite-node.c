@@ -56,14 +56,26 @@ static void must(struct connection *c, uint64_t failure) {
 
 static void run_sql(struct connection *c, const char *sql) { must(c, ask_with_text(c, EXEC_SQL, c->db, sql)); }
 
-static struct connection connect_to(int port) {
+/* Returns a socket without Nagle's algorithm, as Go's are by default, or -1. */
+static int dial(int port) {
   struct sockaddr_in to = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr = {htonl(INADDR_LOOPBACK)}};
-  struct connection c = {.socket = socket(AF_INET, SOCK_STREAM, 0)};
+  int fd = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+  if (!setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) && !connect(fd, (struct sockaddr *)&to, sizeof to)) return fd;
+  close(fd);
+  return -1;
+}
+
+/* Replaces dqlite's own function, with whose sockets some commits wait 40 ms. */
+static int dial_node(void *unused, const char *address, int *fd) {
+  (void)unused;
+  *fd = dial(atoi(strchr(address, ':') + 1));
+  return *fd < 0;
+}
+
+static struct connection connect_to(int port) {
+  struct connection c = {.socket = dial(port)};
   uint64_t version = PROTOCOL_VERSION;
-  int on = 1;
-  if (connect(c.socket, (struct sockaddr *)&to, sizeof to) || setsockopt(c.socket, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) ||
-      write(c.socket, &version, 8) != 8)
-    die("cannot connect");
+  if (c.socket < 0 || write(c.socket, &version, 8) != 8) die("cannot connect");
   return c;
 }
 
@@ -144,7 +156,8 @@ int main(int argc, char **argv) {
   snprintf(address, sizeof address, "127.0.0.1:%s", ports[id - 1]);
   dqlite_node *node;
   if (dqlite_node_create((dqlite_node_id)id, address, argv[2], &node)) die("cannot create the node");
-  if (dqlite_node_set_bind_address(node, address) || dqlite_node_start(node)) die(dqlite_node_errmsg(node));
+  if (dqlite_node_set_bind_address(node, address) || dqlite_node_set_connect_func(node, dial_node, 0) || dqlite_node_start(node))
+    die(dqlite_node_errmsg(node));
   if (id == 1) {
     add_voters(ports, node_count);
     puts("ready");
