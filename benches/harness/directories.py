@@ -11,7 +11,7 @@ from .processes import Failure, Process, scratch, unmount, wait
 from .programs import MIRROR, need
 
 # What `--floor` adds: `mirror-` and a mode of fuse/examples/mirror.rs.
-FLOORS = ["mirror-passthrough"]
+FLOORS = ["mirror-passthrough", "mirror-writeback"]
 
 
 @dataclass(frozen=True)
