@@ -24,6 +24,7 @@ use ltx::{Checksum, PageSize, Pgno, Pos};
 use super::capture::stand_in::Since;
 use super::log::WalCursor;
 use super::page_checksums::PageChecksums;
+use super::quorum_commit::inspected::Inspected;
 use super::quorum_commit::oversized::OversizedUndo;
 use super::quorum_commit::pending::PendingCommit;
 use super::quorum_commit::unconfirmed::Unconfirmed;
@@ -71,6 +72,7 @@ pub(super) enum Access {
 pub(super) struct Writable {
     pub(super) wal: WalCapture,
     pub(super) last_commit: LastCommit,
+    pub(super) inspected: Inspected,
     /// Undoes the last commit, if that is oversized and was written before other nodes had it.
     pub(super) oversized: Option<OversizedUndo>,
     /// A borrower's commit that waits for the primary's answer.

@@ -39,7 +39,7 @@ const BYTES_PER_POLL: u64 = 32 << 10;
 const WAL_POLL_MAX: Duration = Duration::from_millis(10);
 /// The time from a write to a database file to its check.
 const FILE_SETTLE: Duration = Duration::from_millis(5);
-/// How often a database is checked while the journal hooks capture its commits.
+/// How often a database is checked while hooks capture its commits.
 const HOOKED_POLL: Duration = Duration::from_millis(50);
 /// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
 /// takes SHARED, and a writer without a busy timeout gets SQLITE_BUSY.
@@ -369,6 +369,10 @@ impl Watcher {
             return;
         };
         let look = Look::Wal(main.to_owned());
+        if db.skip_wal_check() {
+            self.queue.lock().busy.remove(&look);
+            return self.ask(look, HOOKED_POLL);
+        }
         match self.capture_new(&db, &look) {
             Err(error) => {
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");

@@ -152,15 +152,45 @@ fn a_node_killed_during_a_large_journal_commit_keeps_earlier_commits() {
     assert_eq!(recover(&mut cluster), 2);
 }
 
-/// Its wal-index is in its own memory: no other program ever sees the commit there. In large pages, since all that is written so far is looked
-/// through at each of its writes.
+/// Returns how many bytes a process has read, from files and from the kernel's FUSE requests.
+fn bytes_read(pid: u32) -> u64 {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    let rchar = io.lines().find_map(|line| line.strip_prefix("rchar: "));
+    rchar.unwrap().parse().unwrap()
+}
+
+/// There is no wal-index that says where the last commit is.
+#[test]
+fn a_transaction_under_an_exclusive_lock_is_not_read_again_at_each_write() {
+    const LEN: u64 = 20_000_000;
+    let dir = testkit::fixture!();
+    let (cluster, primary, db) = start(dir.path(), "wal", None);
+    drop(db);
+    let node = &cluster.nodes[primary];
+    let db = node.open("b.db");
+    db.pragma_update(None, "locking_mode", "exclusive").unwrap();
+    db.pragma_update(None, "journal_mode", "wal").unwrap();
+    db.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY, v); BEGIN")
+        .unwrap();
+    let before = bytes_read(node.pid());
+    db.execute(&format!("INSERT INTO t(v) VALUES(randomblob({LEN}))"), [])
+        .unwrap();
+    let read = bytes_read(node.pid()) - before;
+    // The requests bring the pages once. On a slow machine two checks read them, twice each.
+    assert!((LEN / 2..6 * LEN).contains(&read), "{read} bytes were read");
+    db.execute_batch("COMMIT").unwrap();
+    drop(db);
+    cluster.assert_same("b.db");
+}
+
+/// Its wal-index is in its own memory: no other program ever sees the commit there.
 #[test]
 fn a_large_commit_under_an_exclusive_lock_is_kept() {
     let dir = testkit::fixture!();
     let (cluster, primary, _) = start(dir.path(), "wal", None);
     let node = &cluster.nodes[primary];
     let db = node.open("b.db");
-    db.execute_batch("PRAGMA page_size=65536; CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
+    db.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
         .unwrap();
     db.query_row("PRAGMA journal_mode=wal", [], |_| Ok(()))
         .unwrap();

@@ -55,11 +55,17 @@ pub(in crate::db) struct Frames<'a> {
 impl Frames<'_> {
     /// Reads the WAL as it will be after the write.
     pub(in crate::db) fn read(&self, buf: &mut [u8], at: u64) -> std::io::Result<usize> {
-        let there = read_full(self.wal, buf, at)?;
-        buf[there..].fill(0);
         let (offset, data) = self.coming;
+        let buf_end = at + buf.len() as u64;
         let begin = offset.max(at);
-        let end = (offset + data.len() as u64).min(at + buf.len() as u64);
+        let end = (offset + data.len() as u64).min(buf_end);
+        // The file is not read where the write covers the end of the buffer.
+        let wanted = match begin < end && end == buf_end {
+            true => within(begin - at),
+            false => buf.len(),
+        };
+        let there = read_full(self.wal, &mut buf[..wanted], at)?;
+        buf[there..].fill(0);
         if begin >= end {
             return Ok(there);
         }

@@ -35,6 +35,7 @@ use sqlite_format::wal::{
 };
 use sqlite_format::wal_index::WalIndexHeader;
 
+use super::inspected::Inspected;
 use super::oversized::Frames;
 use crate::base::disk::Disk;
 use crate::base::files::read_full;
@@ -96,6 +97,7 @@ impl Db {
             );
             self.check_not_in_doubt(&inner)?;
         }
+        inner.writable()?.inspected.note_write();
         let Some(frame) = self.completed_by(wal, offset, data)? else {
             return Ok(None);
         };
@@ -157,6 +159,11 @@ impl Db {
             &scan.pgnos,
         )?;
         if !commit.is_forwarded {
+            if commit.tx_count == 1 && commit.frame_count > 1 {
+                // Further steps of a commit only repeat its commit frame (`walFrames`). So this is
+                // a new transaction, which began after the last one was shown.
+                inner.settle_pending();
+            }
             self.expect_to_be_shown(&mut inner, commit.cursor, before);
         }
         Ok(Some(before))
@@ -182,6 +189,7 @@ impl Db {
         }));
         let end = inner.pos;
         if let Ok(writable) = inner.writable() {
+            writable.inspected = Inspected::Commit;
             match (earlier, &mut writable.oversized) {
                 (Some(_), Some(undo)) => undo.end = end,
                 _ => writable.oversized = None,
@@ -270,18 +278,21 @@ impl Db {
         let at = frame_offset(header.page_size, no);
         let coming = (offset, data);
         let frames = Frames { wal, coming };
+        // Most writes end here, so the page is read only for a commit frame.
+        let mut head = [0; FRAME_HEADER_LEN];
+        frames.read(&mut head, at).map_err(io())?;
+        let Some(head) = WalFrameHeader::decode(&head) else {
+            return Ok(None);
+        };
+        let is_unsigned = is_unsigned(&head);
+        if head.commit == 0 || !is_unsigned && head.salts != header.salts {
+            return Ok(None);
+        }
         let mut frame = vec![0; within(frame_len)];
         if frames.read(&mut frame, at).map_err(io())? < frame.len() {
             return Ok(None); // its page comes next
         }
-        let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
-            return Ok(None);
-        };
-        let is_unsigned = is_unsigned(&head);
         let reaches_end = end == at + frame_len;
-        if head.commit == 0 || !is_unsigned && head.salts != header.salts {
-            return Ok(None);
-        }
         let mut completed = Completed {
             no,
             header,
