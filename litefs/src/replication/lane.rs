@@ -2,7 +2,7 @@
 //! it.
 //!
 //! ```text
-//!  reader ─push─▶ queue ─▶ next_job (pure) ─▶ worker ─▶ Sink ─▶ ack / nak ─▶ Outbox ─▶ writer
+//!  reader ─push─▶ queue ─▶ next_job (pure) ─▶ worker ─▶ Sink ─▶ ack / nak ─▶ Outbox ─▶ Answers
 //! ```
 //! A lane outlives its connection, and applies received records even when the primary is gone. A
 //! stuck lane delays neither the other lanes nor the next connection. Invariants:

@@ -1,14 +1,15 @@
 //! The state that the databases of a replica's connection share: windows, answers and progress.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::Sink;
+use super::answers::Answers;
 use super::message::Message;
 use super::receive::ReceiveError;
 use crate::db::range::Applied;
@@ -77,6 +78,10 @@ impl Link {
     pub(super) fn ack(&self, applied: impl FnOnce() -> Applied, is_drop: bool) {
         let outbox = &self.conn.outbox;
         outbox.ack(self.stream, &self.done_bytes, is_drop, applied);
+        let answers = self.conn.answers.upgrade();
+        if !answers.is_some_and(|answers| answers.try_write_acks(outbox)) {
+            outbox.arrived.notify_one();
+        }
     }
 }
 
@@ -85,6 +90,8 @@ pub(super) struct ConnShared {
     /// Counts connections of this receiver, from 1.
     pub(super) no: u64,
     pub(super) outbox: Outbox,
+    /// Weak, because lanes outlive the connection and must not keep its socket open.
+    answers: Weak<Answers>,
     /// Held during `Sink::heartbeat`. Order: after `Lane::queue`.
     pub(super) progress: Mutex<Progress>,
     pub(super) has_durable_changes: bool,
@@ -95,10 +102,15 @@ pub(super) struct ConnShared {
 }
 
 impl ConnShared {
-    pub(super) fn new(no: u64, has_durable_changes: bool) -> Arc<ConnShared> {
+    pub(super) fn new(
+        no: u64,
+        has_durable_changes: bool,
+        answers: Weak<Answers>,
+    ) -> Arc<ConnShared> {
         Arc::new(ConnShared {
             no,
             outbox: Outbox::default(),
+            answers,
             progress: Mutex::default(),
             has_durable_changes,
             held: AtomicU64::new(0),
@@ -179,8 +191,12 @@ impl Outbox {
             is_drop: is_drop || was_drop,
         };
         state.acks.insert(stream, ack);
-        drop(state);
-        self.arrived.notify_one();
+    }
+
+    /// Takes the acks, unless other messages must go before them.
+    pub(super) fn take_if_only_acks(&self) -> Option<Vec<(u16, Message)>> {
+        let mut state = self.state.lock();
+        (state.messages.is_empty()).then(|| state.acks.drain().collect())
     }
 
     /// Takes all there is: messages in order, then acks.

@@ -28,11 +28,13 @@ use ltx::{Pgno, Pos};
 use crate::base::{Changes, DatabaseFilter, DbName, Permissions};
 use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
+mod answers;
 pub mod conn;
 pub mod frame;
 mod lane;
 mod link;
 pub mod message;
+mod parker;
 mod permissions;
 pub mod receive;
 pub mod replicas;

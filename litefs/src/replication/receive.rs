@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use ltx::Pos;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::answers::Answers;
 use super::conn::{Conn, write_all};
 use super::frame::{FrameError, FrameReader, WireBuf};
 use super::lane::{After, Item, Lane, What};
@@ -29,10 +30,11 @@ use super::{PrimaryInfo, Sink, SinkError};
 use crate::base::{DatabaseFilter, DbName, chain};
 use crate::db::range::LtxRange;
 
-/// Page checksums per frame.
-const SUMS_PER_FRAME: usize = 64 << 10;
 /// Reserved for a record before its bytes arrive.
 const FIRST_RESERVE: usize = 1 << 20;
+/// How long a worker waits for more work before it goes back to the pool. The pool wakes a thread
+/// with its lock held (tokio's runtime/blocking/pool.rs), so that thread often has to wake twice.
+const LINGER: Duration = Duration::from_millis(20);
 
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
@@ -184,6 +186,8 @@ pub struct Receiver {
     /// Order: before `Lane::queue`.
     lanes: Mutex<HashMap<DbName, Arc<Lane>>>,
     workers: Mutex<Workers>,
+    /// Wakes a worker that lingers.
+    scheduled: Condvar,
 }
 
 impl std::fmt::Debug for Receiver {
@@ -211,6 +215,7 @@ impl Receiver {
             connections: AtomicU64::new(0),
             lanes: Mutex::default(),
             workers: Mutex::default(),
+            scheduled: Condvar::new(),
         })
     }
 
@@ -270,7 +275,8 @@ impl Receiver {
         self.sink.connected(&primary);
         let _disconnect = OnDrop(|| self.sink.disconnected());
         let durable = self.sink.durable_changes();
-        let conn = ConnShared::new(no, durable.is_some());
+        let answers = Arc::new(Answers::new(write));
+        let conn = ConnShared::new(no, durable.is_some(), Arc::downgrade(&answers));
         self.lanes
             .lock()
             .retain(|_, lane| Arc::strong_count(lane) > 1 || !lane.is_idle());
@@ -282,9 +288,10 @@ impl Receiver {
             by_name: Arc::default(),
         };
         let by_name = Arc::clone(&inbound.by_name);
+        let writing = answers.run(&conn.outbox, self.config.alive, self.config.write_stall);
         let ended = tokio::select! {
             result = inbound.run(&mut reader) => result,
-            result = write_answers(&conn, &mut write, &self.config) => result,
+            result = writing => result.map_err(ReceiveError::Write),
             () = ack_durable(&*self.sink, durable, &by_name) => Ok(()),
             () = conn.broken.cancelled() => Ok(()),
         };
@@ -369,8 +376,11 @@ impl Receiver {
 
     /// Gives a lane to a worker, and starts one if all are busy and there may be more.
     fn schedule(self: &Arc<Self>, lane: Arc<Lane>) {
+        self.workers.lock().ready.push_back(lane);
+        if self.scheduled.notify_one() {
+            return;
+        }
         let mut workers = self.workers.lock();
-        workers.ready.push_back(lane);
         if workers.running < self.config.max_workers {
             workers.running += 1;
             drop(workers);
@@ -385,6 +395,9 @@ impl Receiver {
         loop {
             let lane = {
                 let mut workers = self.workers.lock();
+                if workers.ready.is_empty() {
+                    self.scheduled.wait_for(&mut workers, LINGER);
+                }
                 match workers.ready.pop_front() {
                     Some(lane) => lane,
                     None => {
@@ -550,11 +563,11 @@ impl Inbound {
         let (generation, what) = match message {
             Message::Record(start) => {
                 slot.link.check_window()?;
-                let reserve = FIRST_RESERVE.min(start.ltx_len as usize);
-                let mut bytes = BytesMut::with_capacity(reserve);
                 if start.bytes.len() == start.ltx_len as usize {
                     return self.push_record(stream, &start, start.bytes.clone(), cost);
                 }
+                let reserve = FIRST_RESERVE.min(start.ltx_len as usize);
+                let mut bytes = BytesMut::with_capacity(reserve);
                 bytes.extend_from_slice(&start.bytes);
                 slot.partial = Some((start, bytes));
                 return Ok(());
@@ -656,40 +669,6 @@ impl Inbound {
             },
         };
         self.push(stream, start.generation, cost, what)
-    }
-}
-
-/// The writing half: sends what lanes have to say, at once, and a sign of life by its own clock. An
-/// answer to heartbeats would not do: on a slow link those wait behind data for longer than the
-/// primary waits for us.
-async fn write_answers(
-    conn: &ConnShared,
-    write: &mut (impl tokio::io::AsyncWrite + Unpin),
-    config: &ReceiveConfig,
-) -> Result<(), ReceiveError> {
-    let stall = config.write_stall;
-    let mut wire = WireBuf::default();
-    loop {
-        let arrived = conn.outbox.arrived.notified();
-        if tokio::time::timeout(config.alive, arrived).await.is_err() {
-            Message::Alive.encode(0, &mut wire);
-        }
-        for (stream, message) in conn.outbox.take() {
-            match message {
-                Message::Checksums(sums) => {
-                    for part in sums.chunks(SUMS_PER_FRAME) {
-                        Message::Checksums(part.to_vec()).encode(stream, &mut wire);
-                        write_all(write, &mut wire, stall)
-                            .await
-                            .map_err(ReceiveError::Write)?;
-                    }
-                }
-                message => message.encode(stream, &mut wire),
-            }
-        }
-        write_all(write, &mut wire, stall)
-            .await
-            .map_err(ReceiveError::Write)?;
     }
 }
 

@@ -4,6 +4,9 @@
 //! another thread: a change wakes it, it reads the log, it writes to the socket. Replicas are few;
 //! databases are many, and share it. The order of a round is: take acks and changes, decide
 //! (`session`), do one turn, write.
+//!
+//! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
+//! `Decided`, so it is not woken for them right after it has sent everything.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,12 +15,14 @@ use std::time::{Duration, Instant};
 
 use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::conn::{Conn, write_all};
 use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message, PagePacker, Welcome};
+use super::parker::Parker;
 use super::permissions::SentPermissions;
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams, SendSession, Turn};
@@ -29,6 +34,9 @@ use crate::base::{Changes, DatabaseFilter, DbName, chain};
 const INBOX_LEN: usize = 256;
 /// Most bytes of pages in one frame, whatever a reader hands out.
 const PAGES_LEN: usize = 1 << 20;
+/// How long a replica's messages may wait after everything was sent. A busy writer's next commit
+/// comes sooner, and wakes the thread anyway.
+const INBOX_DELAY: Duration = Duration::from_millis(2);
 
 /// Settings of the sending side.
 #[derive(Debug, Clone)]
@@ -212,6 +220,7 @@ impl Sender {
             inbox,
             ended: registration.ended.clone(),
             pace: Pace::new(self.config.snapshot_rate),
+            runtime: Handle::current(),
         };
         let done = writer.spawn(greeting.hello.node_id)?;
         let inbound = Inbound {
@@ -392,17 +401,17 @@ struct Writer {
     inbox: mpsc::Receiver<(u16, Message)>,
     ended: CancellationToken,
     pace: Pace,
+    runtime: Handle,
 }
 
 impl Writer {
     /// Runs on a thread of its own; the future gives its end.
     fn spawn(self, node_id: u64) -> Result<impl Future<Output = Result<(), SendError>>, SendError> {
         let (done, result) = tokio::sync::oneshot::channel();
-        let runtime = tokio::runtime::Handle::current();
         std::thread::Builder::new()
             .name(format!("send-{node_id:08x}"))
             .spawn(move || {
-                let _ = done.send(runtime.block_on(self.run()));
+                let _ = done.send(self.run());
             })
             .map_err(|e| SendError::Thread(e.to_string()))?;
         Ok(async move {
@@ -412,8 +421,8 @@ impl Writer {
         })
     }
 
-    async fn run(mut self) -> Result<(), SendError> {
-        let result = self.rounds().await;
+    fn run(mut self) -> Result<(), SendError> {
+        let result = self.rounds();
         if let Err(e) = &result {
             let why = match e {
                 SendError::Closed(why) => why.clone(),
@@ -422,12 +431,13 @@ impl Writer {
                 _ => return result,
             };
             Message::Bye { why }.encode(0, &mut self.wire);
-            let _ = self.write_out().await;
+            let _ = self.write_out();
         }
         result
     }
 
-    async fn rounds(&mut self) -> Result<(), SendError> {
+    fn rounds(&mut self) -> Result<(), SendError> {
+        let parker = Parker::of_this_thread();
         let source = Arc::clone(&self.sender.source);
         let period = self.sender.config.heartbeat;
         let welcome = Message::Welcome(Welcome {
@@ -444,19 +454,19 @@ impl Writer {
         // A mark is owed until all the primary had at some moment is sent: at the start, and when a
         // beat found work left.
         let mut owes_mark = true;
+        let mut has_sent = false;
         loop {
             let now_ms = source.now_ms();
             for db in self.changes.take() {
                 self.session.changed(&db)?;
             }
-            while let Ok((stream, message)) = self.inbox.try_recv() {
-                self.take_message(stream, message)?;
-            }
+            self.take_inbox()?;
             self.check_epoch()?;
             let now = Instant::now();
             let turn = self.session.next_turn(now);
             let is_idle = turn.is_none();
             if let Some(turn) = turn {
+                has_sent |= matches!(turn, Turn::Send);
                 self.run_turn(turn, now);
             }
             self.encode_frames();
@@ -471,13 +481,17 @@ impl Writer {
                 };
                 beat.encode(0, &mut self.wire);
             }
-            self.write_out().await?;
+            self.write_out()?;
             if let Some(pause) = self.pace.pause(Instant::now()) {
-                tokio::time::sleep(pause).await;
+                std::thread::sleep(pause);
             }
             if is_idle {
-                let retry_at = self.session.deadline().unwrap_or(beat_at);
-                if !self.wait(beat_at.min(retry_at)).await? {
+                let until = beat_at.min(self.session.deadline().unwrap_or(beat_at));
+                let is_there = match std::mem::take(&mut has_sent) && is_caught_up {
+                    true => self.wait_after_sending(&parker, now)?,
+                    false => parker.wait(until, self.wait(false)).unwrap_or(Ok(true))?,
+                };
+                if !is_there {
                     return Ok(());
                 }
             } else if self.inbox.is_closed() && self.inbox.is_empty() {
@@ -486,8 +500,26 @@ impl Writer {
         }
     }
 
+    fn take_inbox(&mut self) -> Result<(), FrameError> {
+        while let Ok((stream, message)) = self.inbox.try_recv() {
+            self.take_message(stream, message)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`wait`](Writer::wait), but leaves the inbox alone for [`INBOX_DELAY`].
+    fn wait_after_sending(&mut self, parker: &Parker, now: Instant) -> Result<bool, SendError> {
+        if let Some(woken) = parker.wait(now + INBOX_DELAY, self.wait(true)) {
+            return woken;
+        }
+        self.take_inbox()?;
+        // No record has followed, so the replica need not wait any longer for `Decided`.
+        self.session.decide_now(now);
+        Ok(true)
+    }
+
     /// Waits for something to do; false when the replica has gone.
-    async fn wait(&mut self, until: Instant) -> Result<bool, SendError> {
+    async fn wait(&mut self, delays_inbox: bool) -> Result<bool, SendError> {
         tokio::select! {
             biased;
             names = self.changes.recv() => {
@@ -496,7 +528,7 @@ impl Writer {
                     self.session.changed(&db)?;
                 }
             }
-            message = self.inbox.recv() => {
+            message = self.inbox.recv(), if !delays_inbox => {
                 let Some((stream, message)) = message else {
                     return Ok(false);
                 };
@@ -504,7 +536,6 @@ impl Writer {
             }
             () = self.ended.cancelled() => return Err(closed("a newer connection took over")),
             () = self.sender.closing.cancelled() => {}
-            () = tokio::time::sleep_until(until.into()) => {}
         }
         Ok(true)
     }
@@ -682,11 +713,10 @@ impl Writer {
         }
     }
 
-    async fn write_out(&mut self) -> Result<(), SendError> {
+    fn write_out(&mut self) -> Result<(), SendError> {
         let stall = self.sender.config.write_stall;
-        write_all(&mut self.write, &mut self.wire, stall)
-            .await
-            .map_err(SendError::Write)
+        let written = write_all(&mut self.write, &mut self.wire, stall);
+        self.runtime.block_on(written).map_err(SendError::Write)
     }
 }
 

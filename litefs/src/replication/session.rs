@@ -360,6 +360,13 @@ impl SendSession {
         retries.chain(words).min()
     }
 
+    /// Skips the pause before the first check of the commits that were just acknowledged.
+    pub fn decide_now(&mut self, now: Instant) {
+        for word in self.words.values_mut() {
+            word.at.get_or_insert(now);
+        }
+    }
+
     /// Returns a turn for an unconfirmed commit whose check is due.
     fn word_due(&mut self, now: Instant) -> Option<Turn> {
         let mut due = None;

@@ -622,4 +622,8 @@ fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     s.ack(1, hiding(2, 2), 10, false).unwrap();
     assert_eq!(s.deadline(), None);
     assert!(s.next_turn(now + WORD_EVERY).is_none());
+    // An acknowledgement that has waited in the inbox needs no further pause.
+    s.ack(1, hiding(2, 3), 10, false).unwrap();
+    s.decide_now(now);
+    assert!(matches!(s.next_turn(now), Some(Turn::Decide { .. })));
 }
