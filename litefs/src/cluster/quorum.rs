@@ -10,6 +10,7 @@
 //!   later takeover may ask only the new voters.
 
 use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -32,6 +33,24 @@ use crate::replication::replicas::AckListener;
 /// The slowest expected snapshot, in bytes a second. A commit waits longer while replicas get one.
 const SLOWEST: f64 = 10e6;
 
+/// Wakes the commits of one database. A few databases share each condition variable, so nothing is
+/// kept for a database.
+#[derive(Default)]
+struct Wakeups([Condvar; 32]);
+
+impl Wakeups {
+    fn of(&self, db: &DbName) -> &Condvar {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(db);
+        &self.0[usize::from(hash.to_le_bytes()[0]) % self.0.len()]
+    }
+
+    fn wake_all(&self) {
+        for condvar in &self.0 {
+            condvar.notify_all();
+        }
+    }
+}
+
 /// The acknowledgements, and the commits that lack a majority.
 #[derive(Debug, Default)]
 struct Known {
@@ -49,7 +68,7 @@ pub(crate) struct Quorum {
     view: watch::Receiver<View>,
     /// Order: after the locks of the databases, before `coming`.
     known: Mutex<Known>,
-    changed: Condvar,
+    changed: Wakeups,
     /// The cluster's settings have been known once.
     knows_settings: AtomicBool,
     /// Times are counted from here.
@@ -66,7 +85,7 @@ impl Quorum {
             view: cluster.watch(),
             cluster,
             known: Mutex::default(),
-            changed: Condvar::new(),
+            changed: Wakeups::default(),
             knows_settings: AtomicBool::new(false),
             begin: Instant::now(),
             coming: Mutex::default(),
@@ -81,7 +100,7 @@ impl Quorum {
     /// Notes that a node has accepted an epoch.
     pub(crate) fn accepted(&self, node: NodeId, epoch: u64) {
         self.known.lock().acks.accepted(node, epoch);
-        self.changed.notify_all();
+        self.changed.wake_all();
     }
 
     /// Returns whether a majority has a transaction of the history in which positions are
@@ -137,7 +156,7 @@ impl AckListener for Quorum {
         let mut known = self.known.lock();
         known.acks.acked(node_id, epoch, db, applied.durable);
         drop(known);
-        self.changed.notify_all();
+        self.changed.of(db).notify_all();
     }
 }
 
@@ -208,7 +227,7 @@ impl CommitGate for Quorum {
             if !holds || begin.elapsed() >= patience {
                 return false;
             }
-            self.changed.wait_for(&mut known, COMMIT_POLL);
+            self.changed.of(db.name()).wait_for(&mut known, COMMIT_POLL);
         }
     }
 
