@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Measures commits that wait for a majority: three nodes on this machine, `durability: quorum`, one
-connection.
+connection for each database.
 
 Each node syncs its log before it acknowledges. Prints for each workload of sqlbench how many
 transactions of one row a second there were, how long they took, and how much of that was the wait
-for the others (`litefs_quorum_wait_seconds`).
+for the others (`litefs_quorum_wait_seconds`). With several databases the rate is their sum, and the
+times are those of the slowest. quorum_floor.c measures what the disk and the sockets alone allow.
 
-usage: quorum.py [-n ROUNDS] [-s SECONDS] [-w WORKLOAD,...] LITEFS [DIR]
+usage: quorum.py [-n ROUNDS] [-s SECONDS] [-d DATABASES] [-w WORKLOAD,...] LITEFS [DIR]
 """
 
 import argparse
@@ -18,6 +19,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 NODES = 3
 PATIENCE = 30  # seconds
@@ -86,10 +88,20 @@ def waited(port: int) -> list[float]:
     ]
 
 
+def write(command: list[str], database_count: int) -> tuple[float, list[float]]:
+    """Runs sqlbench once for each database, all at a time. Returns the rate and the latencies."""
+    with ThreadPoolExecutor(database_count) as pool:
+        lines = pool.map(subprocess.check_output, [command] * database_count)
+    rates, *latencies = zip(*(map(float, line.split()[1:]) for line in lines), strict=True)
+    p50, p99, p90, p999, most = map(max, latencies)
+    return sum(rates), [p50, p90, p99, p999, most]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="measures commits that wait for a majority")
     parser.add_argument("-n", type=int, default=3, metavar="ROUNDS")
     parser.add_argument("-s", type=float, default=5, metavar="SECONDS", help="of each run")
+    parser.add_argument("-d", type=int, default=1, metavar="DATABASES", help="written at a time")
     parser.add_argument(
         "-w",
         default="ins1-wal-normal,ins1-wal-normal@1000,ins1-wal-full,ins1-delete",
@@ -110,17 +122,10 @@ def main() -> None:
             for workload in args.w.split(","):
                 for _ in range(args.n):
                     before = waited(port)
-                    done = subprocess.run(
-                        [exe, mount, workload, str(args.s)],
-                        stdout=subprocess.PIPE,
-                        text=True,
-                        check=True,
-                    )
+                    rate, numbers = write([exe, mount, workload, str(args.s)], args.d)
                     count, seconds = (b - a for a, b in zip(before, waited(port), strict=True))
-                    _, rate, p50, p99, p90, p999, most = done.stdout.split()
-                    numbers = (float(x) for x in (p50, p90, p99, p999, most))
                     print(
-                        f"{workload:22}{float(rate):9.0f}{'':17}"
+                        f"{workload:22}{rate:9.0f}{'':17}"
                         + "{:6.0f}{:7.0f}{:7.0f}{:8.0f}{:8.0f}".format(*numbers)
                         + f"{seconds / max(count, 1) * 1e6:11.0f}",
                         flush=True,
