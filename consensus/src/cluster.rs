@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,6 +90,8 @@ pub(crate) struct Inner {
     pub(crate) promise: Arc<Promise>,
     pub(crate) campaign: Arc<Campaign>,
     pub(crate) network: Network,
+    /// The epoch in which this node must send no heartbeats now, or 0 (`silence`).
+    pub(crate) silent_epoch: AtomicU64,
     #[cfg(test)]
     pub(crate) applied: watch::Receiver<Applied>,
     dir: Dir,
@@ -171,6 +174,7 @@ impl Cluster {
                 promise,
                 campaign,
                 network,
+                silent_epoch: AtomicU64::new(0),
                 #[cfg(test)]
                 applied,
                 dir,
@@ -184,7 +188,20 @@ impl Cluster {
         TypeConfig::spawn(begin_rounds(cluster.inner.raft.clone(), late));
         TypeConfig::spawn(send_heartbeats(cluster.inner.raft.clone(), asked));
         cluster.begin().await?;
+        TypeConfig::spawn(cluster.clone().keep_watch());
         Ok(cluster)
+    }
+
+    /// Watches the leader as a follower, and the followers as a leader, until Raft stops.
+    async fn keep_watch(self) {
+        let mut closing = self.inner.closing.subscribe();
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => {}
+            // The view says why Raft has stopped.
+            _ = self.watch_leader() => {}
+            () = self.pace_heartbeats() => {}
+        }
     }
 
     /// Lets a node that has started campaign, at once or after its old promise has ended.
@@ -323,9 +340,13 @@ impl Cluster {
     /// All requests go out after the call.
     ///
     /// # Errors
-    /// `NotLeader`; `NoQuorum` if none answered within `election_max`.
+    /// `NotLeader`; `NoQuorum` if none answered within `election_max`, or has for a while.
     pub async fn confirm(&self) -> Result<u64, Error> {
         let before = self.leading()?;
+        // The question is a heartbeat too, and would keep the others from an election.
+        if self.inner.silent_epoch.load(Ordering::Relaxed) == before {
+            return Err(Error::NoQuorum);
+        }
         let asking = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         match TypeConfig::timeout(self.inner.timing.election_max, asking).await {
             Err(_) => return Err(Error::NoQuorum),
@@ -458,6 +479,7 @@ impl Cluster {
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         let Inner { raft, campaign, .. } = &*self.inner;
         let vote = rpc.vote;
+        self.outwait_ending_promise().await?;
         let mut answer = raft.pre_vote(rpc.clone()).await?;
         if !answer.vote_granted || mutated!(VotesLate) {
             return Ok(answer);
@@ -653,8 +675,8 @@ fn raft_config(timing: &Timing) -> Result<Arc<Config>, Error> {
         enable_leader_restore: Some(mutated!(LeaderRestored)),
         // Otherwise openraft transfers by itself, and the lease would not be surrendered first.
         removed_leader_step_down: StepDownPolicy::Never,
-        // A leader that hears no quorum falls silent now and then, so that those who hear it can elect another.
-        quorum_loss_probe_interval: Some(millis(timing.election_max) * 2),
+        // `silence` does this.
+        quorum_loss_probe_interval: None,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(256),
         max_in_snapshot_log_to_keep: 64,
         purge_batch_size: 64,

@@ -83,6 +83,11 @@ impl Leases {
         });
     }
 
+    /// Says whether this node has begun to hand an epoch over.
+    pub(crate) fn has_surrendered(&self, epoch: u64) -> bool {
+        *self.surrendered.borrow() >= epoch
+    }
+
     pub(crate) fn watch_surrendered(&self) -> watch::Receiver<u64> {
         self.surrendered.subscribe()
     }
@@ -105,7 +110,7 @@ impl Leases {
             && metrics.current_leader == Some(self.node_id);
         // The first entry of a leader's own term ends what its predecessors left.
         let is_ready = metrics.last_applied.as_ref().map(term_of) == Some(epoch);
-        (leads && is_ready && *self.surrendered.borrow() < epoch).then_some(epoch)
+        (leads && is_ready && !self.has_surrendered(epoch)).then_some(epoch)
     }
 
     /// Returns when a suspension of the machine was noticed last.

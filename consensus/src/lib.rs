@@ -16,6 +16,7 @@
 //! | INV-LEASE-2 | a voter that starts keeps the promise it may have made before: it neither votes nor campaigns for `election_max` | `promise` |
 //! | INV-LEASE-3 | an epoch whose leader began a transfer has no lease any more | `lease` |
 //! | INV-LEASE-4 | after a clock jumps, a lease is unconfirmed until a majority answers | `pause` |
+//! | INV-LEASE-5 | a refused connection to the leader never shortens a promise | `succession` |
 //! | INV-RAFT-1 | what was acknowledged is durable: vote, log and snapshot are synced before the answer | `storage` |
 //! | INV-RAFT-4 | a leader's heartbeats, and the answers to them, wait for no disk | `storage::store`, `cluster` |
 //! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `promise` |
@@ -37,10 +38,12 @@ mod pause;
 mod promise;
 mod raft;
 mod runtime;
+mod silence;
 #[cfg(test)]
 mod sim;
 mod state_machine;
 mod storage;
+mod succession;
 mod timing;
 mod transport;
 mod view;

@@ -322,24 +322,9 @@ impl Cluster {
         match outcome {
             Ok(Ok(view)) if view.leader.as_ref().is_some_and(|l| l.0 == to) => Ok(()),
             Ok(Err(error)) => Err(error),
-            Ok(Ok(_)) => Err(Error::TransferFailed { to, waited }),
-            Err(_) => {
-                self.fall_silent(epoch);
-                Err(Error::TransferFailed { to, waited })
-            }
+            // This node sends no more heartbeats in the epoch (`silence`), so an election follows.
+            Ok(Ok(_)) | Err(_) => Err(Error::TransferFailed { to, waited }),
         }
-    }
-
-    /// Stops the heartbeats of an epoch. A leader that openraft has told to transfer takes no more proposals in
-    /// it and does not step down by itself; its heartbeats would keep others from an election for good.
-    fn fall_silent(&self, epoch: u64) {
-        let cluster = self.clone();
-        TypeConfig::spawn(async move {
-            let heartbeats = |on| cluster.inner.raft.runtime_config().heartbeat(on);
-            heartbeats(false);
-            let _ = cluster.wait_until(|view| view.epoch > epoch).await;
-            heartbeats(true);
-        });
     }
 
     /// Hands leadership to the voter that is furthest, then most wanted, then of the lowest id.

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
@@ -88,9 +90,19 @@ impl Peer {
         rpc: Rpc,
         timeout: Duration,
     ) -> Result<Answer, RPCError<TypeConfig>> {
+        let (member, answer) = self.exchange(rpc, timeout).await;
+        let answer = answer.map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
+        wire::decode_response(&answer).map_err(|refusal| {
+            self.network.refused_by(self.to, &member.url, &refusal);
+            RPCError::Unreachable(Unreachable::new(&refusal))
+        })
+    }
+
+    /// Sends a request to where the peer is now. Returns that place, and the answer.
+    async fn exchange(&self, rpc: Rpc, timeout: Duration) -> (Member, io::Result<Bytes>) {
+        let Network { transport, .. } = &self.network;
         let known = self.network.members.read().get(&self.to).cloned();
         let (member, is_voter) = known.unwrap_or_else(|| (self.member.clone(), false));
-        let url = member.url.clone();
         let request = Request::new(
             &self.network.identity.read(),
             self.to,
@@ -98,22 +110,29 @@ impl Peer {
             self.network.lease_ms,
             rpc,
         );
-        let request =
-            wire::encode_request(&request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
-        let answer = self
-            .network
-            .transport
-            .call(self.to, &member, request, timeout)
-            .await
-            .map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
-        wire::decode_response(&answer).map_err(|refusal| {
-            self.network.refused_by(self.to, &url, &refusal);
-            RPCError::Unreachable(Unreachable::new(&refusal))
-        })
+        let answer = match wire::encode_request(&request) {
+            Ok(request) => transport.call(self.to, &member, request, timeout).await,
+            Err(error) => Err(error.into()),
+        };
+        (member, answer)
     }
-}
 
-impl Peer {
+    /// Says whether a request to the peer fails within `patience`, and not for lack of time. Its
+    /// process may have ended then, or have just started.
+    ///
+    /// The request is a pre-vote that no node grants. So it changes nothing, and every version
+    /// answers it.
+    pub(crate) async fn refuses(&self, patience: Duration) -> bool {
+        let me = self.network.identity.read().node_id;
+        let rpc = Rpc::PreVote(VoteRequest::new(Vote::new(0, me), None));
+        // The transport gets more time, because it need not tell its timeout from other errors.
+        match TypeConfig::timeout(patience, self.exchange(rpc, patience * 2)).await {
+            Ok((_, Ok(answer))) => wire::decode_response(&answer).is_err(),
+            Ok((_, Err(error))) => error.kind() != io::ErrorKind::TimedOut,
+            Err(_) => false,
+        }
+    }
+
     /// Asks whether the peer would elect this node. Once it says so, both votes are on disk.
     async fn would_elect(
         &self,

@@ -14,11 +14,16 @@
 //! - A request for a vote is given up after `election_timeout_min`, and a later answer does not count. So no disk may be
 //!   waited for in it: see `campaign`.
 //!
-//! So with T = `election_max` and m = `election_min`, and n followers left, the next leader
-//! campaigns about T + m + (T - m) / (n + 1) after the last heartbeat, which is on average half an
-//! interval before the old leader dies. With the defaults and two followers: 570 + 110 + 153 - 60 =
-//! 773 ms, and some more for ticks and two rounds of votes. The disks add two syncs to that: both
-//! votes at the same time, and then the new leader's first entry.
+//! The last heartbeat comes on average half an interval before the leader dies. With T =
+//! `election_max`, m = `election_min` and n followers left, the next leader campaigns after it:
+//!
+//! | the old leader | after the last heartbeat | after the death, by default, n = 2 |
+//! |---|---|---|
+//! | refuses connections (`succession`) | T | 570 - 50 = 520 ms |
+//! | is silent | about T + m + (T - m) / (n + 1) | 570 + 110 + 153 - 50 = 783 ms |
+//!
+//! Two rounds of votes follow. The disks add two syncs to that: both votes at the same time, and
+//! then the new leader's first entry.
 
 use std::time::Duration;
 
@@ -122,6 +127,19 @@ impl Timing {
             election_min: ms(part(base.election_min) + 1),
             election_max: ms(part(base.election_max) + 1),
         }
+    }
+
+    /// Returns after how long a silence a follower asks its leader whether it is there. That
+    /// leaves two round trips until the promise ends: one to connect, and one to ask.
+    pub(crate) fn suspicion(&self) -> Duration {
+        self.election_max - self.heartbeat * 2
+    }
+
+    /// Returns how long after its promise a voter campaigns if the leader refuses connections.
+    /// `place` voters go before it, and the request of each has the time to arrive.
+    #[must_use]
+    pub fn successor_delay(&self, place: usize) -> Duration {
+        (self.heartbeat / 2).saturating_mul(u32::try_from(place).unwrap_or(u32::MAX))
     }
 
     /// Checks that a lease ends before any follower votes for another (INV-LEASE-1), and that the rest can work.

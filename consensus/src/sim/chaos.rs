@@ -88,6 +88,10 @@ impl Chaos {
             // Two clocks differ by less than the margin that `Timing::validate` asks for.
             let ppm = self.rng.random_range(980_000..1_020_000);
             self.world.add_with_clock(id, ppm);
+            // Each kill, cut and loss then looks like the end of its process, rightly or not.
+            if !(self.world.seed + id).is_multiple_of(3) {
+                self.world.net.refuse_for(id);
+            }
         }
         self.world.form(n).await;
         self.world.start(n + 1).await.map_err(|e| e.to_string())?;

@@ -35,6 +35,12 @@ pub(crate) enum Mutant {
     HeartbeatWaits,
     /// A lone leader counts on being alone while a voter is being added.
     AloneWhileGrowing,
+    /// A follower takes a refused connection for the end of its promise (INV-LEASE-5).
+    HintEndsPromise,
+    /// A leader stops its heartbeats as soon as it notices the end of its lease.
+    SilentAtOnce,
+    /// A leader that no majority answers never stops its heartbeats.
+    NeverSilent,
 }
 
 thread_local! {

@@ -28,6 +28,8 @@ struct Inner {
     nodes: BTreeMap<NodeId, (Arc<Node>, Cluster)>,
     /// Pairs of sender and receiver between which nothing comes through.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// Requests to these nodes fail with a refusal where they would fail in silence.
+    refusing: BTreeSet<NodeId>,
     delay_us: Range<u64>,
     lose_percent: u32,
     double_percent: u32,
@@ -50,6 +52,7 @@ impl Net {
                 rng: SmallRng::seed_from_u64(seed),
                 nodes: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                refusing: BTreeSet::new(),
                 delay_us: 100..1_000,
                 lose_percent: 0,
                 double_percent: 0,
@@ -84,6 +87,12 @@ impl Net {
     pub(crate) fn part(&self, some: &[NodeId], others: &[NodeId]) {
         self.cut(some, others);
         self.cut(others, some);
+    }
+
+    /// Makes each request to a node that is dead, cut off or lost end with a refused connection. The
+    /// machine of a killed process does that, and so does a firewall in front of a live one.
+    pub(crate) fn refuse_for(&self, id: NodeId) {
+        self.inner.lock().refusing.insert(id);
     }
 
     pub(crate) fn heal(&self) {
@@ -196,6 +205,9 @@ impl Transport for Port {
             tokio::spawn(self.net.clone().carry(self.from, to, request, sender));
             match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(answer)) => Ok(answer),
+                Ok(Err(_)) if self.net.inner.lock().refusing.contains(&to) => {
+                    Err(io::ErrorKind::ConnectionRefused.into())
+                }
                 _ => Err(io::ErrorKind::TimedOut.into()),
             }
         })

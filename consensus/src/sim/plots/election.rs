@@ -32,32 +32,6 @@ fn another_leads_when_the_leader_dies_and_it_follows_when_it_comes_back() {
     });
 }
 
-/// How long it takes from a death to when another leads and knows it: the defaults aim at 0.8 s.
-#[test]
-fn a_failover_takes_about_800_ms() {
-    let mut times: Vec<Duration> = (0..200)
-        .map(|seed| {
-            with_cluster(3, seed, |mut world| async move {
-                // At any moment between two heartbeats.
-                world
-                    .sleep(ms(300) + Duration::from_micros(seed * 613))
-                    .await;
-                world.kill(1);
-                let death = world.elapsed();
-                world.leader_except(&[1]).await;
-                world.elapsed() - death
-            })
-        })
-        .collect();
-    times.sort_unstable();
-    let (median, p99) = (times[100], times[197]);
-    println!(
-        "failover, virtual time, 200 times: median {median:?}, 99% {p99:?}, max {:?}",
-        times[199]
-    );
-    assert!((ms(650)..ms(900)).contains(&median) && p99 < ms(2000));
-}
-
 #[test]
 fn a_minority_does_not_win_and_its_epoch_does_not_grow() {
     with_cluster(3, 2, |mut world| async move {
@@ -228,12 +202,55 @@ fn an_election_can_be_asked_for_but_not_within_a_lease() {
     });
 }
 
+/// Returns whether another node leads within 2.5 s once the leader is heard, and hears nobody.
+fn replaces_a_deaf_leader(seed: u64) -> bool {
+    with_cluster(3, seed, |world| async move {
+        world.net.cut(&[2, 3], &[1]);
+        world.call(1, |c| async move {
+            while matches!(c.confirm().await, Err(Error::NoQuorum)) {
+                tokio::time::sleep(ms(1)).await;
+            }
+        });
+        let is_replaced = |w: &World| w.holders().iter().any(|(id, _)| *id != 1);
+        world.until(ms(2500), is_replaced).await
+    })
+}
+
 #[test]
 fn one_way_partitions_do_not_keep_a_leader_without_a_lease() {
-    with_cluster(3, 7, |world| async move {
-        // The leader is heard, but hears nobody: its heartbeats alone must not keep the others quiet for good.
-        world.net.cut(&[2, 3], &[1]);
-        assert!(world.until(ms(2000), |w| w.lease(1).is_none()).await);
-        world.leader_except(&[1]).await;
-    });
+    assert!((0..20).all(replaces_a_deaf_leader));
+    assert!(!with_mutant(Mutant::NeverSilent, || {
+        replaces_a_deaf_leader(7)
+    }));
+}
+
+/// Returns in how many of 40 runs a leader has its lease again in the same epoch after a fault.
+fn comebacks(fault_ms: u64, set_fault: fn(&mut World, bool)) -> usize {
+    let comes_back = |seed: &u64| {
+        let phase = Duration::from_micros(seed * 2_613);
+        with_cluster(3, *seed, |mut world| async move {
+            let epoch = world.lease(1).unwrap().epoch;
+            world.sleep(ms(300) + phase).await;
+            set_fault(&mut world, true);
+            world.sleep(ms(fault_ms)).await;
+            assert_eq!(world.lease(1), None);
+            set_fault(&mut world, false);
+            let is_back = |w: &World| w.lease(1).is_some_and(|lease| lease.epoch == epoch);
+            world.until(ms(150), is_back).await
+        })
+    };
+    (0..40).filter(comes_back).count()
+}
+
+#[test]
+fn a_lease_comes_back_in_its_epoch_after_a_short_stall_or_outage() {
+    let stall: fn(&mut World, bool) = |world, is_on| world.set_paused(1, is_on);
+    let outage: fn(&mut World, bool) = |world, is_on| match is_on {
+        true => world.net.part(&[1, 2, 3], &[1, 2, 3]),
+        false => world.net.heal(),
+    };
+    let (stalls, outages) = (comebacks(600, stall), comebacks(700, outage));
+    println!("of 40: {stalls} after a stall of 600 ms, {outages} after an outage of 700 ms");
+    assert!(stalls >= 35 && outages >= 25);
+    assert!(with_mutant(Mutant::SilentAtOnce, || comebacks(700, outage)) < 5);
 }

@@ -7,6 +7,7 @@ mod membership;
 mod pause;
 mod restart;
 mod slow_disk;
+mod succession;
 mod transfer;
 
 use std::future::Future;
