@@ -3,6 +3,7 @@
 //! ```text
 //! elected ─▶ fence a quorum, collect positions ─▶ fetch newer data ─▶ grant writes ─▶ announce
 //! lease over, or a higher epoch seen ─▶ revoke writes from all programs
+//! lease back in the same epoch ─▶ grant writes ─▶ announce
 //! another node leads ─▶ follow it
 //! ```
 //! `takeover`, `fence`, `lease_guard` and `handoff` have the steps.
@@ -159,7 +160,13 @@ impl Election {
         let mut views = self.cluster.watch();
         loop {
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
-            match self.lease() {
+            let lease = self.lease();
+            // The view does not change when a lease comes back in the same epoch.
+            let look = match lease {
+                None if view.is_leader => 10 * POLL,
+                _ => LOOK,
+            };
+            match lease {
                 Some(_) if self.is_witness => witness::pass_lead_on(&self).await,
                 Some(lease) if !self.is_primary_in(lease.epoch) => {
                     takeover = self.take_over(takeover, clock, lease.epoch, view).await;
@@ -169,7 +176,7 @@ impl Election {
             }
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(look) => {}
             }
         }
     }

@@ -102,6 +102,7 @@ impl Attempt<'_> {
                 });
             }
             Action::FenceHere => self.send(Event::FencedHere(election.fence_here(epoch)?)),
+            Action::Resume => tracing::info!(epoch, "the lease is back in the same epoch"),
             Action::Prepare(wanted) => {
                 self.requests.abort_all();
                 let wanted = election.note_removed(epoch, wanted)?;

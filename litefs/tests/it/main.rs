@@ -11,6 +11,7 @@ mod crash;
 mod doubts;
 mod election;
 mod encryption;
+mod failover;
 mod faults;
 mod fences;
 mod first_start;

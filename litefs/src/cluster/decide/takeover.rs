@@ -3,12 +3,17 @@
 //! ```text
 //! Idle ─▶ Fencing ─▶ Preparing ─▶ Fetching ─▶ Accepting ─▶ Opening ─▶ Idle
 //!            └───────────┴─── failure ─┴──────────┴───────────┴─▶ (Resigning) ─▶ Resting ─▶ Idle
+//! Idle ─▶ Resuming ─▶ Accepting, or Fencing if a database here is damaged
 //! ```
 //! Events go in and actions come out. `cluster::takeover` performs the actions on a node, and
 //! `cluster::sim::takeover` in the simulation. Both drop the events of an earlier attempt.
 //!
 //! INV-ELECT-1: a primary grants writes only after a quorum of voters refuses all older epochs, and
 //! after it has the most advanced copies among them (`choice`).
+//!
+//! INV-ELECT-4: a node resumes without a fence only an epoch that this process has opened, and only
+//! with whole databases. Its lease is back, so a majority is still in that epoch, and no other node
+//! has been the primary since. The first fence still holds, and no node has a newer commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,6 +42,8 @@ pub(crate) enum Action {
     Fence { node: u64, patience: Duration },
     /// Fence this node (`decide::fence`), and send [`Event::FencedHere`].
     FenceHere,
+    /// Log that the lease is back. No other node is asked.
+    Resume,
     /// Cancel the open fences, inspect these databases here, and send [`Event::Prepared`].
     Prepare(Vec<Wanted>),
     /// Stream from a node until [`fetch_outcome`] has a result, and send [`Event::Fetched`].
@@ -111,6 +118,8 @@ pub(crate) struct Takeover {
     won: Won,
     began: Duration,
     state: State,
+    /// The epoch that this node may resume (INV-ELECT-4).
+    opened: Option<u64>,
     /// An epoch, and the start of its first failed attempt.
     failing_since: Option<(u64, Duration)>,
     last_warning: Option<String>,
@@ -120,6 +129,8 @@ pub(crate) struct Takeover {
 enum State {
     #[default]
     Idle,
+    /// The lease is back in an epoch that was open. This node checks its own databases.
+    Resuming,
     Fencing(Fencing),
     Preparing,
     Fetching {
@@ -212,21 +223,33 @@ impl Takeover {
         }
     }
 
-    /// Begins an attempt. All voters write the epoch to disk at the same time.
+    /// Begins an attempt. In a new epoch, all voters write it to disk at the same time.
     pub(crate) fn begin(&mut self, won: Won, now: Duration) -> Vec<Action> {
         debug_assert!(self.is_idle(), "{:?}", self.state);
-        let mut pending = won.voters();
-        pending.retain(|node| *node != won.node && !skips_fence());
-        let patience = FENCE_PATIENCE;
-        let mut actions = vec![Action::Unfollow];
-        actions.extend(pending.iter().map(|&node| Action::Fence { node, patience }));
-        actions.push(Action::FenceHere);
         (self.won, self.began) = (won, now);
-        self.state = State::Fencing(Fencing {
+        let is_back = |epoch| epoch == self.won.epoch || mutated!(ResumesAnyEpoch);
+        let mut actions = vec![Action::Unfollow];
+        match self.opened.is_some_and(is_back) {
+            true => self.state = State::Resuming,
+            false => actions.extend(self.fence_others()),
+        }
+        actions.push(Action::FenceHere);
+        actions
+    }
+
+    fn fence_others(&mut self) -> Vec<Action> {
+        // A fetch that breaks off may leave a database whole, and behind.
+        self.opened = None;
+        let mut pending = self.won.voters();
+        pending.retain(|node| *node != self.won.node && !skips_fence());
+        let patience = FENCE_PATIENCE;
+        let fence = |&node| Action::Fence { node, patience };
+        let actions: Vec<Action> = pending.iter().map(fence).collect();
+        let fencing = Fencing {
             pending,
             ..Fencing::default()
-        });
-        actions
+        };
+        self.enter(State::Fencing(fencing), actions)
     }
 
     /// Takes an event. `leased` is the epoch in which the node may act as the primary now.
@@ -238,6 +261,14 @@ impl Takeover {
     ) -> Vec<Action> {
         let is_due = self.deadline().is_some_and(|at| at <= now);
         match (&mut self.state, event) {
+            (State::Resuming, Event::FencedHere(report)) if report.is_damaged => {
+                let mut actions = self.fence_others();
+                actions.extend(self.handle(Event::FencedHere(report), now, leased));
+                actions
+            }
+            (State::Resuming, Event::FencedHere(_)) => {
+                [vec![Action::Resume], self.accept(leased)].concat()
+            }
             (State::Fencing(fencing), Event::Answered { node, answer }) => {
                 if fencing.pending.remove(&node) {
                     fencing.add(answer, &self.won, now);
@@ -275,7 +306,7 @@ impl Takeover {
             }
             (State::Accepting, Event::Accepted) => self.enter(State::Opening, [Action::Open]),
             (State::Opening, Event::Opened { is_open: true }) => {
-                self.last_warning = None;
+                (self.opened, self.last_warning) = (Some(self.won.epoch), None);
                 self.enter(State::Idle, [Action::Announce])
             }
             (State::Opening, Event::Opened { is_open: false }) => self.enter(State::Idle, []),

@@ -76,10 +76,14 @@ pub(crate) enum Mutant {
     HolderStays,
     /// An old primary keeps its stream, although its programs committed after the stream began.
     LateCommitsUntold,
+    /// A node that has been the primary once skips the fence in later epochs too.
+    ResumesAnyEpoch,
+    /// Voters take a refused connection to the primary for the end of their promises.
+    HintEndsPromise,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 31] = [
+pub(crate) const ALL: [Mutant; 33] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -111,6 +115,8 @@ pub(crate) const ALL: [Mutant; 31] = [
     Mutant::EmptyDiskKeepsId,
     Mutant::HolderStays,
     Mutant::LateCommitsUntold,
+    Mutant::ResumesAnyEpoch,
+    Mutant::HintEndsPromise,
 ];
 
 thread_local! {

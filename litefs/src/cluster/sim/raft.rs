@@ -2,13 +2,15 @@
 //!
 //! An epoch has one leader. Its lease ends before another node is elected, unless its clock stands
 //! still. A node waits after a restart before it votes. Voters change through two sets.
+//! Voters that find their leader's address refusing campaign in turn when their promises end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::Timing;
 
+use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
-use super::world::{Id, Us, World, us};
+use super::world::{Id, MACHINE, Us, World, us};
 use crate::base::DbName;
 use crate::cluster::decide::members::is_quorum;
 
@@ -69,6 +71,8 @@ pub(crate) struct Raft {
     lease_from: Option<Us>,
     /// Until when it refuses to vote, by its clock.
     bound_until: Us,
+    /// Whether it has campaigned since it last heard a leader.
+    has_campaigned: bool,
 }
 
 impl Raft {
@@ -182,12 +186,41 @@ impl World {
             }
             return;
         }
-        let due = self.nodes[&id].raft.bound_until + self.nodes[&id].raft_loop.patience;
-        if clock >= due {
+        let delay = self.successor_delay(id);
+        if delay.is_some() && is_on(Mutant::HintEndsPromise) {
+            self.node(id).raft.has_campaigned = true;
+            self.campaign(id, true);
+            return;
+        }
+        let patience = delay.unwrap_or(self.nodes[&id].raft_loop.patience);
+        if clock >= self.nodes[&id].raft.bound_until + patience {
+            if delay.is_some() {
+                let is_up = |leader| self.nodes.get(&leader).is_some_and(|node| node.is_up);
+                self.count(match self.nodes[&id].raft.leader.is_some_and(is_up) {
+                    true => "campaigns against a live leader that seems gone",
+                    false => "campaigns after a leader's process has ended",
+                });
+            }
+            self.node(id).raft.has_campaigned = true;
             self.node(id).raft_loop.patience = self.election_timeout();
             self.node(id).raft.bound_until = clock.max(self.nodes[&id].raft.bound_until);
             self.campaign(id, false);
         }
+    }
+
+    /// Returns how long after its promise a voter campaigns, if its leader's address refuses
+    /// connections. The hint is false if the leader is only cut off.
+    fn successor_delay(&self, id: Id) -> Option<Us> {
+        let raft = &self.nodes[&id].raft;
+        let leader = raft.leader.filter(|_| !raft.has_campaigned)?;
+        let is_refused = self.net.refusing.contains(&(leader % MACHINE))
+            && (self.net.cut.contains(&(id % MACHINE, leader % MACHINE))
+                || self.nodes.get(&leader).is_none_or(|node| !node.is_up));
+        is_refused.then(|| {
+            let before = |voter: &Id| *voter > id && *voter != leader;
+            let place = raft.voters().into_iter().filter(before).count();
+            us(Timing::default().successor_delay(place))
+        })
     }
 
     fn heartbeat(&mut self, id: Id) {
@@ -215,6 +248,7 @@ impl World {
                 raft.term = term;
                 raft.leader = Some(id);
                 if !is_silent {
+                    raft.has_campaigned = false;
                     raft.bound_until = raft
                         .bound_until
                         .max(clock + us(Timing::default().election_max));

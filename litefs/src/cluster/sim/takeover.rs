@@ -89,6 +89,7 @@ impl World {
                 self.event_after(id, us(patience), Event::Answered { node, answer });
             }
             Action::FenceHere => self.fence_here(id, fence),
+            Action::Resume => self.count("a lease comes back in its epoch"),
             Action::Prepare(wanted) => {
                 let dbs = &self.nodes[&id].disk.dbs;
                 let mut names = wanted.iter().map(|w| w.db.clone());

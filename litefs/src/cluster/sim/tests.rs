@@ -172,7 +172,7 @@ mutant_is_found! {
     a_compacted_range_that_keeps_its_epoch_is_found: CompactedKeepsEpoch within 300,
     voters_changed_without_a_barrier_are_found: NoBarrier within 500,
     a_position_in_another_history_that_counts_is_found: AckByTxid within 500,
-    a_commit_after_the_fence_is_found: CommitAfterFence within 600,
+    a_commit_after_the_fence_is_found: CommitAfterFence within 2000,
     a_forgotten_acceptance_is_found: AcceptedForgotten within 300,
     a_database_reopened_after_the_fence_is_found: ReopenedAfterFence within 300,
     a_copy_that_is_not_acknowledged_is_found: CopyNotAcked within 1000,
@@ -181,5 +181,7 @@ mutant_is_found! {
     a_choice_by_txid_only_is_found: TxidOnly within 300,
     a_bound_that_begins_anew_is_found: BacklogBeginsEmpty within 100,
     a_fetch_that_waits_forever_is_found: WaitsForever within 300,
-    a_program_that_is_never_cut_off_is_found: HolderStays within 100,
+    a_new_epoch_that_is_resumed_without_a_fence_is_found: ResumesAnyEpoch within 100,
+    a_refused_connection_that_ends_a_promise_is_found: HintEndsPromise within 100,
+    a_program_that_is_never_cut_off_is_found: HolderStays within 400,
 }

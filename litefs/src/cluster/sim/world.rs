@@ -290,6 +290,8 @@ pub(crate) struct Network {
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// Pairs of machines between which streams stand still, in this direction; nothing is lost.
     pub(crate) frozen: BTreeSet<(u64, u64)>,
+    /// Machines that refuse connections, and are not silent, when they are down or cut off.
+    pub(crate) refusing: BTreeSet<u64>,
     pub(crate) delay: Range<Us>,
     pub(crate) lose_percent: u32,
     /// How often a stream may stall before it breaks.
@@ -313,6 +315,7 @@ impl World {
             net: Network {
                 cut: BTreeSet::new(),
                 frozen: BTreeSet::new(),
+                refusing: (0..MACHINE).filter(|no| no % 2 == seed % 2).collect(),
                 delay: 100..1_000,
                 lose_percent: 0,
                 stalls: 200,

@@ -123,3 +123,56 @@ fn a_winner_that_keeps_failing_in_one_epoch_resigns_unless_it_is_alone() {
     assert_eq!(fail(won(6, 3), 7), []);
     assert_eq!(fail(won(6, 1), 60), []);
 }
+
+/// Returns the takeover of a node that has opened writes in `EPOCH`.
+fn opened() -> Takeover {
+    let mut takeover = after(answered(report(2, 7), None));
+    let (wanted, writable) = (Vec::new(), None);
+    for event in [
+        Event::Timer,
+        Event::Prepared { wanted, writable },
+        Event::Accepted,
+        Event::Opened { is_open: true },
+    ] {
+        takeover.handle(event, STRAGGLERS, Some(EPOCH));
+    }
+    takeover
+}
+
+fn fence_count(actions: &[Action]) -> usize {
+    let is_fence = |action: &&Action| matches!(action, Action::Fence { .. });
+    actions.iter().filter(is_fence).count()
+}
+
+#[test]
+fn a_lease_that_comes_back_opens_writes_without_asking_another_node() {
+    let mut takeover = opened();
+    let actions = takeover.begin(won(EPOCH, 3), START);
+    assert_eq!(actions, [Action::Unfollow, Action::FenceHere]);
+    let mut handle = |event| takeover.handle(event, START, Some(EPOCH));
+    let actions = handle(Event::FencedHere(report(1, 7)));
+    assert_eq!(actions, [Action::Resume, Action::Accept]);
+    assert_eq!(handle(Event::Accepted), [Action::Open]);
+    assert_eq!(handle(Event::Opened { is_open: true }), [Action::Announce]);
+    assert_eq!(fence_count(&takeover.begin(won(EPOCH + 1, 3), START)), 2);
+}
+
+#[test]
+fn a_primary_with_a_damaged_database_asks_the_others_until_it_has_opened_writes_again() {
+    let mut takeover = opened();
+    takeover.begin(won(EPOCH, 3), START);
+    let damaged = Report {
+        node: 1,
+        accepted_epoch: 4,
+        is_damaged: true,
+        ..Report::default()
+    };
+    let mut handle = |event, now| takeover.handle(event, now, Some(EPOCH));
+    assert_eq!(fence_count(&handle(Event::FencedHere(damaged), START)), 2);
+    assert_eq!(handle(answered(report(2, 7), None), START), []);
+    let actions = handle(answered(report(3, 7), None), START);
+    assert!(matches!(&actions[..], [Action::Prepare(wanted)] if wanted.len() == 1));
+    handle(Event::Failed("disk".into()), START);
+    handle(Event::Timer, RETRY);
+    assert_eq!(fence_count(&takeover.begin(won(EPOCH, 3), RETRY)), 2);
+}
