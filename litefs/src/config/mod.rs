@@ -39,6 +39,7 @@ pub use keys::{KEYS, Key, Support};
 pub use path_pattern::PathPattern;
 pub use proxy::{Proxy, ProxyRouting, ProxyTarget, ProxyTimeouts, Redirect};
 pub use replica_wal::WalPolicy;
+pub(crate) use resolved::TTL_RANGE;
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,
 };

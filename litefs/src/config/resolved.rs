@@ -20,7 +20,7 @@ const DEFAULT_FUSE_THREADS: NonZeroU16 = NonZeroU16::new(4).expect("four is not 
 const DEFAULT_HTTP_PORT: u16 = 20202;
 const DEFAULT_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Below, a pause of the operating system ends leases; above, a dead primary is missed for minutes.
-const TTL_RANGE: std::ops::RangeInclusive<Duration> =
+pub(crate) const TTL_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(200)..=Duration::from_secs(60);
 
 /// A segment holds at least one large transaction, and its offsets fit 32 bits.

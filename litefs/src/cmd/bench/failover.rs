@@ -22,7 +22,7 @@ use super::load::{Rows, Writers};
 use super::nodes::{DB, Nodes, check_host};
 use super::report::Distribution;
 use super::{is_interrupted, stop_on_signals, wait_until};
-use crate::config::{DURABILITY_REMEDY, parse_durability};
+use crate::config::{DURABILITY_REMEDY, TTL_RANGE, parse_durability, parse_duration};
 
 /// How long the primary is written before it is killed.
 const LOAD: Duration = Duration::from_millis(300);
@@ -48,9 +48,20 @@ pub(super) struct Args {
     /// When commits return: async, quorum, or bounded:500ms,100.
     #[arg(long, value_name = "VALUE", default_value = "async")]
     durability: String,
+    /// The nodes' lease.ttl, from 200ms to 1m. The default is that of litefs.yml.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    lease_ttl: Option<Duration>,
     /// Where to create the cluster's directory. The default is the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = parse_duration(text)?;
+    match TTL_RANGE.contains(&ttl) {
+        true => Ok(ttl),
+        false => Err("it must be between 200ms and 1m".to_owned()),
+    }
 }
 
 /// What was found out.
@@ -72,7 +83,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let parent =
         std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
     stop_on_signals()?;
-    let mut nodes = Nodes::start(&parent, usize::from(args.nodes), "async")?;
+    let mut nodes = Nodes::start(&parent, usize::from(args.nodes), args.lease_ttl)?;
     eprintln!("{} nodes in {}", args.nodes, nodes.dir().display());
     let mut outcome = Outcome::default();
     let end = measure(args, &mut nodes, &mut outcome);
@@ -222,6 +233,9 @@ impl Outcome {
             super::super::version::number(),
             args.durability
         );
+        if let Some(ttl) = args.lease_ttl {
+            out.push_str(&format!("lease.ttl: {ttl:?}\n"));
+        }
         if args.kills > 0 {
             out.push_str(&format!(
                 "{} kills: until a program with an open connection on another node could write\n",

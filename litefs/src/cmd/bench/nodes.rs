@@ -43,7 +43,11 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Starts a cluster in a new directory in `parent`; returns once all nodes vote.
-    pub(super) fn start(parent: &Path, count: usize, durability: &str) -> anyhow::Result<Nodes> {
+    pub(super) fn start(
+        parent: &Path,
+        count: usize,
+        ttl: Option<Duration>,
+    ) -> anyhow::Result<Nodes> {
         let dir = parent.join(format!("litefs-bench-{:016x}", rand::random::<u64>()));
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let mut nodes = Nodes {
@@ -55,7 +59,7 @@ impl Nodes {
             .map(|port| NodeUrl::new("127.0.0.1", port))
             .collect();
         for i in 0..count {
-            let node = Node::prepare(&nodes.dir.join(format!("node{i}")), i, &urls, durability)?;
+            let node = Node::prepare(&nodes.dir.join(format!("node{i}")), i, &urls, ttl)?;
             nodes.nodes.push(node);
         }
         for node in &mut nodes.nodes {
@@ -156,10 +160,15 @@ impl Drop for Nodes {
 }
 
 impl Node {
-    fn prepare(dir: &Path, i: usize, urls: &[NodeUrl], durability: &str) -> anyhow::Result<Node> {
+    fn prepare(
+        dir: &Path,
+        i: usize,
+        urls: &[NodeUrl],
+        ttl: Option<Duration>,
+    ) -> anyhow::Result<Node> {
         let mount = dir.join("mnt");
         fs::create_dir_all(&mount).with_context(|| format!("create {}", mount.display()))?;
-        let config = serde_json::json!({
+        let mut config = serde_json::json!({
             "data": { "dir": dir.join("data") },
             "fuse": { "dir": mount },
             "http": { "addr": urls[i].authority() },
@@ -169,8 +178,11 @@ impl Node {
                 "advertise-url": urls[i].to_string(),
                 "peers": urls.iter().map(ToString::to_string).collect::<Vec<_>>(),
             },
-            "durability": durability,
+            "durability": "async",
         });
+        if let Some(ttl) = ttl {
+            config["lease"]["ttl"] = format!("{}ms", ttl.as_millis()).into();
+        }
         // JSON is YAML.
         let path = dir.join("litefs.yml");
         fs::write(&path, config.to_string())
