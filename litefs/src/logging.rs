@@ -4,6 +4,7 @@ use crate::config::{LogFormat, LogLevel, Resolved};
 use std::io;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::util::SubscriberInitExt;
 
 /// Why logging cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +15,7 @@ pub enum LoggingError {
     Filter(#[source] tracing_subscriber::filter::ParseError),
     /// Logging was set up before.
     #[error("logging is already set up")]
-    Again(#[source] tracing::subscriber::SetGlobalDefaultError),
+    Again(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Sends events to stderr for the rest of the process's life.
@@ -24,7 +25,12 @@ pub enum LoggingError {
 pub fn init(config: &Resolved) -> Result<(), LoggingError> {
     let rust_log = std::env::var("RUST_LOG").ok();
     let subscriber = subscriber(config, rust_log.as_deref(), io::stderr)?;
-    tracing::subscriber::set_global_default(subscriber).map_err(LoggingError::Again)
+    let set = match config.fuse.debug {
+        // fuser logs requests by the crate `log`, and only this call forwards those records.
+        true => subscriber.try_init().map_err(Into::into),
+        false => tracing::subscriber::set_global_default(subscriber).map_err(Into::into),
+    };
+    set.map_err(LoggingError::Again)
 }
 
 fn subscriber<W>(

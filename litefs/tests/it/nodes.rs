@@ -331,3 +331,13 @@ fn directories_that_came_with_databases_go_with_the_last_one() {
     drop(db);
     assert_same(&primary, &replica, "all/a/1.db");
 }
+
+#[test]
+fn fuse_debug_logs_the_requests_of_the_mount() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), ", debug: true");
+    assert!(!node.path("wanted.txt").exists());
+    let log = node.log();
+    let is_request = |line: &str| line.contains("LOOKUP") && line.contains("wanted.txt");
+    assert!(log.lines().any(is_request), "{log}");
+}
