@@ -56,10 +56,11 @@ impl LiteVolume {
                 }
             }
             Op::Fsync { path } => {
-                if let Role::Wal(main) = Role::of(path)
-                    && let Some(db) = self.owner(&main).filter(|db| db.is_borrowed())
-                {
-                    self.before_wal_sync(&db)?;
+                if let Role::Wal(main) = Role::of(path) {
+                    match self.owner(&main).filter(|db| db.is_borrowed()) {
+                        Some(db) => self.before_wal_sync(&db)?,
+                        None => self.watcher.wal_sync_begins(&main),
+                    }
                 }
             }
             Op::Write {
@@ -154,12 +155,13 @@ impl LiteVolume {
                     self.commit_journal(&db)?;
                 }
             }
-            Role::Shm(main) if size == FRESH_SHM_LEN => {
-                if self.owner(&main).is_some()
-                    && self.write_fresh_index(path, &main).unwrap_or(false)
-                {
-                    return Ok(Flow::Done);
-                }
+            Role::Shm(main) if size == FRESH_SHM_LEN && self.owner(&main).is_some() => {
+                let is_written = self.write_fresh_index(path, &main).unwrap_or(false);
+                return Ok(if is_written {
+                    Flow::Done
+                } else {
+                    Flow::Proceed
+                });
             }
             _ => {}
         }

@@ -37,6 +37,8 @@ const WAL_POLL: Duration = Duration::from_millis(1);
 /// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
 const BYTES_PER_POLL: u64 = 32 << 10;
 const WAL_POLL_MAX: Duration = Duration::from_millis(10);
+/// The fastest writer takes longer than this to fill a WAL for its next checkpoint.
+const CHECKPOINTS_APART: Duration = Duration::from_millis(3);
 /// The time from a write to a database file to its check.
 const FILE_SETTLE: Duration = Duration::from_millis(5);
 /// How often a database is checked while hooks capture its commits.
@@ -88,6 +90,8 @@ struct Queue {
     busy: HashMap<Look, (Duration, Instant)>,
     /// The captured bytes of each database at the end of its last check.
     seen: HashMap<Look, u64>,
+    /// When a program last began to sync each WAL.
+    synced_at: HashMap<Look, Instant>,
     /// The WALs that are being checked now, and whether they grew meanwhile.
     looked_at: HashMap<Look, bool>,
 }
@@ -264,6 +268,22 @@ impl Watcher {
         };
         if !is_seen_to {
             self.ask(look, WAL_GATHER);
+        }
+    }
+
+    /// Learns that a program begins to sync a WAL, and captures meanwhile if that is a checkpoint.
+    ///
+    /// The checkpoint would otherwise wait for the capture afterwards (INV-DB-2). Syncs that follow
+    /// each other closely belong to commits.
+    pub fn wal_sync_begins(&self, main: &Path) {
+        let (look, now) = (Look::Wal(main.to_owned()), Instant::now());
+        let is_due = {
+            let mut queue = self.queue.lock();
+            let last = queue.synced_at.insert(look.clone(), now);
+            queue.times.contains_key(&look) && last.is_none_or(|at| now - at > CHECKPOINTS_APART)
+        };
+        if is_due {
+            self.ask(look, Duration::ZERO);
         }
     }
 
