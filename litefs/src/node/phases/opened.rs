@@ -54,8 +54,14 @@ impl Opened {
             .remember(&outlived.mounts, &outlived.programs);
         let trust = match last_session.trust {
             _ if was_replica => Trust::Nothing,
-            // The guard may have been killed too, or the kernel may have dropped pages before it.
-            Trust::PageCache if claimed.cache_note.is_set() => Trust::LogAndJournals,
+            Trust::PageCache if claimed.cache_note.is_set() => {
+                tracing::warn!(
+                    "the last daemon died while programs wrote to the kernel's cache, so all pages \
+                     are compared; if fuse-guard was killed too, the last commits that were not \
+                     synced are lost"
+                );
+                Trust::LogAndJournals
+            }
             trust => trust,
         };
         let started = std::time::Instant::now();
