@@ -59,6 +59,8 @@ struct Watched {
     device: RawFd,
     bare: RawFd,
     held: RawFd,
+    /// Whether there is time for the early pass.
+    is_daemon_kept: bool,
     arguments: Option<Range<usize>>,
 }
 
@@ -91,6 +93,7 @@ impl Guard {
             device: mount.kernel.device().unwrap_or(-1),
             bare: bare.map_or(-1, |fd| fd.as_raw_fd()),
             held: held.map_or(-1, |fd| fd.as_raw_fd()),
+            is_daemon_kept: unmapping_waits(),
             arguments: place_of_arguments(),
         };
         // SAFETY: the child only locks that mutex and makes system calls until it ends.
@@ -146,6 +149,19 @@ fn abort_file(connection: u32) -> io::Result<File> {
         MountAttrFlags::empty(),
     )?;
     Ok(openat(&root, name, how, Mode::empty())?.into())
+}
+
+/// Returns whether a killed daemon waits for its dirty files, and so outlasts the early pass.
+///
+/// On Linux 5.10 it does not, and the guard must abort the connection before anything kills it.
+/// Kernels before 6.1 are treated like that one.
+fn unmapping_waits() -> bool {
+    let uname = rustix::system::uname();
+    let release = uname.release().to_string_lossy();
+    let mut numbers = release
+        .split(['.', '-'])
+        .map(|part| part.parse::<u32>().ok());
+    numbers.next().flatten().zip(numbers.next().flatten()) >= Some((6, 1))
 }
 
 /// Returns the addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
@@ -231,7 +247,8 @@ unsafe fn watch(watched: &Watched) -> ! {
         libc::setpgid(0, 0);
         libc::pthread_mutex_lock(watched.life);
         let died_at = Instant::now();
-        let early = watched.list.has_writes().then(|| save_early(watched.list));
+        let has_writes = watched.list.has_writes();
+        let saver = (has_writes && watched.is_daemon_kept).then(|| save_early(watched.list));
         libc::write(watched.abort, c"1".as_ptr().cast(), 1);
         // First, because a close in the mount would wait for the daemon.
         libc::close(watched.device);
@@ -241,11 +258,11 @@ unsafe fn watch(watched: &Watched) -> ! {
         while libc::getppid() == watched.daemon && Instant::now() < deadline {
             std::thread::sleep(POLL);
         }
-        if let Some(saver) = early {
-            if saver > 0 {
-                libc::kill(saver, libc::SIGKILL);
-                libc::waitpid(saver, ptr::null_mut(), 0);
-            }
+        if let Some(saver @ 1..) = saver {
+            libc::kill(saver, libc::SIGKILL);
+            libc::waitpid(saver, ptr::null_mut(), 0);
+        }
+        if has_writes {
             std::thread::sleep(LEASES_END.saturating_sub(died_at.elapsed()));
             watched.list.save();
         }

@@ -85,6 +85,12 @@ impl LiteVolume {
                 changing
             }
             Role::Main if request.writable => {
+                // SQLite opens with O_NOFOLLOW (`unixOpen` in os_unix.c).
+                if request.flags & libc::O_NOFOLLOW == 0
+                    && let Some(db) = self.owner(request.path)
+                {
+                    db.wait_for_next_tick();
+                }
                 self.watcher.file_opened(request.path, false);
                 changing
             }

@@ -115,6 +115,13 @@ fn a_kill_under_load_loses_no_commit_that_returned() {
 #[test]
 fn a_kill_of_the_guard_once_the_daemon_has_ended_loses_no_commit_that_returned() {
     let dir = testkit::fixture!();
+    if rustix::system::uname()
+        .release()
+        .to_bytes()
+        .starts_with(b"5.")
+    {
+        testkit::skip!("a killed daemon does not wait for its guard on Linux 5");
+    }
     let mut primary = Node::primary(dir.path(), OFF);
     // Without checkpoints the WAL is dirty at the kill.
     let db = create(
@@ -400,6 +407,25 @@ fn a_handle_that_outlives_the_role_reads_to_the_end_and_cannot_write() {
     file.read_to_end(&mut bytes).unwrap();
     assert!(bytes.starts_with(b"SQLite format 3"));
     cluster.assert_same("a.db");
+}
+
+#[test]
+fn a_write_without_sqlite_right_after_a_commit_is_captured() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), OFF);
+    let replica = Node::replica(dir.path(), "replica", &primary, OFF);
+    let db = create(&primary, "a.db", "PRAGMA synchronous=OFF");
+    for version in 1..=10_u32 {
+        insert(&db).unwrap();
+        let mut how = File::options();
+        let file = how.read(true).write(true).open(primary.path("a.db"));
+        // The header's field for `PRAGMA user_version`.
+        (file.unwrap().write_all_at(&version.to_be_bytes(), 60)).unwrap();
+        wait_for("the replica to have the write", || {
+            let bytes = fs::read(replica.path("a.db")).unwrap_or_default();
+            bytes.get(60..64) == Some(&version.to_be_bytes())
+        });
+    }
 }
 
 /// File times in the cache are as coarse as the kernel's tick.

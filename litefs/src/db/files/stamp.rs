@@ -64,6 +64,19 @@ impl Stamp {
     }
 }
 
+impl crate::db::Db {
+    /// Waits until a write to the database file would change its stamp, for one tick at most.
+    ///
+    /// A program other than SQLite is opening the file. Its writes leave the change counter alone.
+    pub fn wait_for_next_tick(&self) {
+        let is_settled = |stamp: Stamp| stamp.is_settled(self.node.has_passthrough());
+        let began = std::time::Instant::now();
+        while !self.files.stamp().is_none_or(is_settled) && began.elapsed() < COARSE_TICK {
+            std::thread::sleep(COARSE_TICK / 4);
+        }
+    }
+}
+
 fn has_fine_times() -> bool {
     static FINE: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     *FINE.get_or_init(|| {
