@@ -1,8 +1,8 @@
 //! `fuse`: turns kernel requests on a mirrored directory into calls on a [`Volume`].
 //!
 //! The mount shows a backing directory. This crate knows inodes, names, handles and the kernel's
-//! rules of passthrough and of its cache. The [`Volume`] knows whether a file is a database, its WAL or an ordinary
-//! file.
+//! rules of passthrough and of its cache. The [`Volume`] knows whether a file is a database, its
+//! WAL or an ordinary file.
 //!
 //! ```text
 //! app -> kernel -> [fuser threads] -> MirrorFs --Op--> Volume (may refuse, or act)
