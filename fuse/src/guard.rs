@@ -50,7 +50,7 @@ pub struct Guard {
     abort: Option<File>,
 }
 
-/// What the guard works with. A descriptor that does not exist is -1.
+/// The guard's inputs. A descriptor that does not exist is -1.
 struct Watched {
     daemon: libc::pid_t,
     life: *mut libc::pthread_mutex_t,

@@ -106,7 +106,7 @@ struct Written {
     dirty_until: Option<Instant>,
 }
 
-/// What the daemon has changed in a backing file.
+/// The part of a backing file that the daemon has changed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Change {
     /// Any byte, the length and the time.

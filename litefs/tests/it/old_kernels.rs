@@ -1,4 +1,4 @@
-//! What differs on kernels without FUSE passthrough. `writeback` has more about their cache.
+//! Tests for kernels without FUSE passthrough. `writeback` has more about their cache.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};

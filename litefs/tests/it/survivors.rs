@@ -414,7 +414,7 @@ fn a_program_that_outlived_the_daemon_reads_no_older_state() {
     }
 }
 
-/// On a busy machine the process that watches over a daemon may learn of its death after the next one has started.
+/// On a busy machine a guard may learn of its daemon's death after the next one has started.
 #[test]
 fn a_guard_that_comes_late_does_not_end_the_next_mount() {
     let dir = testkit::fixture!();

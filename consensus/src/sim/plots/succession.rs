@@ -7,7 +7,7 @@ use super::{ms, with_cluster, with_mutant};
 use crate::sim::mutants::Mutant;
 use crate::sim::world::World;
 
-/// What followers find at the address of a dead leader.
+/// The state in which followers find the address of a dead leader.
 #[derive(Debug, Clone, Copy)]
 enum Found {
     Silence,

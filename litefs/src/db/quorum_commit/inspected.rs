@@ -7,7 +7,7 @@
 
 use crate::db::Db;
 
-/// What the last inspected write to the WAL was.
+/// The kind of the last inspected write to the WAL.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(in crate::db) enum Inspected {
     /// There was none since the watcher's last check.
