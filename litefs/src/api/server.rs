@@ -363,8 +363,10 @@ async fn import_here(
     body: Body,
 ) -> Result<Response, NodeError> {
     let mut body = body.into_data_stream();
-    let imported = import_from(server, query, &mut body).await;
-    if imported.is_err() && !headers.contains_key(header::EXPECT) {
+    // A client that expects `100 Continue` sends nothing before the first look at its body.
+    let mut is_sending = !headers.contains_key(header::EXPECT);
+    let imported = import_from(server, query, &mut body, &mut is_sending).await;
+    if imported.is_err() && is_sending {
         // A client that is still sending would see a closed connection instead of the reason.
         let rest = async {
             let mut left = MAX_DRAINED_LEN;
@@ -387,6 +389,7 @@ async fn import_from(
     server: &Server,
     query: DbQuery,
     body: &mut BodyDataStream,
+    is_sending: &mut bool,
 ) -> Result<Pos, NodeError> {
     let db = query.db()?;
     let (chunks_in, chunks) = mpsc::channel(CHUNKS);
@@ -406,6 +409,7 @@ async fn import_from(
         if is_wanted.await.is_err() {
             return;
         }
+        *is_sending = true;
         let mut body = pin!(body.take_until(chunks_in.closed()));
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map(Some).map_err(io::Error::other);
