@@ -84,7 +84,11 @@ impl BareDir {
     #[must_use]
     pub fn path_of(&self, name: &std::ffi::OsStr) -> Option<PathBuf> {
         let fd = self.dir.as_ref()?.as_raw_fd();
-        Some(Path::new("/proc/self/fd").join(fd.to_string()).join(name))
+        Some(
+            Path::new("/proc/thread-self/fd")
+                .join(fd.to_string())
+                .join(name),
+        )
     }
 
     /// Returns the descriptor by which the guard gives the directory back, if there is something to

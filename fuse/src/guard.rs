@@ -1,6 +1,6 @@
 //! The guard: a small process that cleans up after a daemon that was killed.
 //!
-//! The daemon opens and maps files in its own mount. When it is killed, one of its threads may wait
+//! The daemon opens files in its own mount. When it is killed, one of its threads may wait
 //! for an answer from another. Its last thread also closes those files, and waits for that. The
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
 //! hang for ever. The guard therefore
@@ -10,7 +10,7 @@
 //! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
 //! 4. saves the rest of the cache.
 //!
-//! If the guard is killed too, the hang remains until the next daemon or `umount -f` ends it.
+//! If the guard is killed too, the kernel ends the connection (`last_resort`).
 //!
 //! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
 //! before it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A
@@ -33,7 +33,9 @@ use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use crate::Invalidator;
+use crate::cache::holder::is_lasting_thread;
 use crate::cache::rescue::{LEASES_END, List};
+use crate::last_resort::Parked;
 
 const NAME: &CStr = c"fuse-guard";
 /// How long the guard waits for the last thread of the daemon, which may be writing old pages.
@@ -59,13 +61,12 @@ struct Watched {
     device: RawFd,
     bare: RawFd,
     held: RawFd,
-    /// Whether there is time for the early pass.
-    is_daemon_kept: bool,
+    parked: Option<Parked>,
     arguments: Option<Range<usize>>,
 }
 
 impl Guard {
-    /// Watches the daemon. Call it on the main thread.
+    /// Watches the daemon. Call it on the thread of [`run_daemon`](crate::run_daemon).
     ///
     /// `connection` is the minor number of the mount's device, and `bare` the directory below the
     /// mount if that is protected. The guard keeps `held` open until it is done, so that the next
@@ -80,7 +81,7 @@ impl Guard {
         held: Option<BorrowedFd<'_>>,
     ) -> io::Result<Guard> {
         let daemon = rustix::process::getpid();
-        if rustix::thread::gettid() != daemon {
+        if !is_lasting_thread() {
             // The guard would close the descriptors of a living process when this thread ends.
             return Err(io::Error::other("only the main thread can start a guard"));
         }
@@ -93,7 +94,7 @@ impl Guard {
             device: mount.kernel.device().unwrap_or(-1),
             bare: bare.map_or(-1, |fd| fd.as_raw_fd()),
             held: held.map_or(-1, |fd| fd.as_raw_fd()),
-            is_daemon_kept: unmapping_waits(),
+            parked: mount.kernel.parked(),
             arguments: place_of_arguments(),
         };
         // SAFETY: the child only locks that mutex and makes system calls until it ends.
@@ -149,19 +150,6 @@ fn abort_file(connection: u32) -> io::Result<File> {
         MountAttrFlags::empty(),
     )?;
     Ok(openat(&root, name, how, Mode::empty())?.into())
-}
-
-/// Returns whether a killed daemon waits for its dirty files, and so outlasts the early pass.
-///
-/// On Linux 5.10 it does not, and the guard must abort the connection before anything kills it.
-/// Kernels before 6.1 are treated like that one.
-fn unmapping_waits() -> bool {
-    let uname = rustix::system::uname();
-    let release = uname.release().to_string_lossy();
-    let mut numbers = release
-        .split(['.', '-'])
-        .map(|part| part.parse::<u32>().ok());
-    numbers.next().flatten().zip(numbers.next().flatten()) >= Some((6, 1))
 }
 
 /// Returns the addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
@@ -248,9 +236,12 @@ unsafe fn watch(watched: &Watched) -> ! {
         libc::pthread_mutex_lock(watched.life);
         let died_at = Instant::now();
         let has_writes = watched.list.has_writes();
-        let saver = (has_writes && watched.is_daemon_kept).then(|| save_early(watched.list));
+        let saver = has_writes.then(|| save_early(watched.list));
         libc::write(watched.abort, c"1".as_ptr().cast(), 1);
         // First, because a close in the mount would wait for the daemon.
+        if let Some(parked) = watched.parked {
+            parked.discard();
+        }
         libc::close(watched.device);
         crate::bare_dir::release_raw(watched.bare);
         watched.list.close_others(watched.held);

@@ -26,6 +26,7 @@ mod cache;
 mod gate;
 mod guard;
 mod inode;
+mod last_resort;
 mod lock_table;
 mod mirror;
 mod mount;
@@ -35,6 +36,7 @@ mod signals;
 mod volume;
 
 pub use bare_dir::BareDir;
+pub use cache::holder::run_daemon;
 pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
 pub use gate::Gate;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 
+use crate::last_resort::{self, Parked};
 use crate::mirror::{KEPT_THREADS, MirrorFs};
-use crate::notify::Invalidator;
+use crate::notify::{Connection, Invalidator};
 use crate::volume::Volume;
 
 /// How to mount.
@@ -70,13 +71,23 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
         SessionACL::Owner
     };
     config.n_threads = Some(thread_count);
+    let has_low_numbers = last_resort::free_reserved();
     let session = Session::new(fs, &options.mount_point, &config).map_err(|e| {
         io::Error::new(
             e.kind(),
             format!("mount {}: {e}", options.mount_point.display()),
         )
     })?;
-    (invalidator.kernel).connect(session.notifier(), session.as_fd().as_raw_fd());
+    let park = || {
+        Parked::new(session.as_fd())
+            .inspect_err(|error| tracing::debug!(%error, "cannot park the device"))
+            .ok()
+    };
+    invalidator.kernel.connect(Connection {
+        notifier: session.notifier(),
+        device: session.as_fd().as_raw_fd(),
+        parked: has_low_numbers.then(park).flatten(),
+    });
     volume.mounted(invalidator.clone(), passthrough);
     Ok(Mounted {
         session: Some(session.spawn()?),

@@ -15,26 +15,40 @@ use parking_lot::{Mutex, RwLock};
 use crate::attr;
 use crate::cache::{Cache, Change};
 use crate::inode::{Inodes, Node, ROOT};
+use crate::last_resort::Parked;
 use crate::mirror::locks::Locks;
 use crate::mirror::sys::stat_at;
 use crate::volume::{LockHolder, LockRange, Serve};
 
-/// The channel for messages to the kernel, and its descriptor, while the mount is there.
+/// The connection to the kernel, while the mount is there.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Kernel(Arc<RwLock<Option<(Notifier, RawFd)>>>);
+pub(crate) struct Kernel(Arc<RwLock<Option<Connection>>>);
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) notifier: Notifier,
+    /// The descriptor of `/dev/fuse`.
+    pub(crate) device: RawFd,
+    pub(crate) parked: Option<Parked>,
+}
 
 impl Kernel {
-    pub(crate) fn connect(&self, notifier: Notifier, device: RawFd) {
-        *self.0.write() = Some((notifier, device));
+    pub(crate) fn connect(&self, connection: Connection) {
+        *self.0.write() = Some(connection);
     }
 
     pub(crate) fn disconnect(&self) {
-        *self.0.write() = None;
+        if let Some(parked) = self.0.write().take().and_then(|old| old.parked) {
+            parked.discard();
+        }
     }
 
-    /// Returns the descriptor of `/dev/fuse`.
     pub(crate) fn device(&self) -> Option<RawFd> {
-        self.0.read_recursive().as_ref().map(|(_, device)| *device)
+        Some(self.0.read_recursive().as_ref()?.device)
+    }
+
+    pub(crate) fn parked(&self) -> Option<Parked> {
+        self.0.read_recursive().as_ref()?.parked
     }
 
     /// Makes the kernel forget a file's attributes. Does not wait.
@@ -59,7 +73,7 @@ impl Kernel {
 
     fn send(&self, call: impl FnOnce(&Notifier) -> io::Result<()>) {
         // Recursive, because one message may wait for a request whose handler sends another.
-        if let Some((notifier, _)) = &*self.0.read_recursive()
+        if let Some(Connection { notifier, .. }) = &*self.0.read_recursive()
             && let Err(error) = call(notifier)
         {
             tracing::debug!(%error, "kernel refused an invalidation");

@@ -8,14 +8,14 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::mem::ManuallyDrop;
 use std::ops::Deref;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use parking_lot::RwLock;
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, munmap};
 
+use super::holder::Holder;
 use super::rescue::Entry;
 use super::upkeep::Job;
 use crate::inode::BackingKey;
@@ -30,43 +30,31 @@ pub(super) struct OwnFile {
     jobs: mpsc::Sender<Job>,
 }
 
-/// A file in the mount, with a mapping that is never used. Dropping it may wait for the daemon.
-///
-/// To unmap a dirty file waits for its writeback (`fuse_vma_close` in fs/fuse/file.c). So a killed
-/// daemon does not end before the guard has aborted the connection. Under systemd or as a
-/// container's first process, it would otherwise take the guard with it.
+/// A file in the mount, of which the [`Holder`] may have a copy. Dropping it may wait for the daemon.
 #[derive(Debug)]
 pub(super) struct Held {
     file: File,
-    /// The address of the mapping, which is one byte long.
-    mapped_at: Option<usize>,
-}
-
-impl Held {
-    fn new(file: File) -> Held {
-        let (anywhere, access) = (std::ptr::null_mut(), ProtFlags::empty());
-        // SAFETY: the mapping is new, and allows no access.
-        let map = unsafe { mmap(anywhere, 1, access, MapFlags::PRIVATE, &file, 0) }.ok();
-        // SAFETY: only marks that mapping, so that children of the daemon do not get it.
-        let _ = map.map(|map| unsafe { madvise(map, 1, Advice::LinuxDontFork) });
-        let mapped_at = map.map(|map| map.expose_provenance());
-        Held { file, mapped_at }
-    }
+    holder: OnceLock<Option<&'static Holder>>,
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if let Some(at) = self.mapped_at {
-            // SAFETY: `new` made this mapping, and nothing refers to it.
-            let _ = unsafe { munmap(std::ptr::with_exposed_provenance_mut(at), 1) };
+        if let Some(Some(holder)) = self.holder.get() {
+            holder.release(self.file.as_fd());
         }
     }
 }
 
 impl OwnFile {
     pub(super) fn new(file: File, jobs: mpsc::Sender<Job>) -> OwnFile {
-        let file = ManuallyDrop::new(Held::new(file));
+        let holder = OnceLock::new();
+        let file = ManuallyDrop::new(Held { file, holder });
         OwnFile { file, jobs }
+    }
+
+    fn give_to_holder(&self) {
+        let give = || Holder::get().filter(|holder| holder.hold(self.as_fd()));
+        self.file.holder.get_or_init(give);
     }
 }
 
@@ -104,6 +92,9 @@ impl Listed {
         backing: Option<&Arc<File>>,
     ) -> io::Result<Listed> {
         let rescue = Entry::new(own.as_raw_fd(), backing.cloned())?;
+        if backing.is_some() {
+            own.give_to_holder();
+        }
         let key = (key.dev, key.ino);
         LISTED.write().insert(key, own.clone());
         Ok(Listed { key, rescue, own })
@@ -135,7 +126,7 @@ fn find(backing: &Metadata) -> Option<Arc<OwnFile>> {
 
 /// Returns a path that leads to an open file, and to no other.
 pub(super) fn path_of(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+    format!("/proc/thread-self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// A backing file, opened to read its current contents. It dereferences to the file to read.

@@ -4,9 +4,9 @@
 //! them it needs. Cached pages can still be read after the connection has ended
 //! (`fuse_cache_read_iter` in fs/fuse/file.c). A page that is not cached was written back before.
 //!
-//! There are two passes. The early one runs before the connection ends, while the killed daemon
-//! still waits for its dirty files. systemd and a container's kernel kill the guard only once the
-//! daemon has ended. The final pass takes as long as it needs.
+//! There are two passes. The early one runs before the connection ends, while the
+//! [`holder`](super::holder) keeps the killed daemon from ending. The final pass takes as long as it
+//! needs.
 //!
 //! The guard is the child of a process with threads, so [`List`] only makes system calls there.
 
@@ -207,7 +207,7 @@ enum Pass {
 }
 
 /// Closes the descriptors from `first` to before `end`.
-unsafe fn close_range(first: RawFd, end: RawFd) {
+pub(super) unsafe fn close_range(first: RawFd, end: RawFd) {
     // SAFETY: system calls with arguments by value.
     unsafe {
         if first < end && libc::syscall(libc::SYS_close_range, first, end - 1, 0) != 0 {

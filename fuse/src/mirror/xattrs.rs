@@ -98,7 +98,7 @@ impl<V: Volume> Shared<V> {
         if node.is_virtual {
             return Err(Errno::EOPNOTSUPP);
         }
-        let base = PathBuf::from(format!("/proc/self/fd/{}", self.root.as_raw_fd()));
+        let base = PathBuf::from(format!("/proc/thread-self/fd/{}", self.root.as_raw_fd()));
         let path = self.reach(node)?;
         // "/." makes the link itself resolve when the node is the root.
         cstr(&base.join(if path.as_os_str().is_empty() {

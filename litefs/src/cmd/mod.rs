@@ -73,7 +73,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         }
     };
     let end = match cli.command {
-        Command::Mount(args) => mount::run(&args, crate::node::run),
+        Command::Mount(args) => {
+            fuse::run_daemon(move || exit_code(mount::run(&args, crate::node::run)))
+        }
         Command::Run(args) => run::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Import(args) => import::run(&args),
@@ -89,6 +91,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Version(args) => version::run(&args),
         Command::Keep(args) => keep::run(&args),
     };
+    exit_code(end)
+}
+
+/// Prints a command's error, and returns its exit code.
+fn exit_code(end: anyhow::Result<i32>) -> i32 {
     end.unwrap_or_else(|error| {
         eprintln!("litefs: {error:#}");
         exit::code_of(&error)

@@ -87,5 +87,5 @@ fn resident_bytes() -> Option<f64> {
 }
 
 fn open_files() -> Option<f64> {
-    Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as f64)
+    Some(std::fs::read_dir("/proc/thread-self/fd").ok()?.count() as f64)
 }

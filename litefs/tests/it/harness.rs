@@ -72,6 +72,8 @@ pub(crate) struct Options {
     pub(crate) env: Vec<(String, String)>,
     /// Runs the process as nobody, by this command.
     pub(crate) as_nobody_by: Vec<String>,
+    /// A command that runs the rest of its arguments, as root.
+    pub(crate) wrapper: Vec<String>,
 }
 
 impl Node {
@@ -238,11 +240,12 @@ impl Node {
             true => (self.options.program.clone()).unwrap_or(env!("CARGO_BIN_EXE_litefs").into()),
             false => "./litefs".into(),
         });
+        argv.splice(..0, self.options.wrapper.clone());
         let child = Command::new(&argv[0])
             .args(&argv[1..])
             .current_dir(match &self.options.current_dir {
                 Some(dir) => dir,
-                None if argv.len() > 1 => self.dir.parent().unwrap(),
+                None if !self.options.as_nobody_by.is_empty() => self.dir.parent().unwrap(),
                 None => Path::new("."),
             })
             .args(["mount", "-config"])

@@ -111,26 +111,11 @@ fn a_kill_under_load_loses_no_commit_that_returned() {
     }
 }
 
-/// systemd kills the rest of a unit then, and the kernel the rest of a container.
-#[test]
-fn a_kill_of_the_guard_once_the_daemon_has_ended_loses_no_commit_that_returned() {
-    let dir = testkit::fixture!();
-    if rustix::system::uname()
-        .release()
-        .to_bytes()
-        .starts_with(b"5.")
-    {
-        testkit::skip!("a killed daemon does not wait for its guard on Linux 5");
-    }
-    let mut primary = Node::primary(dir.path(), OFF);
+/// Calls `kill` while a program commits, and checks that the next start has every commit.
+fn assert_kill_loses_nothing(mut primary: Node, kill: impl FnOnce(&mut Node)) {
     // Without checkpoints the WAL is dirty at the kill.
-    let db = create(
-        &primary,
-        "a.db",
-        &format!("{NORMAL}; PRAGMA wal_autocheckpoint=0"),
-    );
-    let guard = Pid::from_raw(guard_of(&primary)).unwrap();
-    let guard = pidfd_open(guard, PidfdFlags::empty()).unwrap();
+    let pragmas = format!("{NORMAL}; PRAGMA wal_autocheckpoint=0");
+    let db = create(&primary, "a.db", &pragmas);
     let last = &AtomicI64::new(0);
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -139,11 +124,42 @@ fn a_kill_of_the_guard_once_the_daemon_has_ended_loses_no_commit_that_returned()
             }
         });
         wait_for("commits", || last.load(Ordering::Acquire) > 100);
+        kill(&mut primary);
+    });
+    primary.options.wrapper.clear();
+    primary.launch();
+    assert_eq!(rows(&primary, "a.db"), last.load(Ordering::Acquire));
+}
+
+/// systemd kills the rest of a unit then, and the kernel the rest of a container.
+#[test]
+fn a_kill_of_the_guard_once_the_daemon_has_ended_loses_no_commit_that_returned() {
+    let dir = testkit::fixture!();
+    assert_kill_loses_nothing(Node::primary(dir.path(), OFF), |primary| {
+        let guard = Pid::from_raw(guard_of(primary)).unwrap();
+        let guard = pidfd_open(guard, PidfdFlags::empty()).unwrap();
         primary.kill();
         let _ = pidfd_send_signal(&guard, Signal::KILL);
     });
-    primary.launch();
-    assert_eq!(rows(&primary, "a.db"), last.load(Ordering::Acquire));
+}
+
+/// `docker kill` does this.
+#[test]
+fn a_kill_of_the_first_process_of_a_container_loses_no_commit_that_returned() {
+    let dir = testkit::fixture!();
+    if crate::find_program("unshare", "").is_none() {
+        testkit::skip!("unshare is not installed");
+    }
+    let options = Options {
+        fuse_keys: OFF.into(),
+        wrapper: ["unshare", "--pid", "--kill-child"].map(From::from).into(),
+        ..Options::default()
+    };
+    assert_kill_loses_nothing(Node::primary_with(dir.path(), options), |primary| {
+        let daemon = Pid::from_raw(child_of(primary, "litefs")).unwrap();
+        rustix::process::kill_process(daemon, Signal::KILL).unwrap();
+        primary.child.take().unwrap().wait().unwrap();
+    });
 }
 
 #[test]
@@ -164,19 +180,25 @@ fn a_kill_loses_no_write_to_an_ordinary_file_that_is_open() {
 }
 
 fn guard_of(node: &Node) -> i32 {
-    let is_guard = |pid: &i32| {
+    child_of(node, "fuse-guard")
+}
+
+fn child_of(node: &Node, name: &str) -> i32 {
+    let is_it = |pid: &i32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let rest = stat.split_once(" (fuse-guard) ").map(|(_, rest)| rest);
+        let rest = stat
+            .split_once(&format!(" ({name}) "))
+            .map(|(_, rest)| rest);
         rest.and_then(|rest| rest.split(' ').nth(1)) == Some(&node.pid().to_string())
     };
     let names = fs::read_dir("/proc").unwrap().flatten();
     let mut pids = names.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.find(is_guard).unwrap()
+    pids.find(is_it).unwrap()
 }
 
 /// A kill of a control group ends all its processes at once.
 #[test]
-fn a_kill_of_the_guard_too_loses_no_commit_that_was_captured() {
+fn a_kill_of_the_guard_too_hangs_nothing_and_loses_no_commit_that_was_captured() {
     let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
@@ -197,10 +219,11 @@ fn a_kill_of_the_guard_too_loses_no_commit_that_was_captured() {
     unsafe { libc::kill(guard_of(&primary), libc::SIGKILL) };
     let mut killed = primary.child.take().unwrap();
     killed.kill().unwrap();
-    // The daemon may hang in its own mount now. This is the remedy that the manual names.
-    let how = UnmountFlags::FORCE | UnmountFlags::DETACH;
-    rustix::mount::unmount(primary.dir.join("mnt"), how).unwrap();
-    killed.wait().unwrap();
+    wait_for("the daemon to end", || {
+        // The kernel ends the connection when any process closes a Unix socket.
+        drop(std::os::unix::net::UnixDatagram::unbound());
+        killed.try_wait().unwrap().is_some()
+    });
     drop(dbs);
     primary.launch();
     for ((name, _), pos) in ways.iter().zip(positions) {
