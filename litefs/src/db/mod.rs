@@ -143,6 +143,8 @@ pub struct Db {
     opened_ms: i64,
     /// The commit that was unconfirmed then.
     unconfirmed_at_start: OnceLock<(Instant, Pos)>,
+    /// The position of files that a start could not restore. No reader may see them.
+    unrestored_at_start: OnceLock<(Instant, Pos)>,
 }
 
 impl std::fmt::Debug for Db {
@@ -235,6 +237,7 @@ impl Db {
             captured_at_upkeep: AtomicU64::new(0),
             opened_ms: crate::base::clock::wall_ms(),
             unconfirmed_at_start: OnceLock::new(),
+            unrestored_at_start: OnceLock::new(),
         }
     }
 

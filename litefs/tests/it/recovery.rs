@@ -755,3 +755,52 @@ fn a_replica_without_power_and_log_shows_no_half_written_file() {
     replica.wait_until_ready();
     assert_same(&primary, &replica, "a.db");
 }
+
+/// Calls `damage` with the bytes of a replica's file. Its log cannot restore them, because it begins
+/// after a snapshot. The replica starts again while the primary is away.
+fn assert_damage_is_not_shown(damage: impl FnOnce(&mut [u8])) {
+    let dir = testkit::fixture!();
+    let short_log = Options {
+        data_keys: ", segment-size: 64KiB".into(),
+        ..Options::default()
+    };
+    let mut primary = Node::primary_with(dir.path(), short_log);
+    make_other(&primary.path("a.db"), 300);
+    let db = primary.open("a.db");
+    wait_for("the log to be reset", || {
+        insert(&db).unwrap();
+        first_in_log(&primary.meta("a.db")) > 1
+    });
+    let mut replica = Node::replica(dir.path(), "replica", &primary, "");
+    assert_same(&primary, &replica, "a.db");
+    insert(&db).unwrap();
+    drop(db);
+    assert_same(&primary, &replica, "a.db");
+    primary.stop();
+    replica.stop();
+    // What a start finds after a power cut.
+    fs::remove_file(replica.data().join("session")).unwrap();
+    let file = replica.data().join("files/a.db");
+    let mut bytes = fs::read(&file).unwrap();
+    damage(&mut bytes);
+    fs::write(&file, bytes).unwrap();
+    replica.spawn();
+    wait_for("the replica to be mounted", || {
+        replica.log().contains(": mounted ")
+    });
+    let opened = fs::File::open(replica.path("a.db"));
+    assert!(opened.is_err(), "{}", replica.log());
+    primary.launch();
+    replica.wait_until_ready();
+    assert_same(&primary, &replica, "a.db");
+}
+
+#[test]
+fn a_replica_shows_no_file_that_lost_its_header_with_the_power() {
+    assert_damage_is_not_shown(|bytes| bytes.fill(0));
+}
+
+#[test]
+fn a_replica_shows_no_file_that_lost_other_pages_with_the_power() {
+    assert_damage_is_not_shown(|bytes| bytes[4096..].fill(0));
+}

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use ltx::Pos;
 
@@ -10,6 +11,10 @@ use crate::db::files::overwrite;
 use crate::db::files::view::View;
 use crate::db::page_checksums::PageChecksums;
 use crate::db::{Db, DbError, Inner, Stamp};
+
+/// How long after the start an open waits for pages from the primary.
+const RESTORE_WAIT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(2);
 
 impl Db {
     /// Keeps a copy of a file that replaced a replica's database while litefs was stopped.
@@ -60,6 +65,8 @@ impl Db {
                 self.files.move_files_aside()?;
             }
             if !self.heal_from_log(inner, &PageChecksums::new(inner.checksums.page_size()))? {
+                // Programs would take what is left for an ordinary file.
+                self.files.move_files_aside()?;
                 self.forget_pages(inner);
             }
             return Ok(());
@@ -81,7 +88,8 @@ impl Db {
         }
         let page_size = view.page_size;
         drop(view);
-        if self.node.role.was_primary.load(Ordering::Acquire) && !self.is_diverged_saved() {
+        let was_primary = self.node.role.was_primary.load(Ordering::Acquire);
+        if was_primary && !self.is_diverged_saved() {
             // This former primary has pages that its log lacks.
             let last = Pos {
                 post_apply_checksum: actual.total(),
@@ -105,7 +113,31 @@ impl Db {
         inner.page_count = actual.page_count();
         inner.pos.post_apply_checksum = actual.total();
         inner.checksums = actual;
+        if !was_primary {
+            // SQLite kept a primary's files whole. A replica's may have half of a transaction.
+            let _ = self.unrestored_at_start.set((Instant::now(), inner.pos));
+        }
         tracing::warn!(db = %self.name, pos = %inner.pos, "database does not match the log; the primary will send the pages that differ");
+        Ok(())
+    }
+
+    /// Fails while the files lack pages that only the primary has. Shortly after the start it waits
+    /// for them.
+    pub(in crate::db) fn wait_until_restored(&self) -> Result<(), DbError> {
+        let Some((since, unrestored)) = self.unrestored_at_start.get() else {
+            return Ok(());
+        };
+        while self.pos() == *unrestored && !self.is_writable() {
+            if since.elapsed() >= RESTORE_WAIT {
+                return Err(DbError::BehindLog {
+                    why: "they were lost on this disk, and come from the primary; make sure that \
+                          this node can reach it"
+                        .into(),
+                    path: self.paths.main.clone(),
+                });
+            }
+            std::thread::sleep(POLL);
+        }
         Ok(())
     }
 }

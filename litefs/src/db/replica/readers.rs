@@ -113,6 +113,7 @@ impl Db {
             return Ok(());
         }
         self.wait_for_confirmation();
+        self.wait_until_restored()?;
         let mut inner = self.lock();
         // Writes may have been granted while this open was on its way.
         if !self.is_writable() && !inner.has_readers() {
