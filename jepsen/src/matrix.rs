@@ -246,9 +246,12 @@ impl Ran {
     }
 }
 
+/// How many anomalies of a cell are repeated in the last lines, which is all that some CIs keep.
+const REASON_COUNT: usize = 3;
+
 struct Table {
     counts: Counts,
-    /// How to run those again that failed.
+    /// For each cell that failed: how to run it again, and then why it failed.
     again: Vec<String>,
     /// How long the longest took.
     longest: Duration,
@@ -287,7 +290,7 @@ impl Table {
             plan.durability,
             plan.nodes
         );
-        let is_well = match ran {
+        let reasons: Vec<String> = match ran {
             Ran::Skipped(why) => {
                 println!("{head} skipped: {why}");
                 self.counts.skipped += 1;
@@ -295,18 +298,21 @@ impl Table {
             }
             Ran::Ended(outcomes) => {
                 print(&head, plan, outcomes, took);
-                outcomes.anomalies.is_empty()
+                let first = outcomes.anomalies.iter().take(REASON_COUNT);
+                (first.map(|a| format!("{}: {} {}", a.guarantee, a.db, a.text))).collect()
             }
             Ran::Failed(error) => {
                 println!("{head} did not come to its end: {error:#}");
-                false
+                vec![format!("{error:#}")]
             }
         };
-        if is_well {
+        if reasons.is_empty() {
             self.counts.passed += 1;
         } else {
             self.counts.failed += 1;
             self.again.push(plan.replay());
+            let lines = reasons.iter().flat_map(|reason| reason.lines().next());
+            self.again.extend(lines.map(|line| format!("# {line}")));
         }
     }
 
