@@ -32,6 +32,7 @@ mod mirror;
 mod mount;
 mod notify;
 mod passthrough;
+mod scheduling;
 mod signals;
 mod volume;
 

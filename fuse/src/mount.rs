@@ -90,7 +90,7 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
     });
     volume.mounted(invalidator.clone(), passthrough);
     Ok(Mounted {
-        session: Some(session.spawn()?),
+        session: Some(crate::scheduling::with_short_slice(|| session.spawn())?),
         mount_point: options.mount_point.clone(),
         invalidator,
         passthrough,
