@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use parking_lot::RwLock;
+use rustix::fs::{AtFlags, StatxFlags};
 
 use super::holder::Holder;
 use super::rescue::Entry;
@@ -121,7 +122,19 @@ impl Drop for Listed {
 }
 
 fn find(backing: &Metadata) -> Option<Arc<OwnFile>> {
-    LISTED.read().get(&(backing.dev(), backing.ino())).cloned()
+    find_by((backing.dev(), backing.ino()))
+}
+
+fn find_by(key: (u64, u64)) -> Option<Arc<OwnFile>> {
+    LISTED.read().get(&key).cloned()
+}
+
+/// Returns the device and the inode number. To ask for the times too would cost the next sync a
+/// request (`set_mtime` in `mirror::attributes`).
+fn identity(file: &File) -> io::Result<(u64, u64)> {
+    let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO)?;
+    let device = rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor);
+    Ok((device, found.stx_ino))
 }
 
 /// Returns a path that leads to an open file, and to no other.
@@ -165,7 +178,7 @@ impl Current {
     pub fn of(backing: File) -> io::Result<Current> {
         let is_any_listed = !LISTED.read().is_empty();
         let cached = match is_any_listed {
-            true => find(&backing.metadata()?),
+            true => find_by(identity(&backing)?),
             false => None,
         };
         Ok(Current { backing, cached })

@@ -1,5 +1,6 @@
 //! Changes of a file's owner, mode, length and times.
 
+use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,16 +31,32 @@ impl Change {
         let has_permissions = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
         !has_permissions && self.size.is_none() && self.atime.is_none()
     }
+
+    fn times(&self) -> [libc::timespec; 2] {
+        [timespec(self.atime), timespec(self.mtime)]
+    }
 }
 
 impl<V: Volume> Shared<V> {
     /// Sets the time of the last write. The kernel also sends it for files that are removed or cut
     /// off, and an error would fail the writeback.
-    pub(super) fn set_mtime(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
-        let is_gone = node.live_path().is_none() && node.open_file().is_none();
-        match is_gone || node.is_cut_off.load(Ordering::Acquire) {
-            true => Ok(attr::of_nothing(node.ino, 0, SystemTime::UNIX_EPOCH)),
-            false => self.set_attributes(node, c, caller),
+    ///
+    /// Only a writeback names a handle, and it ignores the answer. A `stat` for it would make the
+    /// next write take a finer time (Documentation/filesystems/multigrain-ts.rst). The kernel would
+    /// then send a new time before each sync, and not once in a tick.
+    pub(super) fn set_mtime(
+        &self,
+        node: &Node,
+        c: &Change,
+        is_writeback: bool,
+        caller: Caller,
+    ) -> Res<FileAttr> {
+        let ignored = attr::of_nothing(node.ino, 0, SystemTime::UNIX_EPOCH);
+        match node.open_file() {
+            _ if node.is_cut_off.load(Ordering::Acquire) => Ok(ignored),
+            None if node.live_path().is_none() => Ok(ignored),
+            Some(file) if is_writeback => set_times(&file, c).map(|()| ignored),
+            _ => self.set_attributes(node, c, caller),
         }
     }
 
@@ -94,24 +111,23 @@ impl<V: Volume> Shared<V> {
             }
             self.volume.after(&op, caller);
         }
-        if c.atime.is_some() || c.mtime.is_some() {
-            let times = [timespec(c.atime), timespec(c.mtime)];
-            // SAFETY: the array has two elements, the string is NUL-terminated, both live through
-            // the call.
-            check(unsafe {
-                match &open {
-                    Some(f) => libc::futimens(f.as_raw_fd(), times.as_ptr()),
-                    None => libc::utimensat(
-                        root,
-                        name.as_ptr(),
-                        times.as_ptr(),
-                        libc::AT_SYMLINK_NOFOLLOW,
-                    ),
-                }
-            })?;
+        match open {
+            _ if c.atime.is_none() && c.mtime.is_none() => {}
+            Some(file) => set_times(&file, c)?,
+            None => {
+                let (times, how) = (c.times(), libc::AT_SYMLINK_NOFOLLOW);
+                // SAFETY: the array has two elements, the string is NUL-terminated, and both live
+                // through the call.
+                check(unsafe { libc::utimensat(root, name.as_ptr(), times.as_ptr(), how) })?;
+            }
         }
         Ok(attr::from_stat(node.ino, &self.stat_node(node)?))
     }
+}
+
+fn set_times(file: &File, change: &Change) -> Res<()> {
+    // SAFETY: the array has two elements, and lives through the call.
+    check(unsafe { libc::futimens(file.as_raw_fd(), change.times().as_ptr()) }).map(drop)
 }
 
 fn timespec(t: Option<TimeOrNow>) -> libc::timespec {

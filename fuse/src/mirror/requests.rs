@@ -131,7 +131,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -154,7 +154,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         if s.cache.is_some() && change.is_only_mtime() {
             return match s
                 .any_node(ino)
-                .and_then(|n| s.set_mtime(&n, &change, caller))
+                .and_then(|n| s.set_mtime(&n, &change, fh.is_some(), caller))
             {
                 Ok(a) => reply.attr(&NO_KEEP, &a),
                 Err(e) => reply.error(e),
