@@ -10,6 +10,7 @@
 //! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
 //! changed.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::OpenOptions;
 use std::os::fd::AsFd;
@@ -50,7 +51,14 @@ const HOLD_AFTER: Duration = Duration::from_secs(10);
 const BUSY_WAIT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 /// How long to wait at first for a commit whose frames are in the WAL.
 const UNPUBLISHED_WAIT: Duration = Duration::from_micros(200);
+/// After a check that found nothing, a WAL rests this many times as long as the check computed.
+/// Without a wal-index each check reads all frames of the open transaction.
+const REST_FACTOR: u32 = 8;
 const WORKERS: usize = 2;
+
+thread_local! {
+    static IS_WORKER: Cell<bool> = const { Cell::new(false) };
+}
 
 /// A check that the watcher can schedule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,6 +102,16 @@ struct Queue {
     synced_at: HashMap<Look, Instant>,
     /// The WALs that are being checked now, and whether they grew meanwhile.
     looked_at: HashMap<Look, bool>,
+    /// For each WAL whose last check was long and found nothing: the end of its rest.
+    resting: HashMap<Look, Instant>,
+    /// The moment at which a sleeping worker wakes by itself.
+    alarm: Option<Instant>,
+}
+
+impl Queue {
+    fn has_alarm_by(&self, at: Instant) -> bool {
+        self.alarm.is_some_and(|alarm| alarm <= at)
+    }
 }
 
 impl std::fmt::Debug for Watcher {
@@ -241,6 +259,7 @@ impl Watcher {
     fn ask(&self, look: Look, after: Duration) {
         let at = Instant::now() + after;
         let mut queue = self.queue.lock();
+        let at = queue.resting.get(&look).map_or(at, |end| at.max(*end));
         if let Some(asked) = queue.times.get(&look).copied() {
             if asked <= at {
                 return;
@@ -249,7 +268,17 @@ impl Watcher {
         }
         queue.times.insert(look.clone(), at);
         queue.by_time.insert((at, look));
-        self.due.notify_one();
+        // A worker is about to look at the queue itself.
+        if !IS_WORKER.get() {
+            self.wake_if_needed(&queue);
+        }
+    }
+
+    /// Wakes a worker, unless one wakes in time by itself. Each wake-up takes time from programs.
+    fn wake_if_needed(&self, queue: &Queue) {
+        if (queue.by_time.first()).is_some_and(|(at, _)| !queue.has_alarm_by(*at)) {
+            self.due.notify_one();
+        }
     }
 
     /// Schedules a check of a WAL that grew, unless it is being polled already.
@@ -348,6 +377,7 @@ impl Watcher {
         // Make sleeps of less than a millisecond precise.
         // SAFETY: sets an attribute of this thread, by value.
         unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1000, 0, 0, 0) };
+        IS_WORKER.set(true);
         while let Some(look) = self.next() {
             match &look {
                 Look::Wal(main) => {
@@ -374,10 +404,15 @@ impl Watcher {
                 Some((at, look)) if at <= Instant::now() => {
                     queue.by_time.remove(&(at, look.clone()));
                     queue.times.remove(&look);
+                    queue.resting.remove(&look);
+                    self.wake_if_needed(&queue);
                     return Some(look);
                 }
+                Some((at, _)) if queue.has_alarm_by(at) => self.due.wait(&mut queue),
                 Some((at, _)) => {
+                    queue.alarm = Some(at);
                     self.due.wait_until(&mut queue, at);
+                    queue.alarm.take_if(|alarm| *alarm == at);
                 }
             }
         }
@@ -393,6 +428,7 @@ impl Watcher {
             self.queue.lock().busy.remove(&look);
             return self.ask(look, HOOKED_POLL);
         }
+        let begin = computed();
         match self.capture_new(&db, &look) {
             Err(error) => {
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");
@@ -410,7 +446,14 @@ impl Watcher {
                 let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
                 self.ask(look, WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)));
             }
-            Ok(0) => self.rest_at_wal(&db, look),
+            Ok(0) => {
+                let rest = computed().saturating_sub(begin) * REST_FACTOR;
+                if rest > WAL_POLL_MAX {
+                    let end = Instant::now() + rest.min(BUSY_WAIT.1);
+                    self.queue.lock().resting.insert(look.clone(), end);
+                }
+                self.rest_at_wal(&db, look);
+            }
         }
     }
 
@@ -596,6 +639,12 @@ impl Running {
             }
         }
     }
+}
+
+/// Returns the processor time of this thread.
+fn computed() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
 }
 
 /// Returns whether a file is empty or begins like a database, so that it may become one.

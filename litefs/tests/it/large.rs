@@ -1,12 +1,13 @@
 //! Commits in a WAL that are larger than what the log holds, where commits wait for a majority: others get them as a snapshot.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
 use crate::doubts::{Immutable, others};
 use crate::election::{create, signal};
-use crate::harness::{Cluster, Options, wait_for};
+use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
 use crate::held_commits::recover;
 use crate::loans::{count, insert, patient};
 use crate::power::Image;
@@ -181,6 +182,41 @@ fn a_transaction_under_an_exclusive_lock_is_not_read_again_at_each_write() {
     db.execute_batch("COMMIT").unwrap();
     drop(db);
     cluster.assert_same("b.db");
+}
+
+/// Returns the processor time of a process, in clock ticks (fields 14 and 15 in proc_pid_stat(5)).
+fn ticks_computed(pid: u32) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    let times = fields.skip(14 - 3).take(2);
+    times.map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+/// Commits do not wait here, so only the watcher can find the commit.
+#[test]
+fn a_long_transaction_under_an_exclusive_lock_does_not_keep_the_daemon_busy() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    let db = primary.open("a.db");
+    db.execute_batch(
+        "PRAGMA locking_mode=exclusive; PRAGMA journal_mode=wal; PRAGMA cache_size=10;
+         CREATE TABLE t(id INTEGER PRIMARY KEY, v); BEGIN;
+         INSERT INTO t(v) VALUES(randomblob(20000000))",
+    )
+    .unwrap();
+    let (begin, before) = (Instant::now(), ticks_computed(primary.pid()));
+    while begin.elapsed() < Duration::from_secs(3) {
+        db.execute("INSERT INTO t(v) VALUES(randomblob(8000))", [])
+            .unwrap();
+        std::thread::sleep(Duration::from_millis(5)); // the pace of the program
+    }
+    // A tick is 10 ms. Checks without a rest would take all 300.
+    let ticks = ticks_computed(primary.pid()) - before;
+    assert!(ticks < 150, "{ticks} ticks");
+    db.execute_batch("COMMIT").unwrap();
+    drop(db);
+    assert_same(&primary, &replica, "a.db");
 }
 
 /// Its wal-index is in its own memory: no other program ever sees the commit there.

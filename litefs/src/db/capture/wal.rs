@@ -28,6 +28,7 @@ use crate::db::{Db, DbError, Inner, steps};
 
 /// Frames are read in pieces of about this many bytes.
 pub(in crate::db) const READ_LEN: usize = 4 << 20;
+const FIRST_READ_LEN: usize = 64 << 10;
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.
 const RANGE_LEN: usize = 8 << 20;
 
@@ -378,12 +379,13 @@ impl Db {
             let offset = frame_offset(page_size, start.frame_no + 1) + old as u64;
             let left = match last {
                 Some(last) => (last - start.frame_no) as usize * frame_len - old,
-                // Limit the read to the file's length, so that a small WAL needs a small buffer.
+                // The file may go on with frames of older rounds, so the reads begin small.
                 None => {
                     let len = wal
                         .metadata()
                         .map_err(DbError::io("look at", &self.paths.wal))?;
-                    usize::try_from(len.len().saturating_sub(offset)).unwrap_or(READ_LEN)
+                    let rest = usize::try_from(len.len().saturating_sub(offset));
+                    rest.unwrap_or(READ_LEN).min(old.max(FIRST_READ_LEN))
                 }
             };
             let wanted = READ_LEN.min(left).next_multiple_of(frame_len);
