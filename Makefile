@@ -80,10 +80,9 @@ demo: setup
 	cargo build --profile demo -p litefs
 	@scripts/demo
 
-bench-tools: PACKAGES += libdqlite-dev pkg-config
+bench-tools: PACKAGES += libdqlite-dev pkg-config linux-perf
 bench-tools: setup $(LITESTREAM)
 	cargo build --release -p litefs
-	cargo build --release -p fuse --example mirror
 	cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite
 
 bench: bench-tools

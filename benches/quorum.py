@@ -5,7 +5,7 @@ connection for each database.
 Each node syncs its log before it acknowledges. Prints for each workload of sqlbench how many
 transactions of one row a second there were, how long they took, and how much of that was the wait
 for the others (`litefs_quorum_wait_seconds`). With several databases the rate is their sum, and the
-times are those of the slowest. quorum_floor.c measures what the disk and the sockets alone allow.
+times are those of the slowest.
 
 usage: quorum.py [-n ROUNDS] [-s SECONDS] [-d DATABASES] [-w WORKLOAD,...] LITEFS [DIR]
 """

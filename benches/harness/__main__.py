@@ -4,10 +4,16 @@ import signal
 import subprocess
 import sys
 
-from . import growth, instructions, options, peers, report, requests, speed
+from . import account, growth, instructions, options, peers, report, requests, speed
 from .processes import Failure
 
-PARTS = {"speed": speed.run, "peers": peers.run, "growth": growth.run, "requests": requests.run}
+PARTS = {
+    "speed": speed.run,
+    "account": account.run,
+    "peers": peers.run,
+    "growth": growth.run,
+    "requests": requests.run,
+}
 
 
 def main() -> int:

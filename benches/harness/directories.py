@@ -8,10 +8,10 @@ from pathlib import Path
 
 from .nodes import WITHOUT_PASSTHROUGH, Cluster
 from .processes import Failure, Process, scratch, unmount, wait
-from .programs import MIRROR, need
+from .programs import compiled
 
-# What `--floor` adds: `mirror-` and a mode of fuse/examples/mirror.rs.
-FLOORS = ["mirror-passthrough", "mirror-writeback"]
+# What `--floor` adds: `floor-` and the arguments of benches/fuse_floor.c.
+FLOORS = ["floor-passthrough", "floor-writeback"]
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ def is_known(name: str) -> bool:
 
 
 def has_daemon(name: str) -> bool:
-    return bool(re.fullmatch(r"(litefs|other)(-off)?|mirror-\w+", name))
+    return bool(re.fullmatch(r"(litefs|other)(-off)?|floor-(passthrough|writeback)(-spin)?", name))
 
 
 @contextmanager
@@ -45,8 +45,8 @@ def opened(
         program, _, mode = name.partition("-")
         if not has_daemon(name):
             yield Directory(top, title)
-        elif program == "mirror":
-            yield stack.enter_context(mirror(top, mode, env))
+        elif program == "floor":
+            yield stack.enter_context(floor(top, mode, env))
         elif path := {"litefs": litefs, "other": other}[program]:
             settings = WITHOUT_PASSTHROUGH if mode == "off" else None
             cluster = stack.enter_context(Cluster(path, top, settings=settings, env=env))
@@ -66,16 +66,17 @@ def primary(cluster: Cluster, name: str, has_replica: bool) -> Directory:
 
 
 @contextmanager
-def mirror(top: Path, mode: str, env: Mapping[str, str] | None) -> Iterator[Directory]:
+def floor(top: Path, mode: str, env: Mapping[str, str] | None) -> Iterator[Directory]:
     backing, mount = top / "data", top / "mnt"
     backing.mkdir()
     mount.mkdir()
     try:
-        with Process([need(MIRROR), backing, mount, mode], top / "log", env) as process:
+        command = [compiled("fuse_floor"), backing, mount, *mode.split("-")]
+        with Process(command, top / "log", env) as process:
             has_passthrough = "passthrough true" in process.read_line()
-            if has_passthrough and mode != "passthrough":
-                raise Failure(f"the mirror has no mode {mode}")
-            is_refused = mode == "passthrough" and not has_passthrough
-            yield Directory(mount, f"mirror ({'no ' if is_refused else ''}{mode})")
+            spins = ", spinning" if mode.endswith("spin") else ""
+            yield Directory(
+                mount, f"floor ({'with' if has_passthrough else 'no'} passthrough{spins})"
+            )
     finally:
         unmount(mount)

@@ -7,23 +7,25 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "peers", "growth", "requests"]
+TABLES = ["speed", "account", "peers", "growth", "requests"]
 USAGE = """\
 Prints the tables of docs/benchmarks.md. `make bench` builds and installs what they need.
 
 parts (default: speed):
   speed         SQLite in a mount, as a ratio to a plain directory
+  account       where the time of a commit with synchronous=FULL goes
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
   growth        size, number of databases, number of replicas, and memory
   requests      FUSE requests for each operation; this also runs in scripts/vm
-  all           these four
+  all           these five
   instructions  compares the instruction counts of the debug build with a baseline
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
 CONTENDERS = f"""\
-contenders of speed and requests:
-  plain, litefs, litefs-off (without passthrough), other, other-off, mirror-MODE
-  (fuse/examples/mirror.rs), and NAME=DIR for a directory that is already there
+contenders of speed, account and requests:
+  plain, litefs, litefs-off (without passthrough), other, other-off, floor-passthrough and
+  floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps), and NAME=DIR for a
+  directory that is already there
 contenders of peers:
   {", ".join(systems.SYSTEMS)}"""
 
@@ -35,7 +37,7 @@ class Options:
     seconds: float
     litefs: Path
     other: Path | None
-    # Of `speed` and `requests`.
+    # Of `speed`, `account` and `requests`.
     workloads: list[str]
     directories: list[str]
     replica: bool
@@ -72,13 +74,13 @@ def parser() -> argparse.ArgumentParser:
     )
     add = made.add_argument
     add("parts", nargs="*", metavar="PART")
-    add("-n", type=int, default=3, metavar="ROUNDS", help="of speed and peers (3)")
+    add("-n", type=int, default=3, metavar="ROUNDS", help="of speed, account and peers (3)")
     add("-s", type=float, default=2, metavar="SECONDS", help="of each run (2)")
     add("-w", type=words, default=sqlbench.WORKLOADS, metavar="WORKLOAD,...", help="see sqlbench.c")
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
     add("--litefs", type=Path, default=TARGET / "release/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
-    add("--floor", action="store_true", help="adds mounts that only mirror a directory")
+    add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
     add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")

@@ -8,7 +8,6 @@ from .processes import Failure
 
 BENCHES = Path(__file__).resolve().parent.parent
 TARGET = BENCHES.parent / "target"
-MIRROR = TARGET / "release/examples/mirror"
 LITESTREAM = TARGET / "tools/bin/litestream"
 HIQLITE = TARGET / "hiqlite/release/hiqlite-node"
 

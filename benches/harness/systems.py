@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from . import sqlbench
+from .directories import floor
 from .nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
 from .processes import Process, free_ports, scratch
 from .programs import BENCHES, HIQLITE, LITESTREAM, compiled, need, output
@@ -61,6 +62,12 @@ def litefs(durability: str, settings: Settings, program: Path, top: Path) -> Ite
             return result
 
         yield commit
+
+
+@contextmanager
+def quorum_floor(_litefs: Path, top: Path) -> Iterator[Commit]:
+    with floor(top, "passthrough-quorum", None) as directory:
+        yield partial(insert, directory.path, "normal")
 
 
 @contextmanager
@@ -154,6 +161,7 @@ SYSTEMS = {
         partial(hiqlite, "interval"),
     ),
     **with_and_without_passthrough("quorum", MAJORITY),
+    "quorum-floor": System("the floor, `quorum`", "nowhere: it only takes as long", quorum_floor),
     "hiqlite-immediate": System("hiqlite, `Immediate`", MAJORITY, partial(hiqlite, "immediate")),
     "dqlite": System("dqlite", MAJORITY, dqlite),
 }

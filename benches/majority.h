@@ -1,21 +1,15 @@
-/* quorum_floor: the least that a commit of a majority costs on this disk and these cores.
+/* The least that a commit of a majority costs on this disk and these cores (for fuse_floor.c).
 **
 ** Three processes have a log each, which is filled with zeros beforehand. The first sends a record
 ** to the other two over loopback TCP. Each writes it and calls fdatasync, and the first waits for
-** one answer. There is no SQLite, no FUSE and no second thread. Compare with quorum.py.
-**
-** usage: quorum_floor DIR [SECONDS]      prints: commits a second, mean microseconds of one
-** build: cc -O2 -o quorum_floor quorum_floor.c
+** one answer. The record is always the same: nothing is read, checked, compressed or applied.
 */
-#define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/wait.h>
-#include <time.h>
 #include <unistd.h>
 
 enum {
@@ -25,6 +19,8 @@ enum {
 };
 
 static char record[RECORD_LEN];
+static struct pollfd replicas[REPLICAS];
+static int own_log;
 
 static long must(long result, const char *what) {
   if (result < 0) {
@@ -32,12 +28,6 @@ static long must(long result, const char *what) {
     exit(1);
   }
   return result;
-}
-
-static double now(void) {
-  struct timespec t;
-  clock_gettime(CLOCK_MONOTONIC, &t);
-  return (double)t.tv_sec + (double)t.tv_nsec * 1e-9;
 }
 
 static int open_log(const char *dir) {
@@ -78,7 +68,7 @@ static void replicate(int primary, int log) {
 }
 
 /* Waits until one of the replicas has answered a commit. */
-static void wait_for_one(struct pollfd *replicas, long *answered, long commit_no) {
+static void wait_for_one(long *answered, long commit_no) {
   for (int has_one = 0; !has_one;) {
     must(poll(replicas, REPLICAS, -1), "poll");
     for (int i = 0; i < REPLICAS; i++) {
@@ -92,14 +82,10 @@ static void wait_for_one(struct pollfd *replicas, long *answered, long commit_no
   }
 }
 
-int main(int argc, char **argv) {
-  if (argc < 2) {
-    fprintf(stderr, "usage: quorum_floor DIR [SECONDS]\n");
-    return 2;
-  }
-  struct pollfd replicas[REPLICAS];
+/* Starts the replicas. They end with this process. */
+static void start_majority(const char *dir) {
   for (int i = 0; i < REPLICAS; i++) {
-    int ends[2], log = open_log(argv[1]);
+    int ends[2], log = open_log(dir);
     connect_pair(ends);
     replicas[i] = (struct pollfd){.fd = ends[0], .events = POLLIN};
     if (must(fork(), "fork") == 0) {
@@ -108,18 +94,14 @@ int main(int argc, char **argv) {
     }
     close(ends[1]);
   }
-  int log = open_log(argv[1]);
-  long count = 0, answered[REPLICAS] = {0};
-  double seconds = argc > 2 ? atof(argv[2]) : 3, start = now();
-  while (now() - start < seconds) {
-    count++;
-    for (int i = 0; i < REPLICAS; i++) must(write(replicas[i].fd, record, RECORD_LEN), "write");
-    append(log, count);
-    wait_for_one(replicas, answered, count);
-  }
-  seconds = now() - start;
-  printf("%.0f %.0f\n", (double)count / seconds, seconds / (double)count * 1e6);
-  for (int i = 0; i < REPLICAS; i++) close(replicas[i].fd);
-  while (wait(0) > 0) {}
-  return 0;
+  own_log = open_log(dir);
+}
+
+/* Returns once two of the three logs have one more record on disk. */
+static void commit_to_majority(void) {
+  static long count, answered[REPLICAS];
+  count++;
+  for (int i = 0; i < REPLICAS; i++) must(write(replicas[i].fd, record, RECORD_LEN), "write");
+  append(own_log, count);
+  wait_for_one(answered, count);
 }
