@@ -10,7 +10,8 @@
 //! kernel collects it when any process on the machine next closes a Unix socket (`unix_gc` in
 //! net/unix/garbage.c). That releases `/dev/fuse`, and all requests fail.
 //!
-//! Both descriptors must have lower numbers than every descriptor in the mount.
+//! Both descriptors must have lower numbers than every descriptor in the mount. This does not help a
+//! daemon that has mapped a dirty file of its mount: that one waits before its first close.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -34,6 +35,11 @@ pub(crate) fn reserve_descriptors() {
 /// Frees the reserved numbers, and returns whether there were any.
 pub(crate) fn free_reserved() -> bool {
     !std::mem::take(&mut *RESERVED.lock()).is_empty()
+}
+
+/// Makes the kernel end the connections of killed daemons now, and not at some later time.
+pub fn end_dead_connections() {
+    drop(UnixDatagram::unbound());
 }
 
 /// The socket with the parked device. It is never closed, so that its number stays taken.

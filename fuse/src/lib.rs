@@ -37,11 +37,12 @@ mod signals;
 mod volume;
 
 pub use bare_dir::BareDir;
-pub use cache::holder::run_daemon;
+pub use cache::holder::{also_on_main_thread, run_daemon};
 pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
 pub use gate::Gate;
 pub use guard::{Guard, abort_connection};
+pub use last_resort::end_dead_connections;
 pub use mirror::KEEP_FILE_ATTRIBUTES;
 pub use mount::{MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount};
 pub use notify::{Invalidator, KnownFile};

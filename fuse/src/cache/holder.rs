@@ -60,6 +60,14 @@ pub fn run_daemon(daemon: impl FnOnce() -> i32 + Send + 'static) -> ! {
     unreachable!("a static has the sender")
 }
 
+/// Runs a task on the main thread, if [`run_daemon`] has set that thread aside. Call it before the
+/// mount, for settings that each thread has for itself.
+pub fn also_on_main_thread(task: impl FnOnce() + Send + 'static) {
+    if let Some(main) = MAIN_THREAD.get() {
+        let _ = main.send(Box::new(task));
+    }
+}
+
 /// Returns whether the calling thread lives for as long as the process.
 pub(crate) fn is_lasting_thread() -> bool {
     IS_DAEMON_THREAD.get() || rustix::thread::gettid() == rustix::process::getpid()

@@ -28,13 +28,14 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use parking_lot::{Condvar, Mutex};
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use tokio::sync::watch;
 
 use crate::config::ExecCommand;
 use kept::Kept;
 
 pub use limits::raise_file_limit;
+pub(crate) use reap::reap_if_first_process;
 pub(crate) use signals::FORWARDED;
 pub use signals::Signals;
 
@@ -141,15 +142,9 @@ impl Current {
 impl Supervisor {
     /// Starts to run the programs; returns at once.
     ///
-    /// As pid 1 it reaps orphans too.
     /// # Errors
     /// If the thread cannot be started. What becomes of the programs is told by [`Self::wait`].
     pub fn start(programs: Programs) -> io::Result<Self> {
-        if rustix::process::getpid() == Pid::INIT {
-            thread::Builder::new()
-                .name("reap".into())
-                .spawn(reap::reap_orphans)?;
-        }
         let shared = Arc::<Shared>::default();
         let (tell, progress) = watch::channel(Progress::Busy);
         let runner = Runner {

@@ -9,8 +9,16 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reaps orphans for ever.
-pub(super) fn reap_orphans() {
+/// Starts a thread that reaps orphans, if this is the first process of its container.
+pub(crate) fn reap_if_first_process() -> std::io::Result<()> {
+    if rustix::process::getpid().is_init() {
+        let thread = std::thread::Builder::new().name("reap".into());
+        thread.spawn(reap_orphans)?;
+    }
+    Ok(())
+}
+
+fn reap_orphans() {
     let mut seen = HashSet::new();
     loop {
         seen = reap_seen_again(&seen);

@@ -1,6 +1,7 @@
 //! Supervision of real `/bin/sh` children. They tell how far they are through files and pipes.
 
 use super::*;
+use rustix::process::Pid;
 use std::collections::HashSet;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;

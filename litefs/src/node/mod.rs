@@ -33,11 +33,17 @@ use phases::{Claimed, Joined, Listeners, Mounted, Opened, Serving};
 /// # Errors
 /// Whatever keeps the node from starting or running; `crate::exit::code_of` maps it.
 pub fn run(config: Resolved) -> anyhow::Result<i32> {
-    // SAFETY: the process has one thread until the runtime is built.
+    // SAFETY: no other thread runs until the runtime is built.
     let secrets = unsafe { security::read(&config) }?;
-    if let Err(error) = privileges::drop_unneeded(!config.exec.is_empty()) {
-        tracing::warn!(%error, "cannot drop the capabilities that the node does not need");
-    }
+    let has_programs = !config.exec.is_empty();
+    let drop_privileges = move || {
+        if let Err(error) = privileges::drop_unneeded(has_programs) {
+            tracing::warn!(%error, "cannot drop the capabilities that the node does not need");
+        }
+    };
+    drop_privileges();
+    fuse::also_on_main_thread(drop_privileges);
+    crate::exec::reap_if_first_process().context("start the thread that reaps orphans")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(2)

@@ -195,8 +195,11 @@ impl DataDir {
                     "{} is in use by another litefs ({e}); stop it, or give this one another data.dir",
                     self.root.display()
                 ),
-                // One that was killed may be a moment in ending.
-                Err(_) => std::thread::sleep(LOCK_POLL),
+                Err(_) => {
+                    // A killed daemon may be a moment in ending, or wait for its own mount.
+                    fuse::end_dead_connections();
+                    std::thread::sleep(LOCK_POLL);
+                }
             }
         }
     }
