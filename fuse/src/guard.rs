@@ -1,6 +1,6 @@
 //! The guard: a small process that cleans up after a daemon that was killed.
 //!
-//! The daemon opens files in its own mount. When it is killed, one of its threads may wait
+//! The daemon opens and maps files in its own mount. When it is killed, one of its threads may wait
 //! for an answer from another. Its last thread also closes those files, and waits for that. The
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
 //! hang for ever. The guard therefore
@@ -10,7 +10,7 @@
 //! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
 //! 4. saves the rest of the cache.
 //!
-//! If the guard is killed too, the kernel ends the connection (`last_resort`).
+//! `last_resort` covers some of the cases in which the guard is killed too.
 //!
 //! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
 //! before it unmaps and closes files (`exit_mm_release` in `do_exit`, kernel/exit.c). A

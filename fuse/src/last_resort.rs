@@ -10,8 +10,8 @@
 //! kernel collects it when any process on the machine next closes a Unix socket (`unix_gc` in
 //! net/unix/garbage.c). That releases `/dev/fuse`, and all requests fail.
 //!
-//! Both descriptors must have lower numbers than every descriptor in the mount. This does not help a
-//! daemon that has mapped a dirty file of its mount: that one waits before its first close.
+//! Both descriptors must have lower numbers than every descriptor in the mount. A daemon that has
+//! mapped a dirty file of its mount still hangs, because it waits before its first close.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;

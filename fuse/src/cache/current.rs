@@ -31,7 +31,7 @@ pub(super) struct OwnFile {
     jobs: mpsc::Sender<Job>,
 }
 
-/// A file in the mount, of which the [`Holder`] may have a copy. Dropping it may wait for the daemon.
+/// A file in the mount. The [`Holder`] may have a copy. Dropping it may wait for the daemon.
 #[derive(Debug)]
 pub(super) struct Held {
     file: File,

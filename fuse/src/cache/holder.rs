@@ -5,6 +5,9 @@
 //! the close of a dirty file waits until the guard ends the connection (`fuse_flush` in
 //! fs/fuse/file.c). A process has ended only when all its threads have.
 //!
+//! The thread does not wait if all files are clean at the kill. On Linux 5.10 the last commit is
+//! often lost in spite of it.
+//!
 //! The thread must not use any other descriptor of the process, and so it handles no signals.
 
 use std::collections::HashMap;

@@ -5,8 +5,8 @@
 //! (`fuse_cache_read_iter` in fs/fuse/file.c). A page that is not cached was written back before.
 //!
 //! There are two passes. The early one runs before the connection ends, while the
-//! [`holder`](super::holder) keeps the killed daemon from ending. The final pass takes as long as it
-//! needs.
+//! [`holder`](super::holder) keeps the killed daemon from ending. The final pass takes as long as
+//! it needs.
 //!
 //! The guard is the child of a process with threads, so [`List`] only makes system calls there.
 

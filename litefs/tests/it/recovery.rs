@@ -756,8 +756,8 @@ fn a_replica_without_power_and_log_shows_no_half_written_file() {
     assert_same(&primary, &replica, "a.db");
 }
 
-/// Calls `damage` with the bytes of a replica's file. Its log cannot restore them, because it begins
-/// after a snapshot. The replica starts again while the primary is away.
+/// Calls `damage` with the bytes of a replica's file. The log begins after a snapshot, and cannot
+/// restore them. The replica starts again while the primary is away.
 fn assert_damage_is_not_shown(damage: impl FnOnce(&mut [u8])) {
     let dir = testkit::fixture!();
     let short_log = Options {
@@ -778,7 +778,7 @@ fn assert_damage_is_not_shown(damage: impl FnOnce(&mut [u8])) {
     assert_same(&primary, &replica, "a.db");
     primary.stop();
     replica.stop();
-    // What a start finds after a power cut.
+    // Without this file the next start assumes a power cut.
     fs::remove_file(replica.data().join("session")).unwrap();
     let file = replica.data().join("files/a.db");
     let mut bytes = fs::read(&file).unwrap();

@@ -1,5 +1,6 @@
 //! The kernel's writeback cache, which serves files where there is no passthrough.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -113,18 +114,26 @@ fn a_kill_under_load_loses_no_commit_that_returned() {
 
 /// Calls `kill` while a program commits, and checks that the next start has every commit.
 fn assert_kill_loses_nothing(mut primary: Node, kill: impl FnOnce(&mut Node)) {
+    let uname = rustix::system::uname();
+    if uname.release().to_bytes().starts_with(b"5.") {
+        testkit::skip!("the last commit can be lost on Linux 5 (docs/limits.md)");
+    }
     // Without checkpoints the WAL is dirty at the kill.
     let pragmas = format!("{NORMAL}; PRAGMA wal_autocheckpoint=0");
     let db = create(&primary, "a.db", &pragmas);
     let last = &AtomicI64::new(0);
     std::thread::scope(|scope| {
-        scope.spawn(move || {
+        let writer = scope.spawn(move || {
             while let Ok(id) = insert(&db) {
                 last.store(id, Ordering::Release);
             }
         });
         wait_for("commits", || last.load(Ordering::Acquire) > 100);
         kill(&mut primary);
+        wait_for("the writer to fail", || {
+            fuse::end_dead_connections();
+            writer.is_finished()
+        });
     });
     primary.options.wrapper.clear();
     primary.launch();
@@ -156,7 +165,17 @@ fn a_kill_of_the_first_process_of_a_container_loses_no_commit_that_returned() {
         ..Options::default()
     };
     assert_kill_loses_nothing(Node::primary_with(dir.path(), options), |primary| {
-        let daemon = Pid::from_raw(child_of(primary, "litefs")).unwrap();
+        let daemon = child_of(primary, "litefs");
+        let of_threads = |field: &str| -> BTreeSet<String> {
+            let threads = fs::read_dir(format!("/proc/{daemon}/task")).unwrap();
+            let status = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("status"));
+            let all: String = threads.flatten().flat_map(status).collect();
+            let values = all.lines().filter_map(|line| line.strip_prefix(field));
+            values.map(|value| value.trim().to_owned()).collect()
+        };
+        assert_eq!(of_threads("CapEff:").len(), 1, "a thread kept capabilities");
+        assert!(of_threads("Name:").contains("reap"));
+        let daemon = Pid::from_raw(daemon).unwrap();
         rustix::process::kill_process(daemon, Signal::KILL).unwrap();
         primary.child.take().unwrap().wait().unwrap();
     });
@@ -220,8 +239,7 @@ fn a_kill_of_the_guard_too_hangs_nothing_and_loses_no_commit_that_was_captured()
     let mut killed = primary.child.take().unwrap();
     killed.kill().unwrap();
     wait_for("the daemon to end", || {
-        // The kernel ends the connection when any process closes a Unix socket.
-        drop(std::os::unix::net::UnixDatagram::unbound());
+        fuse::end_dead_connections();
         killed.try_wait().unwrap().is_some()
     });
     drop(dbs);
