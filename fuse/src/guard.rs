@@ -5,11 +5,11 @@
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
 //! hang for ever. The guard therefore
 //!
-//! 1. saves small files that programs have written to the kernel's cache (`cache::rescue`);
-//! 2. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
-//! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
-//! 4. saves the rest of the cache.
+//! 1. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
+//! 2. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
+//! 3. saves what programs have written to the kernel's cache (`cache::rescue`).
 //!
+//! A daemon with such a cache does not end before the guard (`cache::holder`).
 //! `last_resort` covers some of the cases in which the guard is killed too.
 //!
 //! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
@@ -33,15 +33,13 @@ use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use crate::Invalidator;
-use crate::cache::holder::is_lasting_thread;
+use crate::cache::holder::{Holder, is_lasting_thread};
 use crate::cache::rescue::{LEASES_END, List};
 use crate::last_resort::Parked;
 
 const NAME: &CStr = c"fuse-guard";
 /// How long the guard waits for the last thread of the daemon, which may be writing old pages.
 const THREADS_WAIT: Duration = Duration::from_secs(10);
-/// How long programs and other nodes wait for the early pass before they learn of the kill.
-const EARLY_WAIT: Duration = Duration::from_millis(250);
 const POLL: Duration = Duration::from_millis(1);
 
 /// The process that watches the daemon. Dropping this aborts the connection and ends the process.
@@ -62,6 +60,7 @@ struct Watched {
     bare: RawFd,
     held: RawFd,
     parked: Option<Parked>,
+    holder: Option<&'static Holder>,
     arguments: Option<Range<usize>>,
 }
 
@@ -95,6 +94,7 @@ impl Guard {
             bare: bare.map_or(-1, |fd| fd.as_raw_fd()),
             held: held.map_or(-1, |fd| fd.as_raw_fd()),
             parked: mount.kernel.parked(),
+            holder: Holder::get(),
             arguments: place_of_arguments(),
         };
         // SAFETY: the child only locks that mutex and makes system calls until it ends.
@@ -199,22 +199,6 @@ unsafe fn fork_with_descriptors() -> libc::pid_t {
     pid.try_into().unwrap_or(-1)
 }
 
-/// Runs the early pass in a child, and waits for a limited time. Returns the child, or -1.
-fn save_early(list: &List) -> libc::pid_t {
-    let deadline = Instant::now() + EARLY_WAIT;
-    // SAFETY: the early pass only makes system calls.
-    let saver = unsafe { fork_with_descriptors() };
-    if saver == 0 {
-        list.save_early();
-        // SAFETY: ends the child without running anything of the daemon.
-        unsafe { libc::_exit(0) }
-    }
-    while saver > 0 && !list.is_saved_early() && Instant::now() < deadline {
-        std::thread::sleep(POLL);
-    }
-    saver
-}
-
 /// # Safety
 /// In a process of its own, with `life` from [`lock_until_death`].
 unsafe fn watch(watched: &Watched) -> ! {
@@ -233,10 +217,12 @@ unsafe fn watch(watched: &Watched) -> ! {
             at.copy_from_nonoverlapping(NAME.as_ptr().cast(), name_len);
         }
         libc::setpgid(0, 0);
+        if let Some(holder) = watched.holder {
+            holder.hold_daemon();
+        }
         libc::pthread_mutex_lock(watched.life);
         let died_at = Instant::now();
         let has_writes = watched.list.has_writes();
-        let saver = has_writes.then(|| save_early(watched.list));
         libc::write(watched.abort, c"1".as_ptr().cast(), 1);
         // First, because a close in the mount would wait for the daemon.
         if let Some(parked) = watched.parked {
@@ -244,14 +230,14 @@ unsafe fn watch(watched: &Watched) -> ! {
         }
         libc::close(watched.device);
         crate::bare_dir::release_raw(watched.bare);
-        watched.list.close_others(watched.held);
+        let kept = watched.holder.into_iter().flat_map(Holder::descriptors);
+        watched.list.close_others(kept.chain([watched.held]));
         let deadline = Instant::now() + THREADS_WAIT;
-        while libc::getppid() == watched.daemon && Instant::now() < deadline {
+        let has_ended = || {
+            libc::getppid() != watched.daemon || watched.holder.is_some_and(Holder::is_last_thread)
+        };
+        while !has_ended() && Instant::now() < deadline {
             std::thread::sleep(POLL);
-        }
-        if let Some(saver @ 1..) = saver {
-            libc::kill(saver, libc::SIGKILL);
-            libc::waitpid(saver, ptr::null_mut(), 0);
         }
         if has_writes {
             std::thread::sleep(LEASES_END.saturating_sub(died_at.elapsed()));

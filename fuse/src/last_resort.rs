@@ -74,11 +74,7 @@ fn filler() -> io::Result<OwnedFd> {
 }
 
 /// Sends a message with up to two descriptors (`SCM_RIGHTS` in unix(7)). Does not wait.
-pub(crate) fn send_files(
-    socket: BorrowedFd<'_>,
-    message: &[u8],
-    files: &[BorrowedFd<'_>],
-) -> io::Result<()> {
+fn send_files(socket: BorrowedFd<'_>, message: &[u8], files: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = SendAncillaryBuffer::new(&mut room);
     assert!(control.push(SendAncillaryMessage::ScmRights(files)));

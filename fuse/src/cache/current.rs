@@ -8,15 +8,14 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::mem::ManuallyDrop;
 use std::ops::Deref;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, mpsc};
 
 use parking_lot::RwLock;
 use rustix::fs::{AtFlags, StatxFlags};
 
-use super::holder::Holder;
 use super::rescue::Entry;
 use super::upkeep::Job;
 use crate::inode::BackingKey;
@@ -27,35 +26,14 @@ static LISTED: RwLock<BTreeMap<(u64, u64), Arc<OwnFile>>> = RwLock::new(BTreeMap
 /// A descriptor of the daemon in its own mount. The thread `cache` closes it.
 #[derive(Debug)]
 pub(super) struct OwnFile {
-    file: ManuallyDrop<Held>,
+    file: ManuallyDrop<File>,
     jobs: mpsc::Sender<Job>,
-}
-
-/// A file in the mount. The [`Holder`] may have a copy. Dropping it may wait for the daemon.
-#[derive(Debug)]
-pub(super) struct Held {
-    file: File,
-    holder: OnceLock<Option<&'static Holder>>,
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if let Some(Some(holder)) = self.holder.get() {
-            holder.release(self.file.as_fd());
-        }
-    }
 }
 
 impl OwnFile {
     pub(super) fn new(file: File, jobs: mpsc::Sender<Job>) -> OwnFile {
-        let holder = OnceLock::new();
-        let file = ManuallyDrop::new(Held { file, holder });
+        let file = ManuallyDrop::new(file);
         OwnFile { file, jobs }
-    }
-
-    fn give_to_holder(&self) {
-        let give = || Holder::get().filter(|holder| holder.hold(self.as_fd()));
-        self.file.holder.get_or_init(give);
     }
 }
 
@@ -63,7 +41,7 @@ impl Deref for OwnFile {
     type Target = File;
 
     fn deref(&self) -> &File {
-        &self.file.file
+        &self.file
     }
 }
 
@@ -93,9 +71,6 @@ impl Listed {
         backing: Option<&Arc<File>>,
     ) -> io::Result<Listed> {
         let rescue = Entry::new(own.as_raw_fd(), backing.cloned())?;
-        if backing.is_some() {
-            own.give_to_holder();
-        }
         let key = (key.dev, key.ino);
         LISTED.write().insert(key, own.clone());
         Ok(Listed { key, rescue, own })

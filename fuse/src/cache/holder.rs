@@ -1,28 +1,31 @@
 //! The thread `holder`: keeps a killed daemon from ending before its guard has saved the cache.
 //!
-//! systemd and a container's kernel kill the guard as soon as the daemon has ended. This thread has
-//! a table of descriptors of its own, with a copy of each file that programs write. When it dies,
-//! the close of a dirty file waits until the guard ends the connection (`fuse_flush` in
-//! fs/fuse/file.c). A process has ended only when all its threads have.
+//! systemd and a container's kernel kill the guard as soon as the daemon has ended. A process has
+//! ended only when all its threads have, so one thread needs a wait that a kill cannot end:
 //!
-//! The thread does not wait if all files are clean at the kill. On Linux 5.10 the last commit is
-//! often lost in spite of it.
+//! - The holder has a table of descriptors of its own, with the only reading end of a pipe. When
+//!   the thread dies, it needs the pipe's lock (`pipe_release` in fs/pipe.c).
+//! - A thread of the guard splices from a socket that never has data into that pipe. It holds the
+//!   lock while it sleeps (`splice_file_to_pipe` in fs/splice.c), and so until the guard ends.
 //!
-//! The thread must not use any other descriptor of the process, and so it handles no signals.
+//! No manual promises that splice keeps the lock. `it::kills` fails on a kernel that does not.
+//!
+//! The holder must not use any other descriptor of the process, and so it handles no signals.
 
-use std::collections::HashMap;
-use std::io::{self, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::{OnceLock, mpsc};
 
-use parking_lot::Mutex;
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
+use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 
 use super::rescue::close_range;
-use crate::last_resort::send_files;
 
+/// The guard's thread only makes one system call.
+const SMALL_STACK_LEN: usize = 64 << 10;
 /// That of a main thread under Linux's default limit.
 const STACK_LEN: usize = 8 << 20;
 
@@ -76,42 +79,56 @@ pub(crate) fn is_lasting_thread() -> bool {
     IS_DAEMON_THREAD.get() || rustix::thread::gettid() == rustix::process::getpid()
 }
 
-/// The way to the thread. A message is the number of a descriptor in the daemon's table. With a
-/// file it means "hold this". Without one it means "close that", and the thread answers.
+static HOLDER: OnceLock<Option<Holder>> = OnceLock::new();
+
+/// The guard's side of the holder.
 #[derive(Debug)]
-pub(super) struct Holder {
+pub(crate) struct Holder {
+    /// Has no address, so nothing can be sent to it.
     socket: UnixDatagram,
-    /// One question at a time. A leaf lock, held while the thread closes a file in the mount.
-    asking: Mutex<()>,
+    writing_end: OwnedFd,
+    /// The daemon's `/proc/PID/task`.
+    threads: File,
 }
 
 impl Holder {
-    /// Returns the holder of this process. The first call must come before the mount exists.
-    pub(super) fn get() -> Option<&'static Holder> {
-        static HOLDER: OnceLock<Option<Holder>> = OnceLock::new();
+    /// Starts the holder of this process, unless it runs. Call it before the mount is used.
+    pub(super) fn start_once() {
         let warn = |error: &io::Error| {
             tracing::warn!(
                 %error,
-                "a thread cannot get its own table of descriptors: if this process is killed under \
-                 systemd or in a container, the last commits may be lost; allow unshare(CLONE_FILES)"
+                "cannot start the thread `holder`: if this process is killed under systemd or in a \
+                 container, the last commits may be lost; allow splice and unshare(CLONE_FILES)"
             );
         };
-        (HOLDER.get_or_init(|| Holder::start().inspect_err(warn).ok())).as_ref()
+        HOLDER.get_or_init(|| Holder::start().inspect_err(warn).ok());
+    }
+
+    /// Returns the holder of this process, if it has one.
+    pub(crate) fn get() -> Option<&'static Holder> {
+        HOLDER.get()?.as_ref()
     }
 
     fn start() -> io::Result<Holder> {
-        let (socket, other_end) = UnixDatagram::pair()?;
+        let (reading_end, writing_end) = pipe_with(PipeFlags::CLOEXEC)?;
+        let holder = Holder {
+            socket: UnixDatagram::unbound()?,
+            writing_end,
+            threads: File::open("/proc/self/task")?,
+        };
+        holder.splice(0)?; // the guard could not report that the call is forbidden
         let (answer, answered) = mpsc::sync_channel(1);
-        let number = other_end.as_raw_fd();
+        let number = reading_end.as_raw_fd();
         let task = move || {
             block_signals();
-            // SAFETY: this thread uses no descriptor but `number` from here on.
+            // SAFETY: this thread uses no descriptor from here on.
             let result = unsafe { take_own_table(number) };
             let has_table = result.is_ok();
             let _ = answer.send(result);
             if has_table {
-                // SAFETY: only this thread can close the copy in its table.
-                serve(unsafe { BorrowedFd::borrow_raw(number) });
+                loop {
+                    std::thread::park();
+                }
             }
         };
         match MAIN_THREAD.get() {
@@ -119,24 +136,47 @@ impl Holder {
             None => drop((std::thread::Builder::new().name("holder".into())).spawn(task)?),
         }
         answered.recv().map_err(io::Error::other)??;
-        let asking = Mutex::default();
-        Ok(Holder { socket, asking })
+        Ok(holder)
     }
 
-    /// Gives the thread a copy of a file, and returns whether it could. Does not wait.
-    pub(super) fn hold(&self, file: BorrowedFd<'_>) -> bool {
-        let number = file.as_raw_fd().to_ne_bytes();
-        send_files(self.socket.as_fd(), &number, &[file]).is_ok()
+    fn splice(&self, len: usize) -> rustix::io::Result<usize> {
+        let (from, to) = (&self.socket, &self.writing_end);
+        rustix::io::retry_on_intr(|| splice(from, None, to, None, len, SpliceFlags::empty()))
     }
 
-    /// Makes the thread close its copy of a file, and waits for that.
-    pub(super) fn release(&self, file: BorrowedFd<'_>) {
-        let _asking = self.asking.lock();
-        let number = file.as_raw_fd().to_ne_bytes();
-        let (socket, how) = (&self.socket, rustix::net::SendFlags::NOSIGNAL);
-        if rustix::io::retry_on_intr(|| rustix::net::send(socket, &number, how)).is_ok() {
-            let _ = rustix::io::retry_on_intr(|| rustix::io::read(socket, &mut [0]));
+    /// Returns the descriptors that the guard must keep open.
+    pub(crate) fn descriptors(&self) -> [RawFd; 3] {
+        let (socket, pipe) = (self.socket.as_raw_fd(), self.writing_end.as_raw_fd());
+        [socket, pipe, self.threads.as_raw_fd()]
+    }
+
+    /// Keeps the daemon from ending until the calling process has. This only makes system calls.
+    ///
+    /// # Safety
+    /// All signals must be blocked, because the new thread has no thread-local storage of its own.
+    pub(crate) unsafe fn hold_daemon(&'static self) {
+        extern "C" fn hold_lock(holder: *mut c_void) -> c_int {
+            // SAFETY: the argument is the static holder.
+            c_int::from(unsafe { &*holder.cast::<Holder>() }.splice(1).is_err())
         }
+        let shared = libc::CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SIGHAND;
+        let (access, how) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE);
+        let holder = std::ptr::from_ref(self).cast_mut().cast();
+        // SAFETY: the stack is new and never unmapped.
+        unsafe {
+            if let Ok(stack) = mmap_anonymous(std::ptr::null_mut(), SMALL_STACK_LEN, access, how) {
+                let top = stack.byte_add(SMALL_STACK_LEN);
+                libc::clone(hold_lock, top, shared | libc::CLONE_THREAD, holder);
+            }
+        }
+    }
+
+    /// Returns whether all other threads of a daemon that was killed have ended.
+    pub(crate) fn is_last_thread(&self) -> bool {
+        // A main thread counts until the whole process has ended.
+        let left = if MAIN_THREAD.get().is_some() { 1 } else { 2 };
+        // The directory has two links, and one for each thread (`proc_task_getattr`, fs/proc/base.c).
+        rustix::fs::fstat(&self.threads).is_ok_and(|found| found.st_nlink <= 2 + left)
     }
 }
 
@@ -163,27 +203,4 @@ unsafe fn take_own_table(kept: RawFd) -> io::Result<()> {
         close_range(kept + 1, RawFd::MAX);
     }
     Ok(())
-}
-
-fn serve(socket: BorrowedFd<'_>) {
-    let mut files: HashMap<[u8; 4], OwnedFd> = HashMap::new();
-    loop {
-        let mut number = [0; 4];
-        let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = RecvAncillaryBuffer::new(&mut room);
-        let buffers = &mut [IoSliceMut::new(&mut number)];
-        let Ok(message) = rustix::net::recvmsg(socket, buffers, &mut control, RecvFlags::empty())
-        else {
-            continue; // a stop of the process interrupts the call
-        };
-        match control.drain().next() {
-            Some(RecvAncillaryMessage::ScmRights(file)) => files.extend(file.map(|f| (number, f))),
-            // The table had no room for the file.
-            _ if message.flags.contains(rustix::net::ReturnFlags::CTRUNC) => {}
-            _ => {
-                files.remove(&number);
-                let _ = rustix::io::write(socket, &[0]);
-            }
-        }
-    }
 }

@@ -4,16 +4,12 @@
 //! them it needs. Cached pages can still be read after the connection has ended
 //! (`fuse_cache_read_iter` in fs/fuse/file.c). A page that is not cached was written back before.
 //!
-//! There are two passes. The early one runs before the connection ends, while the
-//! [`holder`](super::holder) keeps the killed daemon from ending. The final pass takes as long as
-//! it needs.
-//!
 //! The guard is the child of a process with threads, so [`List`] only makes system calls there.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,8 +32,6 @@ pub(crate) const LEASES_END: Duration = super::LEASE.saturating_add(Duration::fr
 /// How long the guard waits for programs to release their write locks.
 const LOCKS_WAIT: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_micros(200);
-/// The early pass has little time, and leaves out larger files.
-const EARLY_MAX_LEN: u64 = 32 << 20;
 /// No supported architecture has larger pages.
 const MAX_PAGE_LEN: usize = 64 << 10;
 /// The guard asks about this many pages at a time.
@@ -56,7 +50,6 @@ struct Slot {
 pub(crate) struct List {
     /// No slot from here on was ever used.
     end: AtomicUsize,
-    is_saved_early: AtomicBool,
     slots: [Slot; SLOT_COUNT],
 }
 
@@ -138,8 +131,8 @@ impl List {
     ///
     /// # Safety
     /// No code may use the closed descriptors again.
-    pub(crate) unsafe fn close_others(&self, kept: RawFd) {
-        let _ = self.keep_slot(&kept);
+    pub(crate) unsafe fn close_others(&self, kept: impl Iterator<Item = RawFd>) {
+        kept.for_each(|fd| drop(self.keep_slot(&fd)));
         let mut first = 0;
         for (fd, _) in self.used() {
             // SAFETY: the caller's promise.
@@ -165,21 +158,6 @@ impl List {
         })
     }
 
-    /// Saves the small files while the connection stands and nothing answers. This may hang until
-    /// the connection ends.
-    pub(crate) fn save_early(&self) {
-        std::thread::sleep(LEASES_END);
-        for (cached, backing, limit) in self.written() {
-            // The final pass tries again.
-            let _ = save_file(cached, backing, limit, Pass::Early);
-        }
-        self.is_saved_early.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_saved_early(&self) -> bool {
-        self.is_saved_early.load(Ordering::SeqCst)
-    }
-
     /// Saves all files. The connection has ended, and so has each lease.
     pub(crate) fn save(&self) {
         // A write may have passed the lease's check and not have been scheduled since. Its program
@@ -195,15 +173,9 @@ impl List {
         }
         for (cached, backing, limit) in self.written() {
             // There is no one to tell. The next start compares all pages in any case.
-            let _ = save_file(cached, backing, limit, Pass::Final);
+            let _ = save_file(cached, backing, limit);
         }
     }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pass {
-    Early,
-    Final,
 }
 
 /// Closes the descriptors from `first` to before `end`.
@@ -235,21 +207,17 @@ fn save_file(
     cached: BorrowedFd<'_>,
     backing: BorrowedFd<'_>,
     limit: u64,
-    pass: Pass,
 ) -> rustix::io::Result<()> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let known = rustix::fs::statx(cached, c"", flags, StatxFlags::SIZE)?;
     // SAFETY: reads a constant of the process.
     let page_len = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) });
     let (len, page_len) = (known.stx_size.min(limit), page_len.unwrap_or(MAX_PAGE_LEN));
-    if pass == Pass::Early && len > EARLY_MAX_LEN {
-        return Ok(());
-    }
     rustix::fs::fadvise(cached, 0, None, Advice::Random)?;
     let (mut new, mut old) = ([0; MAX_PAGE_LEN], [0; MAX_PAGE_LEN]);
     for window in (0..len).step_by(WINDOW_PAGE_COUNT * page_len) {
         let pages = (window..len).step_by(page_len);
-        let are_cached = cached_pages(cached, window, page_len, pass);
+        let are_cached = cached_pages(cached, window, page_len);
         for (at, _) in pages.zip(are_cached).filter(|(_, flags)| flags & 1 != 0) {
             // A read past the end would ask the daemon for the length.
             let n = usize::try_from(len - at).map_or(page_len, |rest| rest.min(page_len));
@@ -266,12 +234,7 @@ fn save_file(
 
 /// Returns for each page of a window whether it is cached, in the lowest bit. If the kernel does not
 /// say, all count as cached.
-fn cached_pages(
-    file: BorrowedFd<'_>,
-    offset: u64,
-    page_len: usize,
-    pass: Pass,
-) -> [u8; WINDOW_PAGE_COUNT] {
+fn cached_pages(file: BorrowedFd<'_>, offset: u64, page_len: usize) -> [u8; WINDOW_PAGE_COUNT] {
     let mut are_cached = [1; WINDOW_PAGE_COUNT];
     let (len, anywhere) = (WINDOW_PAGE_COUNT * page_len, std::ptr::null_mut());
     // SAFETY: the mapping is never accessed, and `are_cached` has one byte for each of its pages.
@@ -285,10 +248,7 @@ fn cached_pages(
             offset,
         ) {
             libc::mincore(map, len, are_cached.as_mut_ptr());
-            // To unmap waits for a writeback, so the early pass leaves that to its process's end.
-            if pass == Pass::Final {
-                let _ = munmap(map, len);
-            }
+            let _ = munmap(map, len);
         }
     }
     are_cached

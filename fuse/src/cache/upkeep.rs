@@ -2,12 +2,12 @@
 //!
 //! A close may wait for the kernel's lock of the inode, so no other thread closes them.
 
+use std::fs::File;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::current::Held;
 use super::{Cache, Written};
 use crate::inode::Node;
 
@@ -23,7 +23,7 @@ pub(super) enum Job {
     Wake,
     /// The last program has closed a file that has no name any more.
     Closed(Arc<Node>),
-    Close(Held),
+    Close(File),
     /// Writes all files back, closes those that no program has open, and answers.
     Finish(SyncSender<()>),
     Answer(SyncSender<()>),

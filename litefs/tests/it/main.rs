@@ -20,6 +20,7 @@ mod held_commits;
 mod hidden;
 mod history;
 mod killed_writers;
+mod kills;
 mod large;
 mod limits;
 mod litefs_habits;
