@@ -8,6 +8,7 @@ mod cli_cluster;
 mod clients;
 mod confinement;
 mod crash;
+mod damaged_files;
 mod doubts;
 mod election;
 mod encryption;
