@@ -8,12 +8,13 @@
 //!
 //! A mark reports one event, so a program that keeps writing pays for no more. The watcher polls
 //! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
-//! changed.
+//! changed. This module has the queue of checks, `marks` the events, and `checks` runs them.
+
+mod checks;
+mod marks;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
-use std::fs::OpenOptions;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,39 +22,22 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use fuse::Current;
-use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
+use inotify::Inotify;
 use parking_lot::{Condvar, Mutex};
-use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
 
-use crate::base::chain;
-use crate::base::files::{is_database, open_regular, read_full, with_suffix};
-use crate::db::{COARSE_TICK, Db, DbError, NodeContext, Scanned};
+use self::marks::Marks;
+use crate::base::files::{open_regular, read_full};
+use crate::db::NodeContext;
 use crate::store::Store;
 
 /// The time from the first write of a commit to the first check.
 const WAL_GATHER: Duration = Duration::from_micros(100);
-/// How often a database is checked while it is written.
-const WAL_POLL: Duration = Duration::from_millis(1);
-/// Each multiple of this many captured bytes delays the next check by one [`WAL_POLL`], up to
-/// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
-const BYTES_PER_POLL: u64 = 32 << 10;
-const WAL_POLL_MAX: Duration = Duration::from_millis(10);
 /// The fastest writer takes longer than this to fill a WAL for its next checkpoint.
 const CHECKPOINTS_APART: Duration = Duration::from_millis(3);
 /// The time from a write to a database file to its check.
 const FILE_SETTLE: Duration = Duration::from_millis(5);
-/// How often a database is checked while hooks capture its commits.
-const HOOKED_POLL: Duration = Duration::from_millis(50);
-/// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
-/// takes SHARED, and a writer without a busy timeout gets SQLITE_BUSY.
-const HOLD_AFTER: Duration = Duration::from_secs(10);
 /// How long to wait for a transaction that is under way, at first and at most.
 const BUSY_WAIT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
-/// How long to wait at first for a commit whose frames are in the WAL.
-const UNPUBLISHED_WAIT: Duration = Duration::from_micros(200);
-/// After a check that found nothing, a WAL rests this many times as long as the check computed.
-/// Without a wal-index each check reads all frames of the open transaction.
-const REST_FACTOR: u32 = 8;
 const WORKERS: usize = 2;
 
 thread_local! {
@@ -80,14 +64,6 @@ pub struct Watcher {
     queue: Mutex<Queue>,
     due: Condvar,
     stop: AtomicBool,
-}
-
-/// The one-shot inotify marks that are armed.
-#[derive(Default)]
-struct Marks {
-    watches: Option<Watches>,
-    by_watch: HashMap<WatchDescriptor, Look>,
-    by_look: HashMap<Look, WatchDescriptor>,
 }
 
 #[derive(Debug, Default)]
@@ -189,45 +165,6 @@ impl Watcher {
         self.arm(&Look::Wal(main.to_owned()), is_new);
     }
 
-    /// Arms a mark for the next write, unless one is armed. Returns whether this call armed it.
-    fn arm(&self, look: &Look, is_new_file: bool) -> bool {
-        let path = match look {
-            Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
-            Look::File(path) => self.node.dirs.files.join(path),
-            Look::Tree(_) => return false,
-        };
-        let mut marks = self.marks.lock();
-        if !is_new_file && marks.by_look.contains_key(look) {
-            return false;
-        }
-        let Some(watches) = &mut marks.watches else {
-            return false;
-        };
-        let add = |path: &Path| watches.add(path, WatchMask::MODIFY | WatchMask::ONESHOT);
-        match Current::with_watched_path(&path, add) {
-            Ok(watch) => {
-                if let Some(old) = marks.by_watch.insert(watch.clone(), look.clone())
-                    && old != *look
-                {
-                    marks.by_look.remove(&old);
-                }
-                marks.by_look.insert(look.clone(), watch);
-                true
-            }
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => false,
-            Err(error) => {
-                drop(marks);
-                tracing::error!(
-                    file = %path.display(), %error,
-                    "cannot watch a file, so it is polled every second; raise \
-                     fs.inotify.max_user_watches"
-                );
-                self.ask(look.clone(), BUSY_WAIT.1);
-                false
-            }
-        }
-    }
-
     /// Schedules a check of a file that was written or renamed.
     pub fn look_at(&self, relative: &Path) {
         self.ask(Look::File(relative.to_owned()), FILE_SETTLE);
@@ -316,63 +253,6 @@ impl Watcher {
         }
     }
 
-    fn read_events(&self, mut inotify: Inotify) {
-        let mut buffer = vec![0; 64 * 1024];
-        while !self.stop.load(Ordering::Acquire) {
-            let mut fds = [rustix::event::PollFd::new(
-                &inotify,
-                rustix::event::PollFlags::IN,
-            )];
-            // Wakes up now and then to see `stop`; nothing is due by this timeout.
-            let wait = rustix::time::Timespec {
-                tv_sec: 0,
-                tv_nsec: 200_000_000,
-            };
-            match rustix::event::poll(&mut fds, Some(&wait)) {
-                Ok(0) | Err(rustix::io::Errno::INTR) => continue,
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::error!(%error, "inotify poll");
-                    return;
-                }
-            }
-            let events: Vec<(WatchDescriptor, EventMask)> = match inotify.read_events(&mut buffer) {
-                Ok(events) => events.map(|e| (e.wd, e.mask)).collect(),
-                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => continue,
-                Err(error) => {
-                    tracing::error!(%error, "inotify read");
-                    return;
-                }
-            };
-            for (watch, mask) in events {
-                self.event(&watch, mask);
-            }
-        }
-    }
-
-    fn event(&self, watch: &WatchDescriptor, mask: EventMask) {
-        if mask.contains(EventMask::Q_OVERFLOW) {
-            self.look_below(Path::new(""));
-            return;
-        }
-        // Every event ends its mark.
-        let look = {
-            let mut marks = self.marks.lock();
-            let Some(look) = marks.by_watch.remove(watch) else {
-                return;
-            };
-            if marks.by_look.get(&look) == Some(watch) {
-                marks.by_look.remove(&look);
-            }
-            look
-        };
-        match look {
-            _ if mask.contains(EventMask::IGNORED) => {}
-            Look::Wal(main) => self.wal_grew(main),
-            look => self.ask(look, FILE_SETTLE),
-        }
-    }
-
     fn work(&self, store: &Store) {
         // Make sleeps of less than a millisecond precise.
         // SAFETY: sets an attribute of this thread, by value.
@@ -417,212 +297,6 @@ impl Watcher {
             }
         }
     }
-
-    fn look_at_wal(&self, store: &Store, main: &Path) {
-        let Some(db) = store.at(main) else {
-            self.look_at(main);
-            return;
-        };
-        let look = Look::Wal(main.to_owned());
-        if db.skip_wal_check() {
-            self.queue.lock().busy.remove(&look);
-            return self.ask(look, HOOKED_POLL);
-        }
-        let begin = computed();
-        match self.capture_new(&db, &look) {
-            Err(error) => {
-                tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");
-                self.ask(look, BUSY_WAIT.1);
-            }
-            Ok(_) if db.is_in_trouble() => {
-                self.look_at(main);
-                self.ask(look, BUSY_WAIT.1);
-            }
-            Ok(bytes @ 1..) => {
-                if let Err(error) = db.forget_history() {
-                    tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
-                }
-                self.queue.lock().busy.remove(&look);
-                let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
-                self.ask(look, WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)));
-            }
-            Ok(0) => {
-                let rest = computed().saturating_sub(begin) * REST_FACTOR;
-                if rest > WAL_POLL_MAX {
-                    let end = Instant::now() + rest.min(BUSY_WAIT.1);
-                    self.queue.lock().resting.insert(look.clone(), end);
-                }
-                self.rest_at_wal(&db, look);
-            }
-        }
-    }
-
-    /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
-    fn capture_new(&self, db: &Db, look: &Look) -> Result<u64, DbError> {
-        db.capture_wal()?;
-        Ok(self.grown(db, look))
-    }
-
-    /// Returns how many bytes the log has grown by since this was last asked.
-    fn grown(&self, db: &Db, look: &Look) -> u64 {
-        let bytes = db.captured_bytes();
-        let seen = self.queue.lock().seen.insert(look.clone(), bytes);
-        bytes - seen.unwrap_or_default().min(bytes)
-    }
-
-    /// Stops polling an idle WAL, and waits for the next write.
-    ///
-    /// A commit causes no event when it appears in the wal-index. So checks continue, at growing
-    /// intervals, while the WAL has uncaptured frames.
-    fn rest_at_wal(&self, db: &Db, look: Look) {
-        let is_armed_now = self.arm(&look, false);
-        // A write may have come between the check and the new mark.
-        if is_armed_now && self.capture_new(db, &look).unwrap_or(1) > 0 {
-            self.ask(look, WAL_POLL);
-            return;
-        }
-        if !db.has_unpublished_frames() {
-            self.queue.lock().busy.remove(&look);
-            return;
-        }
-        let wait = self.next_wait(&look, UNPUBLISHED_WAIT);
-        self.ask(look, wait);
-    }
-
-    /// Doubles the time to wait for something that is under way.
-    fn next_wait(&self, look: &Look, first: Duration) -> Duration {
-        let mut queue = self.queue.lock();
-        let now = Instant::now();
-        let (wait, since) = match queue.busy.get(look) {
-            Some((wait, since)) => ((*wait * 2).min(BUSY_WAIT.1), *since),
-            None => (first, now),
-        };
-        queue.busy.insert(look.clone(), (wait, since));
-        wait
-    }
-
-    /// Restarts the time for which a database counts as busy.
-    fn forget_busy(&self, look: &Look) {
-        if let Some((_, since)) = self.queue.lock().busy.get_mut(look) {
-            *since = Instant::now();
-        }
-    }
-
-    /// Returns whether untraced writes have left no pause for so long that litefs must lock the
-    /// database.
-    fn is_never_idle(&self, look: &Look) -> bool {
-        let queue = self.queue.lock();
-        let busy = queue.busy.get(look);
-        busy.is_some_and(|(_, since)| since.elapsed() > HOLD_AFTER)
-    }
-
-    fn look_at_file(&self, store: &Store, path: &Path, look: &Look) {
-        let full = self.node.dirs.files.join(path);
-        if std::fs::symlink_metadata(&full).is_ok_and(|m| !m.is_file()) {
-            return;
-        }
-        if !self.node.takes_writes() && store.at(path).is_none_or(|db| !db.is_writable()) {
-            // A running handoff registers the file, or else this node's next promotion does.
-            store.note_local(path);
-            return;
-        }
-        let Some(db) = store.adopt(path) else {
-            if may_become_database(&full) {
-                self.arm(look, false);
-            }
-            return;
-        };
-        let is_hooked = self.grown(&db, look) > 0;
-        let scanned = self.capture_file(&db, look);
-        // The next check must not mistake this capture for a hook's.
-        self.grown(&db, look);
-        match scanned {
-            Ok(Scanned::Clean) if is_hooked && !db.has_wal() => {
-                self.queue.lock().busy.remove(look);
-                self.ask(look.clone(), HOOKED_POLL);
-            }
-            Ok(Scanned::Clean) => {
-                self.queue.lock().busy.remove(look);
-                // A WAL shows every write. Its removal arms the mark on the file again.
-                if !db.has_wal() && self.arm(look, false) && !db.is_captured() {
-                    self.ask(look.clone(), FILE_SETTLE);
-                }
-            }
-            Ok(scanned @ (Scanned::Traced | Scanned::Busy | Scanned::StandIn)) => {
-                if is_hooked || scanned != Scanned::Busy {
-                    // Earlier writes are captured, or will be when the transaction ends.
-                    self.forget_busy(look);
-                }
-                let wait = self.next_wait(look, BUSY_WAIT.0);
-                self.ask(look.clone(), wait);
-            }
-            Err(error) => {
-                tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");
-                self.ask(look.clone(), BUSY_WAIT.1);
-            }
-        }
-    }
-
-    fn capture_file(&self, db: &Db, look: &Look) -> Result<Scanned, DbError> {
-        if db.is_captured() {
-            return Ok(Scanned::Clean);
-        }
-        // Try without SQLite's lock first, because it could block a program. A journal makes it
-        // unnecessary.
-        let seen = db.capture_untraced(None)?;
-        if seen != Scanned::Busy {
-            return Ok(seen);
-        }
-        let file = self
-            .node
-            .in_mount(|| OpenOptions::new().read(true).open(&db.paths().mounted));
-        let Ok(file) = file else {
-            return db.capture_untraced(Some(&|| true));
-        };
-        let locks = OfdLocks::new(file.as_fd());
-        let nobody_writes = || {
-            [db_lock::RESERVED, db_lock::PENDING, db_lock::SHARED]
-                .into_iter()
-                .all(|range| matches!(locks.conflict(LockKind::Read, range), Ok(None)))
-        };
-        let seen = db.capture_untraced(Some(&nobody_writes))?;
-        if seen != Scanned::Busy || !self.is_never_idle(look) {
-            return Ok(seen);
-        }
-        // Take PENDING first, as SQLite does, so as not to overtake a writer that waits for
-        // readers.
-        let taken = locks.try_read(db_lock::PENDING).unwrap_or(false) && {
-            let shared = locks.try_read(db_lock::SHARED).unwrap_or(false);
-            let _ = locks.unlock(db_lock::PENDING);
-            shared
-        };
-        // Closing the descriptor releases the locks.
-        if taken {
-            std::thread::sleep(COARSE_TICK); // a stamp counts only once it is this old
-            db.capture_untraced(Some(&|| true))
-        } else {
-            Ok(Scanned::Busy)
-        }
-    }
-
-    fn look_at_tree(&self, path: &Path) {
-        let full = self.node.dirs.files.join(path);
-        let Ok(kind) = std::fs::symlink_metadata(&full) else {
-            return;
-        };
-        if kind.is_dir() {
-            let Ok(entries) = std::fs::read_dir(&full) else {
-                return;
-            };
-            for entry in entries.filter_map(Result::ok) {
-                self.look_at_tree(&path.join(entry.file_name()));
-            }
-        } else if kind.is_file() && is_database(&full) {
-            self.written_at(path);
-            self.ask(Look::Wal(path.to_owned()), Duration::ZERO);
-            self.look_at(path);
-        }
-    }
 }
 
 impl Running {
@@ -639,12 +313,6 @@ impl Running {
             }
         }
     }
-}
-
-/// Returns the processor time of this thread.
-fn computed() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
 }
 
 /// Returns whether a file is empty or begins like a database, so that it may become one.

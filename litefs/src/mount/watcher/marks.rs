@@ -1,0 +1,117 @@
+//! Arms inotify marks, and turns their events into checks.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use fuse::Current;
+use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
+
+use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};
+use crate::base::files::with_suffix;
+
+/// The one-shot inotify marks that are armed.
+#[derive(Default)]
+pub(super) struct Marks {
+    pub(super) watches: Option<Watches>,
+    by_watch: HashMap<WatchDescriptor, Look>,
+    by_look: HashMap<Look, WatchDescriptor>,
+}
+
+impl Watcher {
+    /// Arms a mark for the next write, unless one is armed. Returns whether this call armed it.
+    pub(super) fn arm(&self, look: &Look, is_new_file: bool) -> bool {
+        let path = match look {
+            Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
+            Look::File(path) => self.node.dirs.files.join(path),
+            Look::Tree(_) => return false,
+        };
+        let mut marks = self.marks.lock();
+        if !is_new_file && marks.by_look.contains_key(look) {
+            return false;
+        }
+        let Some(watches) = &mut marks.watches else {
+            return false;
+        };
+        let add = |path: &Path| watches.add(path, WatchMask::MODIFY | WatchMask::ONESHOT);
+        match Current::with_watched_path(&path, add) {
+            Ok(watch) => {
+                if let Some(old) = marks.by_watch.insert(watch.clone(), look.clone())
+                    && old != *look
+                {
+                    marks.by_look.remove(&old);
+                }
+                marks.by_look.insert(look.clone(), watch);
+                true
+            }
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => false,
+            Err(error) => {
+                drop(marks);
+                tracing::error!(
+                    file = %path.display(), %error,
+                    "cannot watch a file, so it is polled every second; raise \
+                     fs.inotify.max_user_watches"
+                );
+                self.ask(look.clone(), BUSY_WAIT.1);
+                false
+            }
+        }
+    }
+
+    pub(super) fn read_events(&self, mut inotify: Inotify) {
+        let mut buffer = vec![0; 64 * 1024];
+        while !self.stop.load(Ordering::Acquire) {
+            let mut fds = [rustix::event::PollFd::new(
+                &inotify,
+                rustix::event::PollFlags::IN,
+            )];
+            // Wakes up now and then to see `stop`; nothing is due by this timeout.
+            let wait = rustix::time::Timespec {
+                tv_sec: 0,
+                tv_nsec: 200_000_000,
+            };
+            match rustix::event::poll(&mut fds, Some(&wait)) {
+                Ok(0) | Err(rustix::io::Errno::INTR) => continue,
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::error!(%error, "inotify poll");
+                    return;
+                }
+            }
+            let events: Vec<(WatchDescriptor, EventMask)> = match inotify.read_events(&mut buffer) {
+                Ok(events) => events.map(|e| (e.wd, e.mask)).collect(),
+                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => continue,
+                Err(error) => {
+                    tracing::error!(%error, "inotify read");
+                    return;
+                }
+            };
+            for (watch, mask) in events {
+                self.event(&watch, mask);
+            }
+        }
+    }
+
+    fn event(&self, watch: &WatchDescriptor, mask: EventMask) {
+        if mask.contains(EventMask::Q_OVERFLOW) {
+            self.look_below(Path::new(""));
+            return;
+        }
+        // Every event ends its mark.
+        let look = {
+            let mut marks = self.marks.lock();
+            let Some(look) = marks.by_watch.remove(watch) else {
+                return;
+            };
+            if marks.by_look.get(&look) == Some(watch) {
+                marks.by_look.remove(&look);
+            }
+            look
+        };
+        match look {
+            _ if mask.contains(EventMask::IGNORED) => {}
+            Look::Wal(main) => self.wal_grew(main),
+            look => self.ask(look, FILE_SETTLE),
+        }
+    }
+}
