@@ -3,6 +3,8 @@
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 
 from . import account, growth, instructions, options, peers, report, requests, speed
 from .processes import Failure
@@ -16,6 +18,18 @@ PARTS = {
 }
 
 
+@contextmanager
+def awake_cores() -> Iterator[None]:
+    """Asks for wake-ups without latency (Documentation/power/pm_qos_interface.rst of Linux)."""
+    try:
+        request = open("/dev/cpu_dma_latency", "wb", buffering=0)  # noqa: SIM115
+    except OSError as error:
+        raise Failure(f"--awake needs root, and a kernel with cpuidle: {error}") from error
+    with request:
+        request.write(bytes(4))
+        yield
+
+
 def main() -> int:
     chosen = options.parse()
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -24,8 +38,9 @@ def main() -> int:
         if chosen.parts == ["instructions"]:
             return instructions.run(chosen.update)
         report.surroundings(chosen.litefs)
-        for part in chosen.parts:
-            PARTS[part](chosen)
+        with awake_cores() if chosen.is_awake else nullcontext():
+            for part in chosen.parts:
+                PARTS[part](chosen)
     except (Failure, subprocess.CalledProcessError) as failure:
         print(f"bench: {failure}", file=sys.stderr)
         return 1

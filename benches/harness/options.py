@@ -37,6 +37,7 @@ class Options:
     seconds: float
     litefs: Path
     other: Path | None
+    is_awake: bool
     # Of `speed`, `account` and `requests`.
     workloads: list[str]
     directories: list[str]
@@ -81,6 +82,7 @@ def parser() -> argparse.ArgumentParser:
     add("--litefs", type=Path, default=TARGET / "release/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
     add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
+    add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
     add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")
@@ -111,6 +113,7 @@ def parse() -> Options:
         seconds=args.s,
         litefs=args.litefs.resolve(),
         other=args.other and args.other.resolve(),
+        is_awake=args.awake,
         workloads=args.w,
         directories=list(dict.fromkeys(dirs)),
         replica=args.replica,

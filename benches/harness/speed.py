@@ -1,11 +1,13 @@
 """Runs the workloads of sqlbench in several directories, and compares each with the first.
 
 The directories take turns within a round, so that what else the machine does hits all of them. A
-cell is the median of the rounds' ratios, and then the least and the greatest.
+cell is the median of the rounds' ratios, and then its confidence interval.
 """
 
 from collections import defaultdict
 from contextlib import ExitStack
+from itertools import accumulate
+from math import comb
 from statistics import median
 
 from . import report, sqlbench
@@ -57,8 +59,20 @@ def ratio(rates: dict[int, float], base: dict[int, float]) -> str:
     ratios = [rates[index] / base[index] for index in rates if index in base]
     if not ratios:
         return "failed"
-    spread = f" ({min(ratios):.2f} to {max(ratios):.2f})" if len(ratios) > 1 else ""
+    low, high = confidence_interval(ratios)
+    spread = f" ({low:.2f} to {high:.2f})" if len(ratios) > 1 else ""
     return f"**{median(ratios):.2f}**{spread}"
+
+
+def confidence_interval(values: list[float]) -> tuple[float, float]:
+    """Returns bounds of the true median, with 95 % confidence (the sign test).
+
+    With fewer than six values there are none, and this returns the least and the greatest.
+    """
+    count, ordered = len(values), sorted(values)
+    chances = accumulate(comb(count, below) / 2**count for below in range(count))
+    index = max(sum(chance <= 0.025 for chance in chances) - 1, 0)
+    return ordered[index], ordered[-1 - index]
 
 
 def lag(dirs: list[Directory], options: Options) -> None:
