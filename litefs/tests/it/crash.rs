@@ -1103,9 +1103,13 @@ fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksu
     });
     assert_same(&primary, &replica, "a.db");
     primary.kill();
+    // Without passthrough no program can write once the daemon has ended.
     for _ in 0..3 {
-        n += 1;
-        advance(&db, n).unwrap();
+        let is_committed = advance(&db, n + 1).is_ok();
+        assert_eq!(is_committed, primary.has_passthrough());
+        if is_committed {
+            n += 1;
+        }
     }
     drop(db);
     primary.launch();

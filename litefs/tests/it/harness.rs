@@ -288,6 +288,10 @@ impl Node {
         fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
+    pub(crate) fn has_passthrough(&self) -> bool {
+        self.log().contains("passthrough=true")
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join("mnt").join(name)
     }

@@ -542,12 +542,11 @@ fn own_transactions_not_captured_are_kept() {
     insert(&db).unwrap();
     assert_same(&old, &new, "a.db");
     fs::write(&armed, "").unwrap();
-    for _ in 0..3 {
-        insert(&db).unwrap();
-    }
+    insert(&db).unwrap();
     wait_for("the daemon to die", || old.has_ended());
+    // Without passthrough no program can write once the daemon has ended.
     for _ in 0..3 {
-        insert(&db).unwrap();
+        assert_eq!(insert(&db).is_ok(), old.has_passthrough());
     }
     drop(db);
     let meta = old.meta("a.db");

@@ -81,7 +81,9 @@ fn one_node_serves_hundreds_of_databases() {
     all_arrive(&primary, &replica);
     for node in [&primary, &replica] {
         let (fds, mib) = (descriptors(node), resident_mib(node));
-        assert!(fds < 100 + 5 * COUNT, "{fds} descriptors");
+        // Without passthrough the daemon has the three files open in its own mount too.
+        let each = if node.has_passthrough() { 5 } else { 8 };
+        assert!(fds < 100 + each * COUNT, "{fds} descriptors");
         assert!(mib < 100 + COUNT as u64 / 2, "{mib} MiB");
     }
     let watches = inotify_watches(&primary);
