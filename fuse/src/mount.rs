@@ -1,6 +1,7 @@
 //! Mounts and unmounts, and cleans up after a daemon that was killed.
 
 use std::ffi::CString;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
@@ -72,12 +73,8 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
     };
     config.n_threads = Some(thread_count);
     let has_low_numbers = last_resort::free_reserved();
-    let session = Session::new(fs, &options.mount_point, &config).map_err(|e| {
-        io::Error::new(
-            e.kind(),
-            format!("mount {}: {e}", options.mount_point.display()),
-        )
-    })?;
+    let session = Session::new(fs, &options.mount_point, &config)
+        .map_err(|error| explain(&options.mount_point, &error))?;
     let park = || {
         Parked::new(session.as_fd())
             .inspect_err(|error| tracing::debug!(%error, "cannot park the device"))
@@ -95,6 +92,23 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
         invalidator,
         passthrough,
     })
+}
+
+/// Adds the mount point to the error of a mount, and the cause if that is the device.
+fn explain(mount_point: &Path, error: &io::Error) -> io::Error {
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    let cause = match device {
+        Ok(_) => error.to_string(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "there is no /dev/fuse; run \
+            `modprobe fuse`, or give the device to the container (--device /dev/fuse)"
+            .to_owned(),
+        Err(error) => format!(
+            "cannot open /dev/fuse: {error}; let this user read and write it (mode 666 is usual), \
+             or give it to the container (--device /dev/fuse)"
+        ),
+    };
+    let text = format!("mount {}: {cause}", mount_point.display());
+    io::Error::new(error.kind(), text)
 }
 
 impl Mounted {

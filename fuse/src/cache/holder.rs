@@ -8,6 +8,7 @@
 //! - A thread of the guard splices from a socket that never has data into that pipe. It holds the
 //!   lock while it sleeps (`splice_file_to_pipe` in fs/splice.c), and so until the guard ends.
 //!
+//! A guard that is stopped or frozen leaves the call, and does not keep the daemon meanwhile.
 //! No manual promises that splice keeps the lock. `it::kills` fails on a kernel that does not.
 //!
 //! The holder must not use any other descriptor of the process, and so it handles no signals.

@@ -81,6 +81,7 @@ fn assert_kill_loses_nothing(mut primary: Node, kill: impl FnOnce(&mut Node)) {
     primary.options.wrapper.clear();
     primary.launch();
     assert_eq!(rows(&primary, "a.db"), last.load(Ordering::Acquire));
+    assert!(primary.log().contains("the last daemon died"));
 }
 
 /// Kills the daemon, and its guard as soon as the daemon has ended. systemd does that.

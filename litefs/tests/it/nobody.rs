@@ -113,6 +113,33 @@ fn nodes_without_root_replicate_and_survive_their_daemon() {
 
 /// What came by replication is theirs too once their node is the primary.
 #[test]
+fn a_start_that_cannot_use_the_device_names_the_device() {
+    let dir = testkit::fixture!();
+    if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
+        testkit::skip!("{missing} is not installed");
+    }
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
+    let mut node = Node::primary_with(dir.path(), options(dir.path()));
+    node.stop();
+    let cases = [
+        ("-m 666", "-m 600", "cannot open /dev/fuse"),
+        (
+            "--bind $0/fuse /dev/fuse",
+            "-t tmpfs tmpfs /dev",
+            "no /dev/fuse",
+        ),
+    ];
+    for (usual, broken, message) in cases {
+        let command = options(dir.path()).as_nobody_by.into_iter();
+        node.options.as_nobody_by = command.map(|word| word.replace(usual, broken)).collect();
+        node.spawn();
+        assert!(!node.wait_until_ready_or_ended());
+        assert!(node.log().contains(message), "{}", node.log());
+    }
+}
+
+#[test]
 fn programs_of_another_user_than_the_daemon_write_on_every_node() {
     testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {

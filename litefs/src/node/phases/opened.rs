@@ -52,16 +52,17 @@ impl Opened {
         node.mount
             .survivors
             .remember(&outlived.mounts, &outlived.programs);
+        let was_cached = claimed.cache_note.is_set() && last_session.trust != Trust::CleanEnd;
+        if was_cached {
+            tracing::warn!(
+                "the last daemon died while programs wrote to the kernel's cache, so all pages are \
+                 compared; if fuse-guard was killed too or the power was lost, the last commits \
+                 that were not synced are lost"
+            );
+        }
         let trust = match last_session.trust {
             _ if was_replica => Trust::Nothing,
-            Trust::PageCache if claimed.cache_note.is_set() => {
-                tracing::warn!(
-                    "the last daemon died while programs wrote to the kernel's cache, so all pages \
-                     are compared; if fuse-guard was killed too, the last commits that were not \
-                     synced are lost"
-                );
-                Trust::LogAndJournals
-            }
+            Trust::PageCache if was_cached => Trust::LogAndJournals,
             trust => trust,
         };
         let started = std::time::Instant::now();
