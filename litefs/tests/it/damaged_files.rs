@@ -6,7 +6,7 @@ use crate::harness::{Node, Options, assert_same, first_in_log, wait_for};
 use crate::modes::text;
 use crate::recovery::{TABLE, insert, make_other, rows};
 
-/// What cannot be read is not gone: replicas keep what they have.
+/// Replicas keep their copy if the primary cannot read its own.
 #[test]
 fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
     let dir = testkit::fixture!();
@@ -54,7 +54,7 @@ fn a_replica_without_power_and_log_shows_no_half_written_file() {
     let meta = replica.meta("a.db");
     primary.stop();
     replica.kill();
-    // What a start finds after a power cut that took half of what was not synced.
+    // Imitate a power cut that loses half of the unsynced writes.
     fs::remove_file(replica.data().join("session")).unwrap();
     for segment in fs::read_dir(meta.join("log")).unwrap() {
         let path = segment.unwrap().path();
