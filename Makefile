@@ -61,7 +61,7 @@ it: setup
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test --workspace --lib cluster::sim::tests::a_seed_replays -- --nocapture
 
-test it: PACKAGES += curl
+test it: PACKAGES += curl iproute2
 test: PACKAGES += valgrind
 test: tools $(LINTERS)
 	@scripts/test
@@ -80,9 +80,9 @@ demo: setup
 	cargo build --profile demo -p litefs
 	@scripts/demo
 
-bench-tools: PACKAGES += libdqlite-dev pkg-config linux-perf
-bench-tools: setup $(LITESTREAM)
-	cargo build --release -p litefs
+bench-tools: PACKAGES += libdqlite-dev pkg-config linux-perf iproute2
+bench-tools: setup $(LITESTREAM) $(APPS)/python
+	cargo build --release -p litefs -p wan
 	cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite
 
 bench: bench-tools

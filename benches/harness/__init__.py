@@ -2,10 +2,11 @@
 
 | module | job |
 |---|---|
-| `speed`, `peers`, `growth`, `requests`, `instructions` | one part each, which prints its tables |
+| `speed`, `peers`, `growth`, `requests`, `regions`, `instructions` | one part each |
 | `options` | the command line |
 | `directories`, `systems` | the contenders of `speed` and `requests`; those of `peers` |
 | `nodes` | starts litefs nodes and clusters |
+| `distance`, `sites`, `outages` | for `regions`: the network, nodes on it, and their faults |
 | `sqlbench` | runs one workload of benches/sqlbench.c |
 | `processes`, `programs` | starts and ends processes; finds and compiles programs |
 | `report` | Markdown |

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from . import account, growth, instructions, options, peers, report, requests, speed
+from . import account, growth, instructions, options, peers, regions, report, requests, speed
 from .processes import Failure
 
 PARTS = {
@@ -15,6 +15,7 @@ PARTS = {
     "peers": peers.run,
     "growth": growth.run,
     "requests": requests.run,
+    "regions": regions.run,
 }
 
 

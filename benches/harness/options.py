@@ -7,7 +7,19 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "account", "peers", "growth", "requests"]
+TABLES = ["speed", "account", "peers", "growth", "requests", "regions"]
+# The rows of `regions`, and the layouts in which each is measured.
+ROWS = {
+    "kill": ["three", "six"],
+    "cut": ["three"],
+    "handoff": ["six"],
+    "forward": ["three"],
+    "redirect": ["three"],
+    "bytes": ["three"],
+    "idle": ["three", "six"],
+    "layouts": ["three", "six", "near"],
+    "chat": ["chat"],
+}
 USAGE = """\
 Prints the tables of docs/benchmarks.md. `make bench` builds and installs what they need.
 
@@ -17,7 +29,8 @@ parts (default: speed):
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
   growth        size, number of databases, number of replicas, and memory
   requests      FUSE requests for each operation; this also runs in scripts/vm
-  all           these five
+  regions       failover, round trips and bytes with real distances between the nodes; needs root
+  all           these six
   instructions  compares the instruction counts of the debug build with a baseline
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
@@ -27,7 +40,10 @@ contenders of speed, account and requests:
   floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps), and NAME=DIR for a
   directory that is already there
 contenders of peers:
-  {", ".join(systems.SYSTEMS)}"""
+  {", ".join(systems.SYSTEMS)}
+rows of regions:
+  {", ".join(ROWS)}
+  kill, idle and layouts run in several layouts; kill:three, kill:six or layouts:near names one"""
 
 
 @dataclass(frozen=True)
@@ -49,6 +65,11 @@ class Options:
     sizes_mb: list[int]
     database_counts: list[int]
     replica_counts: list[int]
+    # Of `regions`.
+    rows: list[str]
+    ttl: str | None
+    logs: Path | None
+    is_verbose: bool
     # Of `instructions`.
     update: bool
 
@@ -75,7 +96,7 @@ def parser() -> argparse.ArgumentParser:
     )
     add = made.add_argument
     add("parts", nargs="*", metavar="PART")
-    add("-n", type=int, default=3, metavar="ROUNDS", help="of speed, account and peers (3)")
+    add("-n", type=int, default=3, metavar="ROUNDS", help="of all but growth and requests (3)")
     add("-s", type=float, default=2, metavar="SECONDS", help="of each run (2)")
     add("-w", type=words, default=sqlbench.WORKLOADS, metavar="WORKLOAD,...", help="see sqlbench.c")
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
@@ -88,6 +109,10 @@ def parser() -> argparse.ArgumentParser:
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")
     add("--databases", type=steps, default="1,10,100,1000", help="growth: COUNT,...; 0 for none")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
+    add("--rows", type=words, default=list(ROWS), metavar="ROW,...", help="regions: see below")
+    add("--ttl", metavar="DURATION", help="regions: sets lease.ttl")
+    add("--logs", type=Path, metavar="DIR", help="regions: keeps the logs of the nodes there")
+    add("-v", action="store_true", help="regions: prints each failover and handoff")
     add("--update", action="store_true", help="instructions: writes the baseline")
     return made
 
@@ -103,6 +128,10 @@ def parse() -> Options:
     for name in args.c:
         if name not in systems.SYSTEMS and not directories.is_known(name):
             command.error(f"unknown contender {name}")
+    for row in args.rows:
+        name, _, layout = row.partition(":")
+        if name not in ROWS or layout not in ["", *ROWS[name]]:
+            command.error(f"unknown row {row}")
     dirs = [name for name in args.c if name not in systems.SYSTEMS]
     dirs = dirs or ["plain", "litefs", "litefs-off"]
     dirs += directories.FLOORS if args.floor else []
@@ -122,5 +151,9 @@ def parse() -> Options:
         sizes_mb=args.sizes,
         database_counts=args.databases,
         replica_counts=args.replicas,
+        rows=args.rows,
+        ttl=args.ttl,
+        logs=args.logs,
+        is_verbose=args.v,
         update=args.update,
     )

@@ -17,11 +17,13 @@ class Failure(Exception):
     """A measurement cannot be taken. The text says why."""
 
 
-def wait(what: str, is_so: Callable[[], object], pause: float = 0.005) -> None:
-    deadline = time.monotonic() + PATIENCE
+def wait(
+    what: str, is_so: Callable[[], object], pause: float = 0.005, patience: float = PATIENCE
+) -> None:
+    deadline = time.monotonic() + patience
     while not is_so():
         if time.monotonic() > deadline:
-            raise Failure(f"waited {PATIENCE} s in vain for {what}")
+            raise Failure(f"waited {patience} s in vain for {what}")
         time.sleep(pause)
 
 

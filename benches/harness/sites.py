@@ -1,0 +1,219 @@
+"""Starts a web site on litefs nodes in several regions. A node is named after its region."""
+
+import http.client
+import json
+import secrets
+import shlex
+import shutil
+import sqlite3
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from .distance import Distance, Network
+from .options import Options
+from .processes import Failure, Process, scratch, stop, unmount, wait
+from .programs import TARGET, need
+
+# Each node has a network of its own, so these ports are free.
+API, PROXY, PROGRAM = 20202, 8080, 3000
+PATIENCE = 60  # seconds
+
+
+@dataclass(frozen=True)
+class Layout:
+    name: str
+    # The first voter is the primary when a measurement begins.
+    voters: Sequence[str]
+    followers: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Program:
+    # `{db}`, `{port}` and `{node}` in a word are filled in.
+    command: Sequence[object]
+    schema: str
+    proxy: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Response:
+    user: str
+    status: int  # 0 if the connection failed
+    text: str
+    cookie: str
+    sent: float
+    received: float
+
+    @property
+    def seconds(self) -> float:
+        return self.received - self.sent
+
+
+class Site:
+    def __init__(self, options: Options, layout: Layout, program: Program, top: Path) -> None:
+        self.options, self.layout, self.program, self.top = options, layout, program, top
+        self.regions, self.home = [*layout.voters, *layout.followers], layout.voters[0]
+        self.network = Network(wan_program(options), self.regions, top / "wan.log")
+        self.distance = Distance(self.network, layout.voters)
+        self.nodes: dict[str, Process] = {}
+        (top / "secret").touch(0o600)
+        (top / "secret").write_text(secrets.token_hex(32))
+
+    def mount(self, region: str) -> Path:
+        return self.top / region / "mnt"
+
+    def config(self, region: str) -> dict[str, Any]:
+        """Returns the README's litefs.yml, with a proxy and a program."""
+        urls = {name: f"http://{ip}:{API}" for name, ip in self.network.addresses.items()}
+        lease: dict[str, Any] = {"type": "raft", "hostname": region, "advertise-url": urls[region]}
+        lease["peers"] = [urls[voter] for voter in self.layout.voters]
+        lease |= {"candidate": False} if region in self.layout.followers else {}
+        lease |= {"ttl": self.options.ttl} if self.options.ttl else {}
+        values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
+        proxy = {"addr": f":{PROXY}", "target": f"127.0.0.1:{PROGRAM}", "db": "app.db"}
+        return {
+            "data": {"dir": str(self.top / region / "data")},
+            "fuse": {"dir": str(self.mount(region))},
+            "security": {"secret-file": str(self.top / "secret")},
+            "lease": lease,
+            "durability": "quorum",
+            "log": {"timestamp": True},
+            "proxy": {**proxy, **self.program.proxy},
+            "exec": shlex.join(str(word).format(**values) for word in self.program.command),
+        }
+
+    def start(self, region: str) -> None:
+        config = self.top / f"{region}.yml"
+        if not config.exists():
+            self.mount(region).mkdir(parents=True)
+            config.write_text(json.dumps(self.config(region)))  # JSON is YAML
+        log = self.top / f"{region}.{len(list(self.top.glob(f'{region}.*.log')))}.log"
+        with self.network.inside(region):
+            self.nodes[region] = Process([self.options.litefs, "mount", "-config", config], log)
+
+    def kill(self, region: str) -> None:
+        with self.nodes.pop(region).child as child:
+            child.kill()
+
+    def command(self, region: str, name: str, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of litefs on a node's machine."""
+        line = [str(self.options.litefs), name, "-url", f"http://127.0.0.1:{API}", *words]
+        with self.network.inside(region):
+            return subprocess.run(line, text=True, capture_output=True)
+
+    def ask(
+        self, user: str, path: str, body: bytes | None = None, port: int = PROXY, **headers: str
+    ) -> Response:
+        """Sends a request from next to a node: a POST if it has a body."""
+        sent = time.monotonic()
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=40)) as client:
+            try:
+                with self.network.inside(user):
+                    client.connect()
+                sent = time.monotonic()
+                named = {name.replace("_", "-"): value for name, value in headers.items()}
+                client.request("GET" if body is None else "POST", path, body, named)
+                response = client.getresponse()
+                status, text = response.status, response.read().decode()
+                cookies = response.headers.get_all("Set-Cookie", [])
+            except (OSError, http.client.HTTPException) as error:
+                status, text, cookies = 0, repr(error), []
+        cookie = "; ".join(cookie.partition(";")[0] for cookie in cookies)
+        return Response(user, status, text.strip(), cookie, sent, time.monotonic())
+
+    def api(self, region: str, path: str) -> dict[str, Any]:
+        self.nodes[region].check_is_running()
+        response = self.ask(region, path, port=API)
+        return json.loads(response.text) if response.status == 200 else {}
+
+    def primary(self) -> str:
+        """Returns the primary, once there is one."""
+        found: list[str] = []
+
+        def is_found() -> bool:
+            found.extend(name for name in self.nodes if self.api(name, "/info").get("isPrimary"))
+            return bool(found)
+
+        self.wait("a primary", is_found)
+        return found[0]
+
+    def wait(self, what: str, is_so: Callable[[], object]) -> None:
+        wait(f"{what} in {self.layout.name}", is_so, 0.1, PATIENCE)
+
+    def restore(self) -> None:
+        """Returns once all nodes run and are healthy, and the first voter is the primary."""
+        self.network.tell("heal")
+        for region in self.regions:
+            if region not in self.nodes:
+                self.start(region)
+
+        def all_vote() -> bool:
+            state = self.api(self.primary(), "/v1/cluster")
+            return len(state.get("voters", [])) == len(self.layout.voters)
+
+        def are_healthy() -> bool:
+            return all(self.ask(name, "/litefs/health").status == 200 for name in self.regions)
+
+        def is_at_home() -> bool:
+            if self.primary() != self.home:
+                self.command(self.home, "promote")
+                # Nodes learn of the new primary, and open their connections to it.
+                time.sleep(2)
+            return self.primary() == self.home
+
+        self.wait("all voters", all_vote)
+        self.wait("healthy nodes", are_healthy)
+        self.wait(f"the primary to move to {self.home}", is_at_home)
+
+    def connect(self) -> closing[sqlite3.Connection]:
+        """Opens the database on the first voter."""
+        path = self.mount(self.home) / "app.db"
+        return closing(sqlite3.connect(path, timeout=10, isolation_level=None))
+
+    def catch_up(self) -> None:
+        def positions() -> set[str]:
+            with suppress(OSError):
+                return {(self.mount(name) / "app.db-pos").read_text() for name in self.regions}
+            return set()
+
+        self.wait("replicas to catch up", lambda: len(positions()) == 1)
+
+    def end(self) -> None:
+        for region in list(self.nodes):
+            self.kill(region)  # its program ends with it
+        for mount in map(self.mount, self.regions):
+            unmount(mount)
+            # A node that was killed leaves its mount point immutable.
+            subprocess.run(["chattr", "-i", mount], capture_output=True)
+        stop([self.network.process])
+        if self.options.logs:
+            self.options.logs.mkdir(parents=True, exist_ok=True)
+            for log in self.top.glob("*.*.log"):
+                shutil.copy(log, self.options.logs / f"{self.layout.name}.{log.name}")
+
+
+def wan_program(options: Options) -> Path:
+    places = [options.litefs.parent, TARGET / "release", TARGET / "debug"]
+    for place in places:
+        if (place / "wan").exists():
+            return place / "wan"
+    raise Failure("the program wan is missing; run: cargo build --release -p wan")
+
+
+@contextmanager
+def running(options: Options, layout: Layout, program: Program) -> Iterator[Site]:
+    """Starts all nodes at once, as a user would, and makes the program's tables."""
+    need(options.litefs)
+    with ExitStack() as stack:
+        site = Site(options, layout, program, stack.enter_context(scratch()))
+        stack.callback(site.end)
+        site.restore()
+        with site.connect() as db:
+            db.executescript(program.schema)
+        site.catch_up()
+        yield site
