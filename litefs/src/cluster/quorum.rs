@@ -21,6 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::decide::acks::Acks;
+use super::decide::arrivals::{Arrivals, Wait};
 use super::decide::backlog::Backlog;
 use super::decide::epochs;
 use super::decide::members::is_commit_quorum;
@@ -30,7 +31,7 @@ use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, NodeContext};
 use crate::replication::replicas::AckListener;
 
-/// The slowest expected snapshot, in bytes a second. A commit waits longer while replicas get one.
+/// How fast a replica installs a snapshot at least, in bytes a second. No bytes travel meanwhile.
 const SLOWEST: f64 = 10e6;
 
 /// Wakes the commits of one database. A few databases share each condition variable, so nothing is
@@ -69,6 +70,8 @@ pub(crate) struct Quorum {
     /// Order: after the locks of the databases, before `coming`.
     known: Mutex<Known>,
     changed: Wakeups,
+    /// A leaf lock.
+    arrivals: Mutex<Arrivals>,
     /// The cluster's settings have been known once.
     knows_settings: AtomicBool,
     /// Times are counted from here.
@@ -86,6 +89,7 @@ impl Quorum {
             cluster,
             known: Mutex::default(),
             changed: Wakeups::default(),
+            arrivals: Mutex::default(),
             knows_settings: AtomicBool::new(false),
             begin: Instant::now(),
             coming: Mutex::default(),
@@ -115,9 +119,20 @@ impl Quorum {
         here: bool,
     ) -> bool {
         let here = here.then_some(self.node.node_id);
-        let holders = acks.holders(epoch, db, txid, is_ours, here);
+        self.is_majority(&acks.holders(epoch, db, txid, is_ours, here))
+    }
+
+    fn is_majority(&self, nodes: &BTreeSet<u64>) -> bool {
         let coming = self.coming.lock();
-        is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), &holders)
+        is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), nodes)
+    }
+
+    /// Returns whether the `holders` of a commit and the nodes that still receive its database are
+    /// a majority.
+    fn is_arriving(&self, db: &DbName, mut holders: BTreeSet<u64>, wait: &mut Wait) -> bool {
+        let now = self.begin.elapsed();
+        holders.extend(self.arrivals.lock().receivers(db, wait, now));
+        self.is_majority(&holders)
     }
 
     /// Returns whether what a majority lacks, with a commit at `pos`, is within a bound:
@@ -158,6 +173,11 @@ impl AckListener for Quorum {
         drop(known);
         self.changed.of(db).notify_all();
     }
+
+    fn sent(&self, node_id: u64, db: &DbName, len: u64) {
+        let now = self.begin.elapsed();
+        self.arrivals.lock().add(node_id, db, len, now);
+    }
 }
 
 impl CommitGate for Quorum {
@@ -192,6 +212,7 @@ impl CommitGate for Quorum {
         };
         // The commit is already on its way to the replicas. A bound needs no sync here.
         let here = bound.is_some() || self.is_synced(db);
+        let mut wait = Wait::new(COMMIT_PATIENCE, snapshot_len);
         let mut known = self.known.lock();
         loop {
             // Acknowledgements of an older epoch do not count: their history may have diverged.
@@ -218,14 +239,21 @@ impl CommitGate for Quorum {
                 None => base == pos.txid,
                 Some(_) => (known.backlogs.get(db.name())).is_some_and(|b| b.lacks(base)),
             };
-            let patience = COMMIT_PATIENCE
+            wait.patience = COMMIT_PATIENCE
                 + if needs_snapshot {
                     snapshot_time
                 } else {
                     Duration::ZERO
                 };
-            if !holds || begin.elapsed() >= patience {
+            if !holds {
                 return false;
+            }
+            if begin.elapsed() >= wait.patience {
+                let here = here.then_some(self.node.node_id);
+                let holders = (known.acks).holders(epoch, db.name(), pos.txid, |p| p == pos, here);
+                if !self.is_arriving(db.name(), holders, &mut wait) {
+                    return false;
+                }
             }
             self.changed.of(db.name()).wait_for(&mut known, COMMIT_POLL);
         }
@@ -241,8 +269,11 @@ impl CommitGate for Quorum {
             return true;
         }
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
-        let is_here = db.sync_log().is_ok();
-        let acks = &mut self.known.lock().acks;
-        self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, is_here)
+        let has_majority = |here| {
+            let acks = &mut self.known.lock().acks;
+            self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, here)
+        };
+        // Senders ask while the commit is on its way. They must not wait for the disk in vain.
+        has_majority(true) && (db.sync_log().is_ok() || has_majority(false))
     }
 }

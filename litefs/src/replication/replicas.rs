@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::base::DbName;
@@ -25,6 +26,8 @@ const MAX_DEPARTED: usize = 256;
 pub trait AckListener: Send + Sync + 'static {
     /// A replica reports where its snapshot is, over a stream of this epoch.
     fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied);
+    /// The connection to a replica has taken records or pages of a database.
+    fn sent(&self, _node_id: u64, _db: &DbName, _len: u64) {}
 }
 
 /// All replicas of this node.
@@ -32,6 +35,8 @@ pub struct Replicas {
     history: Arc<History>,
     entries: Mutex<HashMap<u64, Entry>>,
     listener: OnceLock<Arc<dyn AckListener>>,
+    /// Changes after the listener has heard of an acknowledgement.
+    acks: watch::Sender<()>,
 }
 
 impl std::fmt::Debug for Replicas {
@@ -92,6 +97,7 @@ impl Replicas {
             history,
             entries: Mutex::default(),
             listener: OnceLock::new(),
+            acks: watch::Sender::new(()),
         })
     }
 
@@ -99,6 +105,11 @@ impl Replicas {
     pub fn set_listener(&self, listener: Arc<dyn AckListener>) {
         let is_first = self.listener.set(listener).is_ok();
         debug_assert!(is_first, "ack listener set twice");
+    }
+
+    /// Returns a channel that announces the acknowledgements of all replicas.
+    pub(super) fn watch_acks(&self) -> watch::Receiver<()> {
+        self.acks.subscribe()
     }
 
     /// Lists all replicas, by identity.
@@ -225,6 +236,13 @@ impl Registration {
         });
         if let Some(listener) = self.replicas.listener.get() {
             listener.acked(self.node_id, epoch, db, applied);
+        }
+        self.replicas.acks.send_replace(());
+    }
+
+    pub(crate) fn sent(&self, db: &DbName, len: u64) {
+        if let Some(listener) = self.replicas.listener.get() {
+            listener.sent(self.node_id, db, len);
         }
     }
 

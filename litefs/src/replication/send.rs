@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::conn::{Conn, write_all};
@@ -218,7 +218,8 @@ impl Sender {
             sender: Arc::clone(&self),
             write,
             inbox,
-            ended: registration.ended.clone(),
+            acks: self.replicas.watch_acks(),
+            registration: Arc::clone(&registration),
             pace: Pace::new(self.config.snapshot_rate),
             runtime: Handle::current(),
         };
@@ -399,7 +400,9 @@ struct Writer {
     wire: WireBuf,
     write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
     inbox: mpsc::Receiver<(u16, Message)>,
-    ended: CancellationToken,
+    /// Announces the acknowledgements of all replicas, which may complete a majority.
+    acks: watch::Receiver<()>,
+    registration: Arc<Registration>,
     pace: Pace,
     runtime: Handle,
 }
@@ -463,13 +466,16 @@ impl Writer {
             self.take_inbox()?;
             self.check_epoch()?;
             let now = Instant::now();
+            if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
+                self.session.decide_soon(now);
+            }
             let turn = self.session.next_turn(now);
             let is_idle = turn.is_none();
             if let Some(turn) = turn {
                 has_sent |= matches!(turn, Turn::Send);
                 self.run_turn(turn, now);
             }
-            self.encode_frames();
+            let bulk = self.encode_frames();
             let is_caught_up = is_idle && self.session.is_caught_up();
             if now >= beat_at || (owes_mark && is_caught_up) {
                 owes_mark = !is_caught_up;
@@ -482,6 +488,11 @@ impl Writer {
                 beat.encode(0, &mut self.wire);
             }
             self.write_out()?;
+            if let Some((stream, len)) = bulk
+                && let Some(db) = self.session.name(stream)
+            {
+                self.registration.sent(db, len);
+            }
             if let Some(pause) = self.pace.pause(Instant::now()) {
                 std::thread::sleep(pause);
             }
@@ -534,7 +545,10 @@ impl Writer {
                 };
                 self.take_message(stream, message)?;
             }
-            () = self.ended.cancelled() => return Err(closed("a newer connection took over")),
+            Ok(()) = self.acks.changed(), if !delays_inbox && self.session.has_undecided() => {
+                self.session.decide_soon(Instant::now());
+            }
+            () = self.registration.ended.cancelled() => return Err(closed("a newer connection took over")),
             () = self.sender.closing.cancelled() => {}
         }
         Ok(true)
@@ -544,7 +558,7 @@ impl Writer {
         if self.sender.closing.is_cancelled() {
             return Err(closed("the primary is shutting down"));
         }
-        if self.ended.is_cancelled() {
+        if self.registration.ended.is_cancelled() {
             return Err(closed("a newer connection took over"));
         }
         // INV-REPL-2, our half: an epoch that ended sends nothing more.
@@ -696,8 +710,13 @@ impl Writer {
         }
     }
 
-    fn encode_frames(&mut self) {
+    /// Encodes the frames of a turn. Returns its stream and its cost, if it has one.
+    fn encode_frames(&mut self) -> Option<(u16, u64)> {
+        let mut bulk = (0, 0);
         for (stream, message) in self.session.take_frames() {
+            if message.cost() > 0 {
+                bulk = (stream, bulk.1 + message.cost());
+            }
             match &message {
                 Message::Open { db } => {
                     let mut names = self.names.lock();
@@ -711,6 +730,7 @@ impl Writer {
                 _ => message.encode(stream, &mut self.wire),
             }
         }
+        (bulk.1 > 0).then_some(bulk)
     }
 
     fn write_out(&mut self) -> Result<(), SendError> {

@@ -16,12 +16,14 @@
 //! - `peer` is where the replica will be once it has applied all that was sent in this generation.
 
 mod snapshots;
+mod unconfirmed;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use ltx::{Pgno, Pos};
 
+use self::unconfirmed::UnconfirmedCommits;
 use super::frame::{FrameError, Kind};
 use super::message::{MAX_RECORD_LEN, MAX_STREAMS, Message, RecordStart};
 use super::{Fetch, SnapshotRequest};
@@ -102,18 +104,6 @@ pub enum Turn {
     },
 }
 
-/// The first and the longest pause between checks of a replica's unconfirmed commit.
-const WORD_AFTER: Duration = Duration::from_millis(1);
-const WORD_EVERY: Duration = Duration::from_millis(100);
-
-/// The next check of a replica's unconfirmed commit.
-#[derive(Debug, Clone, Copy)]
-struct Word {
-    /// Counted from the first turn after the ack.
-    at: Option<Instant>,
-    pause: Duration,
-}
-
 /// A connection has as many databases as it can number.
 #[derive(Debug, thiserror::Error)]
 #[error("all {MAX_STREAMS} stream ids of this connection are used")]
@@ -138,8 +128,7 @@ pub struct SendSession {
     unsettled: usize,
     nak_count: u64,
     retries: Vec<(Instant, u16)>,
-    /// Databases with an unconfirmed commit on the replica.
-    words: BTreeMap<u16, Word>,
+    unconfirmed: UnconfirmedCommits,
     frames: Vec<(u16, Message)>,
     closed_snapshots: Vec<u16>,
 }
@@ -167,7 +156,6 @@ struct Db {
     wants: Wants,
     sent_bytes: u64,
     done_bytes: u64,
-    acked: Applied,
     /// Position of the last nak, until something was applied since.
     nak_at: Option<Pos>,
 }
@@ -226,7 +214,7 @@ impl SendSession {
             unsettled: 0,
             nak_count: 0,
             retries: Vec::new(),
-            words: BTreeMap::new(),
+            unconfirmed: UnconfirmedCommits::default(),
             frames: Vec::new(),
             closed_snapshots: Vec::new(),
         };
@@ -234,7 +222,6 @@ impl SendSession {
             if let Some(stream) = session.open(&name)? {
                 let db = &mut session.dbs[usize::from(stream) - 1];
                 db.peer = pos;
-                db.acked = Applied { pos, durable: pos };
                 db.is_dirty = true;
                 session.touch(stream);
             }
@@ -279,7 +266,7 @@ impl SendSession {
         }
         let freed = done_bytes - db.done_bytes;
         db.done_bytes = done_bytes;
-        db.acked = applied;
+        let is_complete = done_bytes == db.sent_bytes;
         if db.nak_at.is_some_and(|at| at != applied.pos) {
             db.nak_at = None;
         }
@@ -290,13 +277,7 @@ impl SendSession {
         }
         self.in_flight -= freed;
         self.end_huge(stream, done_bytes);
-        if applied.durable.txid > applied.pos.txid {
-            // The next record says as much, and costs nothing.
-            let (at, pause) = (None, WORD_AFTER);
-            self.words.insert(stream, Word { at, pause });
-        } else {
-            self.words.remove(&stream);
-        }
+        self.unconfirmed.acked(stream, applied, is_complete);
         self.touch(stream);
         Ok(())
     }
@@ -340,8 +321,12 @@ impl SendSession {
     /// Returns what to do next, if anything.
     pub fn next_turn(&mut self, now: Instant) -> Option<Turn> {
         self.resume_retries(now);
-        if let Some(turn) = self.word_due(now) {
-            return Some(turn);
+        if let Some((stream, unconfirmed)) = self.unconfirmed.take_due(now) {
+            return Some(Turn::Decide {
+                stream,
+                db: self.at(stream).name.clone(),
+                unconfirmed,
+            });
         }
         while let Some(stream) = self.ready.pop_front() {
             self.at(stream).is_queued = false;
@@ -356,38 +341,23 @@ impl SendSession {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let retries = self.retries.iter().map(|(at, _)| *at);
-        let words = self.words.values().filter_map(|word| word.at);
-        retries.chain(words).min()
+        retries.chain(self.unconfirmed.deadline()).min()
     }
 
-    /// Skips the pause before the first check of the commits that were just acknowledged.
+    /// Returns whether the replica has yet to be told the outcome of a commit.
+    #[must_use]
+    pub fn has_undecided(&self) -> bool {
+        self.unconfirmed.has_undecided()
+    }
+
+    /// Checks the undecided commits at the next turn.
     pub fn decide_now(&mut self, now: Instant) {
-        for word in self.words.values_mut() {
-            word.at.get_or_insert(now);
-        }
+        self.unconfirmed.check_by(now);
     }
 
-    /// Returns a turn for an unconfirmed commit whose check is due.
-    fn word_due(&mut self, now: Instant) -> Option<Turn> {
-        let mut due = None;
-        for (stream, word) in &mut self.words {
-            match word.at {
-                None => word.at = Some(now + word.pause),
-                Some(at) if at <= now && due.is_none() => {
-                    word.pause = (word.pause * 2).min(WORD_EVERY);
-                    word.at = Some(now + word.pause);
-                    due = Some(*stream);
-                }
-                Some(_) => {}
-            }
-        }
-        let stream = due?;
-        let db = self.at(stream);
-        Some(Turn::Decide {
-            stream,
-            db: db.name.clone(),
-            unconfirmed: db.acked.durable,
-        })
+    /// Checks the undecided commits soon, because some replica has acknowledged something.
+    pub fn decide_soon(&mut self, now: Instant) {
+        self.unconfirmed.check_by(now + unconfirmed::FIRST_PAUSE);
     }
 
     /// Tells a replica the outcome of its unconfirmed commit.
@@ -399,6 +369,7 @@ impl SendSession {
             took_place,
         };
         self.frames.push((stream, decided));
+        self.unconfirmed.told(stream);
     }
 
     fn turn_of(&mut self, stream: u16) -> Option<Turn> {
@@ -562,7 +533,6 @@ impl SendSession {
             wants: Wants::default(),
             sent_bytes: 0,
             done_bytes: 0,
-            acked: Applied::default(),
             nak_at: None,
         });
         self.by_name.insert(name.clone(), stream);
@@ -639,6 +609,10 @@ impl SendSession {
                 db.peer = record.meta.post_pos();
                 db.offset = 0;
                 db.backlog.pop_front();
+                if db.wants.hides_last {
+                    let pos = db.peer;
+                    self.unconfirmed.add(stream, pos);
+                }
             }
             self.send(stream, message);
         }

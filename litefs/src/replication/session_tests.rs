@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use ltx::{Checksum, PageSize, Txid};
 
+use super::unconfirmed::{FIRST_PAUSE, LONGEST_PAUSE};
 use super::*;
 use crate::db::range::RangeMeta;
 
@@ -603,17 +604,17 @@ fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     };
     s.ack(1, hiding(1, 2), 10, false).unwrap();
     assert!(s.next_turn(begin).is_none());
-    assert_eq!(s.deadline(), Some(begin + WORD_AFTER));
-    let turn = s.next_turn(begin + WORD_AFTER);
+    assert_eq!(s.deadline(), Some(begin + FIRST_PAUSE));
+    let turn = s.next_turn(begin + FIRST_PAUSE);
     assert!(
         matches!(turn, Some(Turn::Decide { stream: 1, unconfirmed, .. }) if unconfirmed == pos(2)),
         "{turn:?}"
     );
     // Not known yet: asked again, ever more rarely.
-    let mut now = begin + WORD_AFTER;
+    let mut now = begin + FIRST_PAUSE;
     for _ in 0..20 {
         let next = s.deadline().unwrap();
-        assert!(next > now && next <= now + WORD_EVERY);
+        assert!(next > now && next <= now + LONGEST_PAUSE);
         now = next;
         assert!(matches!(s.next_turn(now), Some(Turn::Decide { .. })));
     }
@@ -621,9 +622,50 @@ fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     assert_eq!(kinds(&mut s), [(1, Kind::Decided)]);
     s.ack(1, hiding(2, 2), 10, false).unwrap();
     assert_eq!(s.deadline(), None);
-    assert!(s.next_turn(now + WORD_EVERY).is_none());
+    assert!(s.next_turn(now + LONGEST_PAUSE).is_none());
     // An acknowledgement that has waited in the inbox needs no further pause.
     s.ack(1, hiding(2, 3), 10, false).unwrap();
     s.decide_now(now);
     assert!(matches!(s.next_turn(now), Some(Turn::Decide { .. })));
+}
+
+#[test]
+fn a_far_replica_is_told_the_outcome_once_and_before_its_own_acknowledgement() {
+    let mut s = session(&["a"]);
+    let begin = Instant::now();
+    let hidden = Wants {
+        sync: true,
+        hides_last: true,
+    };
+    let hiding = |txid| Applied {
+        pos: pos(txid - 1),
+        durable: pos(txid),
+    };
+    fetch_of(&mut s);
+    let records = vec![record(2, 2, 10), record(3, 3, 10)];
+    s.fetched(1, Fetch::Records(records), hidden);
+    while s.next_turn(begin).is_some() {}
+    s.take_frames();
+    s.ack(1, hiding(2), 10, false).unwrap();
+    let mut now = begin;
+    for _ in 0..10 {
+        now = s.deadline().unwrap();
+        s.next_turn(now);
+    }
+    // A nearer replica completes the majority.
+    s.decide_soon(now);
+    let turn = s.next_turn(now + FIRST_PAUSE);
+    assert!(
+        matches!(turn, Some(Turn::Decide { unconfirmed, .. }) if unconfirmed == pos(3)),
+        "{turn:?}"
+    );
+    s.decided(1, pos(3), true);
+    assert!(!s.has_undecided());
+    s.ack(1, hiding(3), 20, false).unwrap();
+    s.decide_soon(now);
+    for ms in [0, 100, 500] {
+        assert!(s.next_turn(now + Duration::from_millis(ms)).is_none());
+    }
+    ack(&mut s, 1, 3, 20);
+    assert_eq!(s.deadline(), None);
 }

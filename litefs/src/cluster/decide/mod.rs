@@ -5,6 +5,7 @@
 //! faults.
 
 pub(crate) mod acks;
+pub(crate) mod arrivals;
 pub(crate) mod backlog;
 pub(crate) mod beginning;
 pub(crate) mod choice;

@@ -26,7 +26,8 @@ pub(crate) const REVOKE_ALL: Duration = Duration::from_secs(5);
 pub(crate) const DRAIN: Duration = Duration::from_secs(5);
 /// How long a handoff waits for borrowers, and for transactions that began during it.
 pub(crate) const HANDOFF_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a commit waits for a majority. Its program cannot be interrupted meanwhile.
+/// How long a commit waits for a majority after its last bytes have left. Its program cannot be
+/// interrupted meanwhile.
 pub(crate) const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a pending commit checks that its node still has the lease.
 pub(crate) const COMMIT_POLL: Duration = Duration::from_millis(20);
