@@ -9,7 +9,9 @@ use clap::{Parser, Subcommand};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::cluster::Daemon;
+use crate::distance::Links;
 use crate::durability::Durability;
+use crate::options::Asked;
 use crate::run::{self, Plan};
 use crate::workload::{self, Workloads};
 use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced};
@@ -57,6 +59,15 @@ struct Common {
     /// Whether programs write on replicas too; the seed decides if this is not said.
     #[arg(long, value_name = "on|off", value_parser = on_or_off)]
     write_forwarding: Option<bool>,
+    /// Puts the nodes into these regions, as iad,fra,sin, with real round trips between them.
+    #[arg(long, value_delimiter = ',')]
+    regions: Vec<wan::Region>,
+    /// What links between regions have besides their delay; the seed decides if this is not said.
+    #[arg(long)]
+    links: Option<Links>,
+    /// Sets lease.ttl, as 2s.
+    #[arg(long, value_name = "DURATION")]
+    lease_ttl: Option<String>,
     /// Daemons say what they decide.
     #[arg(long)]
     debug: bool,
@@ -105,6 +116,16 @@ enum Command {
     Everyday {
         /// How many runs; 25 are each once.
         #[arg(long, default_value_t = 50)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Workloads and faults across three, five and six regions, over good and bad links.
+    Regions {
+        /// How many runs; 30 are each once.
+        #[arg(long, default_value_t = 30)]
         runs: usize,
         #[command(flatten)]
         jobs: Jobs,
@@ -195,8 +216,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             let mut plan = plan(&cli, common)?;
             plan.fault.clone_from(fault);
             plan.durability = *durability;
-            let least = plan.faults()?.iter().map(|f| f.min_nodes).max();
-            plan.nodes = plan.nodes.max(least.unwrap_or(0));
+            plan.add_nodes()?;
             if let Some(why) = prepare(&plan)? {
                 println!("skipped: {why}");
                 return Ok(true);
@@ -211,13 +231,16 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             }
             return matrix::run(&base, only.as_deref(), jobs.jobs);
         }
-        Command::Everyday { runs, jobs, common } => {
+        Command::Everyday { runs, jobs, common } | Command::Regions { runs, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
                 println!("skipped: {why}");
                 return Ok(true);
             }
-            return matrix::everyday(&base, *runs, jobs.jobs);
+            return match cli.command {
+                Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
+                _ => matrix::everyday(&base, *runs, jobs.jobs),
+            };
         }
         Command::Mutants {
             budget,
@@ -299,6 +322,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             other: cli.other.as_deref().map(program).transpose()?,
             debug: common.debug,
             mutant: common.mutant.clone(),
+            lease_ttl: common.lease_ttl.clone(),
         },
         work: std::path::absolute(&cli.work)?,
         fault: "none".into(),
@@ -308,7 +332,12 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
         seconds: common.seconds,
         seed,
         pace_ms: common.pace_ms,
-        asked: [common.passthrough, common.write_forwarding],
+        asked: Asked {
+            passthrough: common.passthrough,
+            forwarding: common.write_forwarding,
+            regions: common.regions.clone(),
+            links: common.links,
+        },
         keep: common.keep,
         record: cli.record.as_ref().map(std::path::absolute).transpose()?,
     })

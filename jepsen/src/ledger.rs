@@ -31,7 +31,7 @@ pub(crate) fn add(file: &Path, plan: &Plan, outcomes: Option<&Outcomes>) -> Resu
         said(Command::new("date").args(["-u", "+%F"])),
         commit(),
         plan.workload.to_string(),
-        plan.fault.clone(),
+        plan.fault.clone() + &plan.place(),
         plan.durability.to_string(),
         plan.nodes.to_string(),
         plan.seconds.to_string(),

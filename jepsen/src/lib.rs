@@ -18,6 +18,7 @@ pub mod history;
 mod client;
 mod cluster;
 mod dice;
+mod distance;
 mod durability;
 mod http;
 mod interrupt;

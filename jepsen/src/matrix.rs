@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::checker::alive::GUARANTEE as ALIVE;
+use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
 use crate::durability::Durability::{self, Async, Quorum};
 use crate::nemesis::FAULTS;
 use crate::run::{self, Outcomes, Plan};
@@ -114,6 +115,53 @@ const EVERYDAY: [(&str, &str, Durability); 25] = [
     ("lockless", "pause-primary", Quorum),
 ];
 
+const THREE: &str = "iad fra sin";
+/// No two of these are within 190 ms.
+const APART: &str = "fra gru syd";
+const FIVE: &str = "iad fra sin syd gru";
+const SIX: &str = "iad fra sin syd gru nrt";
+/// Three of these are near each other.
+const LOPSIDED: &str = "iad ord yyz lhr sin";
+const FAR_BOUND: Durability = Durability::Bounded {
+    ms: 500,
+    count: 100,
+};
+
+/// Runs across regions. Neighbours differ in size, since they run at the same time.
+#[rustfmt::skip]
+const REGIONS: [Cell; 30] = [
+    cell("set+bank", "kill-primary", Quorum).across(THREE, Clean),
+    cell("http", "kill-primary", Quorum).across(SIX, Jitter),
+    cell("register+append", "partition-primary", Quorum).across(APART, Lossy),
+    cell("large", "none", Quorum).across(THREE, Narrow),
+    cell("set+bank", "handoff", Async).across(FIVE, Clean),
+    cell("http", "partition-primary", Quorum).across(THREE, Rough),
+    cell("counter+unique-ids", "pause-primary", Quorum).across(APART, Jitter),
+    cell("append+bank", "partition-half", Quorum).across(SIX, Clean),
+    cell("set+bank", "partition-primary", Async).across(THREE, Jitter),
+    cell("mapped+journals", "handoff", Quorum).across(APART, Narrow),
+    cell("register+long-fork", "kill-one", Quorum).across(LOPSIDED, Rough),
+    cell("set+bank", "power-all", Quorum).across(THREE, Lossy),
+    cell("http", "rolling", Quorum).across(APART, Clean),
+    cell("set+bank", "none", Quorum).across(SIX, Rough),
+    cell("attached+schema", "kill-primary", Quorum).across(THREE, Narrow),
+    cell("set+bank", "partition-primary", FAR_BOUND).across(APART, Clean),
+    cell("register+append", "bridge", Quorum).across(FIVE, Jitter),
+    cell("exclusive", "partition-primary", Async).across(THREE, Clean),
+    cell("set+bank", "suspend-primary", Quorum).across(APART, Rough),
+    cell("http", "handoff", Quorum).across(FIVE, Lossy),
+    cell("lockless", "handoff", Quorum).across(THREE, Jitter),
+    cell("set+bank", "disk-lost", Quorum).across(APART, Narrow),
+    cell("append+counter", "flap+kill-primary", Quorum).across(SIX, Lossy),
+    cell("large+vacuum", "kill-primary", Quorum).across(THREE, Jitter),
+    cell("set+bank", "oneway-from-primary", Quorum).across(APART, Jitter),
+    cell("set+bank", "member", Quorum).across(LOPSIDED, Clean),
+    cell("register+bank", "slow-disks+kill-primary", Quorum).across(THREE, Clean),
+    cell("set+append", "slow-links+partition-primary", Quorum).across(THREE, Lossy),
+    cell("set+bank", "ring", Quorum).across(FIVE, Narrow),
+    cell("set+bank", "secrets+kill-one", Quorum).across(APART, Clean),
+];
+
 /// A few minutes that meet every workload and most faults, first those that have found most: for CI.
 const SLICE: [(&str, &str); 30] = [
     ("set+bank", "none"),
@@ -154,13 +202,16 @@ struct Cell {
     workload: &'static str,
     fault: &'static str,
     durability: Durability,
+    /// Regions and their links, in place of those on the command line.
+    distance: Option<(&'static str, Links)>,
 }
 
-fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
+const fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
     Cell {
         workload,
         fault,
         durability,
+        distance: None,
     }
 }
 
@@ -180,6 +231,13 @@ fn cells() -> Vec<Cell> {
 }
 
 impl Cell {
+    const fn across(self, regions: &'static str, links: Links) -> Cell {
+        Cell {
+            distance: Some((regions, links)),
+            ..self
+        }
+    }
+
     /// Its plan, with a seed of its own, and as many nodes as its faults need.
     fn plan(&self, base: &Plan, number: u64) -> Result<Plan> {
         let mut plan = Plan {
@@ -189,8 +247,12 @@ impl Cell {
             seed: base.seed + number,
             ..base.clone()
         };
-        let least = plan.faults()?.iter().map(|f| f.min_nodes).max();
-        plan.nodes = plan.nodes.max(least.unwrap_or(0));
+        if let Some((regions, links)) = self.distance {
+            let regions: Result<_, String> = regions.split(' ').map(str::parse).collect();
+            plan.asked.regions = regions.map_err(anyhow::Error::msg)?;
+            plan.asked.links = Some(links);
+        }
+        plan.add_nodes()?;
         Ok(plan)
     }
 }
@@ -344,11 +406,12 @@ fn print(head: &str, plan: &Plan, outcomes: &Outcomes, took: Duration) {
         "VIOLATED"
     };
     println!(
-        "{head} {ok:>7} {fail:>6} {info:>5} {:>5.1} s {lost:>12} {:>9} {:>7} {verdict}  ({:.0} s)",
+        "{head} {ok:>7} {fail:>6} {info:>5} {:>5.1} s {lost:>12} {:>9} {:>7} {verdict}  ({:.0} s){}",
         outcomes.gap.as_secs_f64(),
         outcomes.anomalies.len(),
         plan.seed,
         took.as_secs_f64(),
+        plan.place(),
     );
     run::print_proofs(outcomes);
     run::print_anomalies(plan, outcomes);
@@ -372,6 +435,12 @@ pub(crate) fn run(base: &Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
 pub(crate) fn everyday(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = EVERYDAY.map(|(workload, fault, durability)| cell(workload, fault, durability));
     let cells = cells.into_iter().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+}
+
+/// Runs so many across regions. Returns whether all was well.
+pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = REGIONS.into_iter().cycle().take(runs);
     run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
 }
 
@@ -451,7 +520,9 @@ mod tests {
 
     #[test]
     fn every_cell_can_be_planned() {
-        for cell in cells() {
+        for cell in cells().into_iter().chain(REGIONS) {
+            let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
+            assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(
                 cell.workload.parse::<workload::Workloads>().is_ok(),
                 "{cell}"

@@ -1,25 +1,39 @@
-//! Keys of litefs.yml that a run draws from its seed, so that every workload and every fault meets
-//! each value.
+//! Keys of litefs.yml and kinds of links that a run draws from its seed, so that every workload and
+//! every fault meets each value.
+
+use wan::Region;
 
 use crate::dice::Dice;
+use crate::distance::{Distance, Links};
 use crate::durability::Durability;
 use crate::nemesis::Fault;
 
+/// What the command line says. The seed decides the rest.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Asked {
+    pub(crate) passthrough: Option<bool>,
+    pub(crate) forwarding: Option<bool>,
+    /// Without any, the nodes are in one place.
+    pub(crate) regions: Vec<Region>,
+    pub(crate) links: Option<Links>,
+}
+
 /// How the nodes of a run are set up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Options {
     /// The kernel serves files by itself where it can. Without that litefs does, as on kernels
     /// before 6.9.
     pub(crate) has_passthrough: bool,
     /// Programs write on replicas too.
     pub(crate) forwards_writes: bool,
+    pub(crate) distance: Option<Distance>,
 }
 
 impl Options {
     /// Draws them; what was asked for stays as it is.
     pub(crate) fn draw(
         seed: u64,
-        [passthrough, forwarding]: [Option<bool>; 2],
+        asked: &Asked,
         durability: Durability,
         faults: &[Fault],
     ) -> Options {
@@ -29,13 +43,17 @@ impl Options {
         // nothing waits for a majority. Only roles that are handed over keep it then.
         let may_forward = durability == Durability::Quorum && faults.iter().all(|f| f.is_gentle);
         Options {
-            has_passthrough: passthrough.unwrap_or(!is_off),
-            forwards_writes: forwarding.unwrap_or(forwards && may_forward),
+            has_passthrough: asked.passthrough.unwrap_or(!is_off),
+            forwards_writes: asked.forwarding.unwrap_or(forwards && may_forward),
+            distance: (!asked.regions.is_empty()).then(|| Distance {
+                regions: asked.regions.clone(),
+                links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
+            }),
         }
     }
 
     /// The keys, with their section.
-    pub(crate) fn fuse(self) -> &'static str {
+    pub(crate) fn fuse(&self) -> &'static str {
         if self.has_passthrough {
             ""
         } else {
@@ -44,7 +62,7 @@ impl Options {
     }
 
     /// Keys that have no section.
-    pub(crate) fn top(self) -> &'static str {
+    pub(crate) fn top(&self) -> &'static str {
         if self.forwards_writes {
             "write-forwarding: sqlite\n"
         } else {
@@ -61,7 +79,10 @@ impl std::fmt::Display for Options {
         write!(
             f,
             "--passthrough {passthrough} --write-forwarding {forwarding}"
-        )
+        )?;
+        self.distance
+            .iter()
+            .try_for_each(|distance| write!(f, " {distance}"))
     }
 }
 
@@ -72,8 +93,13 @@ mod tests {
 
     #[test]
     fn every_value_is_drawn_and_what_is_asked_for_stays() {
-        let draw = |seed, asked, fault: &str| {
-            Options::draw(seed, asked, Durability::Quorum, &faults(fault).unwrap())
+        let draw = |seed, [passthrough, forwarding]: [Option<bool>; 2], fault: &str| {
+            let asked = Asked {
+                passthrough,
+                forwarding,
+                ..Asked::default()
+            };
+            Options::draw(seed, &asked, Durability::Quorum, &faults(fault).unwrap())
         };
         let some = |fault| (0..50).map(move |seed| draw(seed, [None; 2], fault));
         assert!(

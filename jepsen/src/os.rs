@@ -12,7 +12,7 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -21,6 +21,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use wan::Namespace;
 
 /// Says why clusters cannot be run here, if so.
 pub(crate) fn cannot_run() -> Option<String> {
@@ -44,7 +45,7 @@ pub(crate) fn cannot_run() -> Option<String> {
             return Some(format!("{program} is missing: install {package}"));
         }
     }
-    NetNs::new()
+    Namespace::new()
         .err()
         .map(|e| format!("network namespaces cannot be made: {e}"))
 }
@@ -103,109 +104,39 @@ pub(crate) fn with_monotonic_ahead(command: &mut Command, by: Duration) {
     }
 }
 
-/// A network of its own.
-#[derive(Debug)]
-pub(crate) struct NetNs(File);
+/// Replaces the rules for packets that come in: those of the given addresses are dropped.
+pub(crate) fn drop_from(net: &Namespace, addresses: &[String]) -> Result<()> {
+    let rule = format!("ip saddr {{ {} }} drop;", addresses.join(", "));
+    filter(net, "cut", (!addresses.is_empty()).then_some(rule))
+}
 
-impl NetNs {
-    pub(crate) fn new() -> io::Result<NetNs> {
-        let made = std::thread::spawn(|| {
-            // SAFETY: no memory is touched; only this thread moves, and it ends.
-            match unsafe { libc::unshare(libc::CLONE_NEWNET) } {
-                0 => File::open("/proc/thread-self/ns/net").map(NetNs),
-                _ => Err(io::Error::last_os_error()),
-            }
-        });
-        made.join()
-            .map_err(|_| io::Error::other("the thread panicked"))?
-    }
+/// Drops one packet in so many that come from outside, by chance; none if there is no number.
+pub(crate) fn lose_packets(net: &Namespace, one_in: Option<u64>) -> Result<()> {
+    let rule = |n| format!("iifname != \"lo\" numgen random mod {n} == 0 drop;");
+    filter(net, "loss", one_in.map(rule))
+}
 
-    fn fd(&self) -> RawFd {
-        self.0.as_raw_fd()
+/// Puts a rule for packets that come in into a table of that name, in place of what was there.
+fn filter(net: &Namespace, table: &str, rule: Option<String>) -> Result<()> {
+    let mut rules = format!("table inet {table} {{}}\ndelete table inet {table}\n");
+    if let Some(rule) = rule {
+        rules += &format!(
+            "table inet {table} {{\nchain in {{\ntype filter hook input priority 0;\n{rule}\n}}\n}}\n"
+        );
     }
-
-    /// Where `ip` finds it.
-    pub(crate) fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.fd())
-    }
-
-    /// Starts a thread in it; those that the thread starts are there too.
-    pub(crate) fn spawn(
-        &self,
-        work: impl FnOnce() + Send + 'static,
-    ) -> std::thread::JoinHandle<()> {
-        let fd = self.fd();
-        std::thread::spawn(move || match enter(fd) {
-            Ok(()) => work(),
-            Err(error) => eprintln!("enter a network namespace: {error}"),
-        })
-    }
-
-    /// A program that will run in it.
-    pub(crate) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let fd = self.fd();
-        let mut command = Command::new(program);
-        // SAFETY: between fork and exec only a system call is made.
-        unsafe { command.pre_exec(move || enter(fd)) };
-        command
-    }
-
-    /// Runs a command line in it.
-    pub(crate) fn run(&self, line: &str) -> Result<()> {
-        let mut words = line.split_whitespace();
-        run(self.command(words.next().unwrap_or_default()).args(words))
-    }
-
-    /// Replaces the rules for packets that come in: those of the given addresses are dropped.
-    pub(crate) fn drop_from(&self, addresses: &[String]) -> Result<()> {
-        let rule = format!("ip saddr {{ {} }} drop;", addresses.join(", "));
-        self.filter("cut", (!addresses.is_empty()).then_some(rule))
-    }
-
-    /// Drops one packet in so many that come from outside, by chance; none if there is no number.
-    pub(crate) fn lose_packets(&self, one_in: Option<u64>) -> Result<()> {
-        let rule = |n| format!("iifname \"eth0\" numgen random mod {n} == 0 drop;");
-        self.filter("loss", one_in.map(rule))
-    }
-
-    /// Puts a rule for packets that come in into a table of that name, in place of what was there.
-    fn filter(&self, table: &str, rule: Option<String>) -> Result<()> {
-        let mut rules = format!("table inet {table} {{}}\ndelete table inet {table}\n");
-        if let Some(rule) = rule {
-            rules += &format!(
-                "table inet {table} {{\nchain in {{\ntype filter hook input priority 0;\n{rule}\n}}\n}}\n"
-            );
-        }
-        let mut nft = self.command("nft");
-        nft.args(["-f", "-"])
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut nft = nft.spawn().context("nft")?;
-        nft.stdin
-            .take()
-            .context("nft")?
-            .write_all(rules.as_bytes())?;
-        let output = nft.wait_with_output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        anyhow::ensure!(output.status.success(), "nft: {said}");
-        Ok(())
-    }
-
-    /// Asks the node in it, by its own loopback, which no partition reaches. Returns status and body.
-    pub(crate) fn ask(
-        &self,
-        port: u16,
-        method: &str,
-        path: &str,
-        patience: Duration,
-    ) -> Result<(u16, String)> {
-        let (method, path) = (method.to_owned(), path.to_owned());
-        let (send, receive) = std::sync::mpsc::channel();
-        self.spawn(move || {
-            let _ = send.send(ask(port, &method, &path, patience));
-        });
-        receive.recv().context("no answer")?
-    }
+    let mut nft = net.command("nft");
+    nft.args(["-f", "-"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut nft = nft.spawn().context("nft")?;
+    nft.stdin
+        .take()
+        .context("nft")?
+        .write_all(rules.as_bytes())?;
+    let output = nft.wait_with_output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "nft: {said}");
+    Ok(())
 }
 
 /// Asks the node in the network of this thread.
@@ -243,14 +174,6 @@ fn exchange(
     let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
     let status = head.split_whitespace().nth(1).context("no status")?;
     Ok((status.parse()?, body.to_owned()))
-}
-
-fn enter(fd: RawFd) -> io::Result<()> {
-    // SAFETY: no memory is touched.
-    match unsafe { libc::setns(fd, libc::CLONE_NEWNET) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }
 
 /// A disk: an ext4 file system in a file.

@@ -1,4 +1,4 @@
-//! Slow links between nodes: the kernel here has no netem, so bytes are held back in user space.
+//! Delays that change during a run, for one node or for its stream alone. Bytes are held back in user space.
 //!
 //! On each node a relay listens at the port that is advertised to the others, and passes on to the daemon. What comes from a node, and
 //! what goes to it, is as late as its link is. The stream of ranges can be late by itself, so that a replica is behind while elections
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use crate::os::NetNs;
+use wan::Namespace;
 
 /// Chunks that wait on a link: 16 KiB each.
 const WAITING: usize = 1024;
@@ -65,7 +65,7 @@ fn micros(by: Duration) -> u64 {
 
 /// Passes on to the daemon's port what comes to the other port of a node, until it is over.
 pub(crate) fn start(
-    net: &NetNs,
+    net: &Namespace,
     node: usize,
     [port, daemon]: [u16; 2],
     delays: Arc<Delays>,

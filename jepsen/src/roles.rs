@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Deserialize;
+use wan::Namespace;
 
 use crate::history::{Micros, now};
-use crate::os::{self, NetNs};
+use crate::os;
 
 const EVERY: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -31,7 +32,13 @@ struct Overview {
 }
 
 /// Asks a node again and again, until it is over.
-pub(crate) fn watch(net: &NetNs, node: usize, port: u16, roles: Roles, is_over: Arc<AtomicBool>) {
+pub(crate) fn watch(
+    net: &Namespace,
+    node: usize,
+    port: u16,
+    roles: Roles,
+    is_over: Arc<AtomicBool>,
+) {
     net.spawn(move || {
         let mut last = None;
         while !is_over.load(Ordering::Acquire) {

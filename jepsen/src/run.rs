@@ -18,7 +18,7 @@ use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::{Sessions, Setup};
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::{self, Fault};
-use crate::options::Options;
+use crate::options::{Asked, Options};
 use crate::report::Report;
 use crate::workload::{self, Workloads};
 use crate::{ledger, os};
@@ -39,9 +39,7 @@ pub(crate) struct Plan {
     pub(crate) seconds: u64,
     pub(crate) seed: u64,
     pub(crate) pace_ms: u64,
-    /// Whether the kernel serves files, and whether replicas write; the seed decides what is not
-    /// said.
-    pub(crate) asked: [Option<bool>; 2],
+    pub(crate) asked: Asked,
     /// Logs are kept even if all is well.
     pub(crate) keep: bool,
     /// Where a line is added for each run.
@@ -75,12 +73,28 @@ impl Plan {
         nemesis::faults(&self.fault)
     }
 
+    /// Adds nodes until the faults have enough, and each region has one.
+    pub(crate) fn add_nodes(&mut self) -> Result<()> {
+        let least = self.faults()?.iter().map(|f| f.min_nodes).max();
+        self.nodes = self
+            .nodes
+            .max(least.unwrap_or(0))
+            .max(self.asked.regions.len());
+        Ok(())
+    }
+
+    /// Names the regions and their links after a space, or returns nothing.
+    pub(crate) fn place(&self) -> String {
+        let distance = self.options().ok().and_then(|options| options.distance);
+        distance.map(|d| format!(" {d}")).unwrap_or_default()
+    }
+
     /// How its nodes are set up: as asked for, or as the seed says.
     fn options(&self) -> Result<Options> {
         let faults = self.faults()?;
         Ok(Options::draw(
             self.seed,
-            self.asked,
+            &self.asked,
             self.durability,
             &faults,
         ))
@@ -88,6 +102,9 @@ impl Plan {
 
     /// Says why this cannot be run here, if so.
     pub(crate) fn cannot_run(&self) -> Option<&'static str> {
+        if !self.asked.regions.is_empty() && wan::cannot_run().is_some() {
+            return Some("regions need /dev/net/tun, and CUBIC in the kernel");
+        }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
         let needs_other = self.fault.contains("versions") && self.daemon.other.is_none();
         match (needs_clock, needs_other) {
@@ -110,8 +127,10 @@ impl Plan {
             .as_ref()
             .filter(|_| self.fault.contains("versions"));
         let other = other.map(|path| format!(" --other {}", path.display()));
+        let ttl = self.daemon.lease_ttl.as_ref();
+        let ttl = ttl.map(|ttl| format!(" --lease-ttl {ttl}"));
         format!(
-            "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}",
+            "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}{}",
             self.daemon.litefs.display(),
             self.workload,
             self.fault,
@@ -121,6 +140,7 @@ impl Plan {
             self.nodes,
             self.pace_ms,
             self.options().map(|o| format!(" {o}")).unwrap_or_default(),
+            ttl.unwrap_or_default(),
             mutant.unwrap_or_default(),
             other.unwrap_or_default()
         )
@@ -139,6 +159,8 @@ impl Plan {
         // Paths are written into YAML.
         let dir = self.work.join(name.replace([':', ','], "-"));
         fs::create_dir_all(&dir)?;
+        // Across regions, nodes have a secret as in the README, and distance makes replicas late.
+        let is_far = !self.asked.regions.is_empty();
         let settings = Settings {
             daemon: self.daemon.clone(),
             dir: dir.clone(),
@@ -147,11 +169,11 @@ impl Plan {
             workload: self.workload.clone(),
             seed: self.seed,
             pace_ms: self.pace_ms,
-            has_relays: self.workload.is_http()
+            has_relays: (self.workload.is_http() && !is_far)
                 || faults.iter().any(|f| f.name.contains("slow-link")),
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
-            has_secret: faults.iter().any(|f| f.name == "secrets"),
+            has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
         };
         let result = self.run_in(&dir, settings, &faults);

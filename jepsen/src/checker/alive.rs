@@ -16,7 +16,7 @@ pub const RESUME: Micros = 30_000_000;
 /// By then another node is primary, and what was under way when the fault came has ended.
 const TAKEOVER: Micros = 3_000_000;
 /// An election, what it agrees on, and a commit wait for so many syncs, one after the other.
-const SYNCS: u64 = 8;
+const SYNCS: u32 = 8;
 /// A majority that has been there for so long has written.
 const MAJORITY: Micros = 7_900_000;
 /// After healing, nothing takes longer than a busy timeout and a failover.
@@ -168,9 +168,10 @@ pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
             all.push(anomaly(GUARANTEE, db, text));
         }
         for window in &evidence.faults.windows {
-            let syncs = SYNCS * u64::try_from(window.slowest_sync.as_micros()).unwrap_or(0);
-            if window.end - window.begin >= MAJORITY + syncs
-                && !is_written(window.begin + TAKEOVER + syncs, window.end)
+            let extra = SYNCS * window.slowest_sync + window.travel;
+            let extra = u64::try_from(extra.as_micros()).unwrap_or(0);
+            if window.end - window.begin >= MAJORITY + extra
+                && !is_written(window.begin + TAKEOVER + extra, window.end)
             {
                 let secs = (window.end - window.begin) / 1_000_000;
                 let text = format!(
@@ -223,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_majority_must_write() {
-        let run = |at, length| {
+        let far = |at, length, travel| {
             let operations = vec![
                 write(1, 0, at, Outcome::Ok),
                 write(2, 0, 90_000_000, Outcome::Ok),
@@ -235,9 +236,14 @@ mod tests {
                 begin: 1_000_000,
                 end: 1_000_000 + length,
                 slowest_sync: Duration::ZERO,
+                travel: Duration::from_micros(travel),
             }];
             alive(&run).len()
         };
+        let run = |at, length| far(at, length, 0);
+        assert_eq!(far(7_000_000, MAJORITY + 2_000_000, 2_000_000), 0);
+        assert_eq!(far(5_000_000, MAJORITY + 2_000_000, 2_000_000), 1);
+        assert_eq!(far(1_000_100, MAJORITY, 2_000_000), 0);
         assert_eq!(run(5_000_000, MAJORITY), 0);
         assert_eq!(run(1_000_100, MAJORITY), 1); // it was under way when the fault came
         assert_eq!(run(1_000_100, MAJORITY - 1), 0);

@@ -13,11 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use wan::{Namespace, Network};
 
 use self::faults::{Injected, Replacements};
 use self::node::Overview;
 use crate::history::{Event, Micros, now};
-use crate::os::{self, NetNs};
+use crate::os;
 use crate::relay::{self, Delays};
 use crate::roles::{self, Roles};
 
@@ -43,8 +44,10 @@ pub(crate) type Events = Arc<std::sync::Mutex<Vec<Event>>>;
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     pub(crate) nodes: Vec<Node>,
-    /// The bridge that all are on; clients of the proxy are there.
-    pub(crate) hub: NetNs,
+    /// It is next to every node; clients of the proxy are there.
+    pub(crate) hub: Namespace,
+    /// Carries the packets of a run across regions.
+    _network: Option<Network>,
     pub(crate) delays: Arc<Delays>,
     pub(crate) roles: Roles,
     /// Ends relays and watchers.
@@ -63,31 +66,55 @@ pub(crate) struct Cluster {
 }
 
 pub(crate) fn address(index: usize) -> String {
-    format!("10.0.0.{}", index + 1)
+    wan::address(index).to_string()
+}
+
+/// Makes a bridge, and a network for each node on it. The kernel alone carries their packets.
+fn bridged(node_count: usize) -> std::io::Result<(Namespace, Vec<Namespace>)> {
+    let hub = Namespace::new()?;
+    hub.run("ip link add br0 type bridge")?;
+    hub.run("ip link set br0 up")?;
+    hub.run(&format!("ip addr add {}/24 dev br0", address(node_count)))?;
+    let mut nets = Vec::new();
+    for index in 0..node_count {
+        let net = Namespace::new()?;
+        let path = net.path();
+        hub.run(&format!(
+            "ip link add v{index} type veth peer name eth0 netns {path}"
+        ))?;
+        hub.run(&format!("ip link set v{index} master br0 up"))?;
+        net.run("ip link set lo up")?;
+        net.run(&format!("ip addr add {}/24 dev eth0", address(index)))?;
+        net.run("ip link set eth0 up")?;
+        nets.push(net);
+    }
+    Ok((hub, nets))
 }
 
 impl Cluster {
     /// Starts all nodes, and returns once all of them vote.
     pub(crate) fn start(settings: Settings) -> Result<Cluster> {
-        let hub = NetNs::new().context("network namespace")?;
-        hub.run("ip link add br0 type bridge")?;
-        hub.run("ip link set br0 up")?;
-        hub.run("ip addr add 10.0.0.250/24 dev br0")?;
+        let (hub, nets, network) = match &settings.options.distance {
+            Some(distance) => {
+                let network = distance.network(settings.nodes, settings.seed)?;
+                let nets = (0..settings.nodes).map(|index| network.host(index).clone());
+                (
+                    network.host(settings.nodes).clone(),
+                    nets.collect(),
+                    Some(network),
+                )
+            }
+            None => {
+                let (hub, nets) = bridged(settings.nodes).context("the network")?;
+                (hub, nets, None)
+            }
+        };
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         let mut nodes = Vec::new();
-        for index in 0..settings.nodes {
+        for (index, net) in nets.into_iter().enumerate() {
             let dir = settings.dir.join(format!("n{index}"));
             fs::create_dir_all(dir.join("mnt"))?;
-            let net = NetNs::new().context("network namespace")?;
-            let path = net.path();
-            hub.run(&format!(
-                "ip link add v{index} type veth peer name eth0 netns {path}"
-            ))?;
-            hub.run(&format!("ip link set v{index} master br0 up"))?;
-            net.run("ip link set lo up")?;
-            net.run(&format!("ip addr add {}/24 dev eth0", address(index)))?;
-            net.run("ip link set eth0 up")?;
             if settings.has_relays {
                 relay::start(
                     &net,
@@ -105,6 +132,7 @@ impl Cluster {
             settings,
             nodes,
             hub,
+            _network: network,
             delays,
             roles,
             is_over,

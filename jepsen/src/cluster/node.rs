@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+use wan::Namespace;
 
 use super::{END, PORT, Settings, Trouble, address};
 use crate::checker::Restart;
 use crate::history::{Micros, now};
-use crate::os::{self, Disk, NetNs};
+use crate::os::{self, Disk};
 use crate::syncs::Syncs;
 use crate::{http, workload};
 
@@ -29,7 +30,7 @@ const ASK: Duration = Duration::from_secs(5);
 pub(crate) struct Node {
     pub(crate) index: usize,
     dir: PathBuf,
-    net: NetNs,
+    net: Namespace,
     pub(crate) disk: Disk,
     pub(crate) syncs: Syncs,
     daemon: Option<Child>,
@@ -71,7 +72,7 @@ pub(crate) struct Overview {
 
 impl Node {
     /// Makes a machine with an empty disk. Nothing runs on it yet.
-    pub(super) fn new(index: usize, dir: PathBuf, net: NetNs) -> Result<Node> {
+    pub(super) fn new(index: usize, dir: PathBuf, net: Namespace) -> Result<Node> {
         let node = Node {
             index,
             syncs: Syncs::default(),
@@ -144,12 +145,12 @@ impl Node {
 
     /// Its network loses one packet in so many, or none.
     pub(crate) fn lose_packets(&self, one_in: Option<u64>) -> Result<()> {
-        self.net.lose_packets(one_in)
+        os::lose_packets(&self.net, one_in)
     }
 
     /// Its network loses all packets from these addresses.
     pub(super) fn drop_packets_from(&self, addresses: &[String]) -> Result<()> {
-        self.net.drop_from(addresses)
+        os::drop_from(&self.net, addresses)
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -162,7 +163,8 @@ impl Node {
         path: &str,
         patience: Duration,
     ) -> Result<(u16, String)> {
-        self.net.ask(PORT, method, path, patience)
+        // No partition reaches the node's own loopback.
+        self.net.inside(|| os::ask(PORT, method, path, patience))
     }
 
     pub(crate) fn overview(&self) -> Option<Overview> {
@@ -197,9 +199,11 @@ impl Node {
             ),
             false => String::new(),
         };
+        let ttl = settings.daemon.lease_ttl.as_ref();
+        let ttl = ttl.map(|ttl| format!(", ttl: {ttl}")).unwrap_or_default();
         format!(
             "{security}{proxy}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
-             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]}}\n",
+             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}}}\n",
             data = self.data().display(),
             mount = self.mount().display(),
             fuse = settings.options.fuse(),

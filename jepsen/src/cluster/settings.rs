@@ -1,11 +1,12 @@
 //! The settings that all nodes of a run share.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::{PORT, RELAY_PORT};
 use crate::durability::Durability;
 use crate::options::Options;
-use crate::workload::Workloads;
+use crate::workload::{self, Workloads};
 
 /// The program under test, and how it is started.
 #[derive(Debug, Clone)]
@@ -16,6 +17,8 @@ pub(crate) struct Daemon {
     pub(crate) debug: bool,
     /// A rule that daemons do not keep, if they are built so.
     pub(crate) mutant: Option<String>,
+    /// The value of `lease.ttl`, if the key is set.
+    pub(crate) lease_ttl: Option<String>,
 }
 
 /// What all nodes of a run have in common.
@@ -40,6 +43,19 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns what the distance may add to a failover and the commit after it.
+    pub(crate) fn allowance(&self) -> Duration {
+        let is_large = self.workload.to_string().contains("large");
+        let largest = if is_large {
+            workload::most_mib() << 20
+        } else {
+            0
+        };
+        let largest = usize::try_from(largest).unwrap_or(0);
+        let distance = self.options.distance.as_ref();
+        distance.map_or(Duration::ZERO, |distance| distance.allowance(largest))
+    }
+
     /// Where nodes reach each other.
     pub(super) fn port(&self) -> u16 {
         if self.has_relays { RELAY_PORT } else { PORT }

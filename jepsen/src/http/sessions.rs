@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use wan::Namespace;
+
 use super::PROXY_PORT;
 use super::wire::Message;
 use crate::cluster::Events;
 use crate::dice::Dice;
 use crate::history::{Event, Level, Op, Outcome, Seen, Step, now};
-use crate::os::NetNs;
 use crate::relay::Delays;
 
 const LEVELS: [Level; 4] = [
@@ -72,7 +73,7 @@ enum Lost {
 
 impl Sessions {
     /// Begins, in the network that all nodes are on.
-    pub(crate) fn start(setup: &Setup, net: &NetNs, delays: Arc<Delays>) -> Sessions {
+    pub(crate) fn start(setup: &Setup, net: &Namespace, delays: Arc<Delays>) -> Sessions {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         for number in 0..EACH * LEVELS.len() as u64 {

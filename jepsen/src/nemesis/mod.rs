@@ -19,6 +19,9 @@ use crate::cluster::{Cluster, READY};
 use crate::dice::Dice;
 use crate::history::now;
 
+/// While a fault holds for so long, writes must go on.
+const LONG_MS: u64 = 8000;
+
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fault {
@@ -253,6 +256,7 @@ pub(crate) fn run(
     dice: &mut Dice,
 ) -> Result<Vec<Window>> {
     let mut windows = Vec::new();
+    let travel = cluster.settings.allowance();
     let end = now() + u64::try_from(how_long.as_micros()).unwrap_or(0);
     while now() < end {
         let mut order = faults.to_vec();
@@ -274,17 +278,26 @@ pub(crate) fn run(
                 _ if order.iter().any(|fault| fault.is_long) => dice.between(12_000, 15_000),
                 0 => dice.between(300, 1500),
                 1 => dice.between(1500, 5000),
-                _ => dice.between(8000, 14_000),
+                _ => dice.between(LONG_MS, 14_000),
             };
-            cluster.sleep(Duration::from_millis(hold))?;
+            // A long hold grows with the checker's bound, so that the checker still judges it.
+            let extra = if hold >= LONG_MS {
+                travel
+            } else {
+                Duration::ZERO
+            };
+            cluster.sleep(Duration::from_millis(hold) + extra)?;
         }
         let loud = order.iter().filter(|fault| !fault.is_quiet).count();
-        if loud <= 1 && order.iter().all(|fault| fault.leaves_majority) {
+        // Over a long way, TCP itself stands for many seconds if it loses one packet in three.
+        let stalls_tcp = !travel.is_zero() && order.iter().any(|f| f.name == "lossy-links");
+        if loud <= 1 && !stalls_tcp && order.iter().all(|fault| fault.leaves_majority) {
             windows.push(Window {
                 fault: order[0].name.to_owned(),
                 begin,
                 end: now(),
                 slowest_sync: cluster.slowest_sync(),
+                travel,
             });
         }
         cluster.heal()?;
