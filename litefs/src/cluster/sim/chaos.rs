@@ -6,6 +6,7 @@ mod drills;
 use std::collections::BTreeSet;
 
 use super::client::Promise;
+use super::distance::FIRST_FAR_SEED;
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
 use super::world::{Counts, Id, MACHINE, MS, Us, World};
@@ -57,7 +58,11 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
         .iter()
         .map(|db| (db.clone(), some_durability(&mut world)))
         .collect();
-    let n = if world.one_in(5) { 5 } else { 3 };
+    let mut n = if world.one_in(5) { 5 } else { 3 };
+    if seed >= FIRST_FAR_SEED {
+        n = world.pick(&[3, 3, 5, 6]);
+        world.spread(n);
+    }
     for id in 1..=n {
         world.add(id);
         world.start(id);
@@ -115,7 +120,8 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
 /// Runs one seed.
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
-    if seed % 3 == 2 {
+    // The times of a drill are those of one place.
+    if seed % 3 == 2 && seed < FIRST_FAR_SEED {
         chaos.drill(seed / 3);
         chaos.make_peace();
     }
@@ -160,10 +166,10 @@ impl Chaos {
             if self.has_everyday_faults && self.world.one_in(2) {
                 self.world.plot_comeback();
             }
-            let end = self.world.now + CHAOS;
+            let end = self.world.now + self.world.stretched(CHAOS);
             while self.world.now < end && self.world.failure.is_none() {
                 let wait = self.world.random(10..300) * MS;
-                self.pass(wait);
+                self.pass(self.world.stretched(wait));
                 self.act();
                 if self.has_everyday_faults {
                     self.everyday_fault();
@@ -225,7 +231,8 @@ impl Chaos {
     }
 
     fn later(&mut self, id: Id, from: Us, to: Us) {
-        let at = self.world.now + self.world.random(from * MS..to * MS);
+        let wait = self.world.random(from * MS..to * MS);
+        let at = self.world.now + self.world.stretched(wait);
         self.due.push((at, id));
     }
 
@@ -488,7 +495,9 @@ impl Chaos {
             .nodes
             .values()
             .any(|node| node.delays.sync_time.is_some());
-        let patience = if is_slow { HEAL_SLOWLY } else { HEAL };
+        let patience = self
+            .world
+            .stretched(if is_slow { HEAL_SLOWLY } else { HEAL });
         let end = self.world.now + patience;
         let before = self.world.client.committed.len();
         loop {

@@ -14,10 +14,13 @@
 //! and checks the promises. It cannot run here, because its executor exists only in that crate's
 //! tests.
 //!
+//! [`distance`] puts the machines of some seeds into regions.
+//!
 //! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
 
 pub(crate) mod chaos;
 pub(crate) mod client;
+mod distance;
 mod fence;
 pub(crate) mod invariants;
 pub(crate) mod members;

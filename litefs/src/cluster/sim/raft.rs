@@ -3,10 +3,9 @@
 //! An epoch has one leader. Its lease ends before another node is elected, unless its clock stands
 //! still. A node waits after a restart before it votes. Voters change through two sets.
 //! Voters that find their leader's address refusing campaign in turn when their promises end.
+//! Across regions, a lease ends a round trip sooner, and an election counts two round trips later.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use consensus::Timing;
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
@@ -87,15 +86,15 @@ impl Raft {
         self.sets().into_iter().flatten().collect()
     }
 
-    /// Forgets what only the process knew.
-    pub(crate) fn restart(&mut self, clock: Us) {
+    /// Forgets what only the process knew. The node refuses to vote until then.
+    pub(crate) fn restart(&mut self, bound_until: Us) {
         *self = Raft {
             term: self.term,
             log: std::mem::take(&mut self.log),
             committed: self.applied,
             applied: self.applied,
             settings: std::mem::take(&mut self.settings),
-            bound_until: clock + us(Timing::default().election_max),
+            bound_until,
             ..Raft::default()
         };
     }
@@ -145,7 +144,7 @@ impl Raft {
 impl World {
     /// Draws how long a node waits to campaign after its promise to a leader has ended.
     pub(crate) fn election_timeout(&mut self) -> Us {
-        let timing = Timing::default();
+        let timing = self.net.timing;
         self.random(us(timing.election_min)..us(timing.election_max))
     }
 
@@ -156,7 +155,7 @@ impl World {
         let leads = node.is_up && raft.leader == Some(id) && raft.is_ready;
         let from = raft.lease_from?;
         let is_current =
-            self.clock(id) < from + us(Timing::default().lease) && raft.surrendered < raft.term;
+            self.clock(id) < from + us(self.net.timing.lease) && raft.surrendered < raft.term;
         (leads && is_current).then_some(raft.term)
     }
 
@@ -182,7 +181,7 @@ impl World {
         if self.nodes[&id].raft.leader == Some(id) {
             if clock >= self.nodes[&id].raft_loop.due {
                 self.heartbeat(id);
-                self.node(id).raft_loop.due = clock + us(Timing::default().heartbeat);
+                self.node(id).raft_loop.due = clock + us(self.net.timing.heartbeat);
             }
             return;
         }
@@ -219,7 +218,7 @@ impl World {
         is_refused.then(|| {
             let before = |voter: &Id| *voter > id && *voter != leader;
             let place = raft.voters().into_iter().filter(before).count();
-            us(Timing::default().successor_delay(place))
+            us(self.net.timing.successor_delay(place))
         })
     }
 
@@ -238,7 +237,7 @@ impl World {
             if !self.comes_through(id, other) {
                 continue;
             }
-            let clock = self.clock(other);
+            let promise = self.clock(other) + us(self.net.timing.election_max);
             let raft = &mut self.node(other).raft;
             if raft.term <= term {
                 if raft.term < term || raft.leader != Some(id) {
@@ -249,9 +248,7 @@ impl World {
                 raft.leader = Some(id);
                 if !is_silent {
                     raft.has_campaigned = false;
-                    raft.bound_until = raft
-                        .bound_until
-                        .max(clock + us(Timing::default().election_max));
+                    raft.bound_until = raft.bound_until.max(promise);
                 }
                 raft.log.clone_from(&log);
                 raft.apply(committed);
@@ -266,13 +263,14 @@ impl World {
             }
             acked.insert(other);
         }
-        let now = self.now;
+        let (now, sets) = (self.now, self.nodes[&id].raft.sets());
+        // The responses that arrive now are to the heartbeat of a round trip ago.
+        let sent_at = sent_at.saturating_sub(self.quorum_round_trip(id, &sets, &acked));
         let raft = &mut self.node(id).raft;
-        let sets = raft.sets();
         if is_quorum(&sets, &acked) && now >= raft.written_at {
             raft.is_lease_stale = false;
             raft.is_ready = true;
-            raft.lease_from = Some(sent_at);
+            raft.lease_from = raft.lease_from.max(Some(sent_at));
             let committed = raft.log.len();
             raft.apply(committed);
             // All it has is committed: the second half of a change follows.
@@ -333,6 +331,7 @@ impl World {
         }
         // Each voter syncs twice: its vote, and the first entry of the term.
         let mut written_at = self.now;
+        let round_trips = 2 * self.quorum_round_trip(id, &sets, &votes);
         for voter in votes {
             written_at = written_at.max(self.now + self.syncs_take(voter, 2));
             self.step_down(voter, term);
@@ -342,7 +341,7 @@ impl World {
         let due = self.clock(id);
         let node = self.node(id);
         node.raft.leader = Some(id);
-        node.raft.written_at = written_at;
+        node.raft.written_at = written_at + round_trips;
         node.raft.log.push(Entry {
             term,
             sets,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::Pos;
 
+use super::distance::MESSAGE_LEN;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::store::{Copy, Tx, end_of};
@@ -103,6 +104,17 @@ pub(crate) enum Frame {
     },
 }
 
+impl Frame {
+    /// Returns its length on a link. A transaction is a page, and a database has at most 64.
+    fn len(&self) -> usize {
+        let page_count = match self {
+            Frame::Records { txs: all, .. } | Frame::Pages { log: all, .. } => all.len().min(64),
+            _ => 0,
+        };
+        MESSAGE_LEN + page_count * 4096
+    }
+}
+
 impl World {
     pub(crate) fn connect(
         &mut self,
@@ -145,13 +157,15 @@ impl World {
     fn push(&mut self, no: u64, to_server: bool, frame: Frame) {
         let delay = self.random(self.net.delay.clone());
         let now = self.now;
-        let Some(conn) = self.conns.get_mut(&no) else {
+        let Some(conn) = self.conns.get(&no) else {
             return;
         };
-        let to = match to_server {
-            true => conn.server,
-            false => conn.client,
+        let (from, to) = match to_server {
+            true => (conn.client, conn.server),
+            false => (conn.server, conn.client),
         };
+        let delay = delay + self.travel(from, to, frame.len());
+        let conn = self.conns.get_mut(&no).expect("it was there just now");
         let way = conn.way(to_server);
         let at = (now + delay).max(way.last_at + 1);
         (way.last_at, way.sent) = (at, way.sent + 1);

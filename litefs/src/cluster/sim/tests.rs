@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
+use super::distance::FIRST_FAR_SEED;
 use super::mutants::{ALL, Mutant, set};
 use super::world::{Counts, MS};
 
@@ -67,8 +68,29 @@ fn explain(failure: &Failure) -> String {
 
 #[test]
 fn whatever_happens_the_invariants_hold() {
-    let count = env("LITEFS_SIM_SEEDS").unwrap_or(1000);
-    let first = env("LITEFS_SIM_FIRST").unwrap_or(0);
+    invariants_hold(0, 1000);
+}
+
+#[test]
+fn across_regions_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_FAR_SEED, 60);
+    for reached in ["commits of a quorum", "packets that are sent again"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn across_regions_a_broken_takeover_is_found() {
+    for mutant in [Mutant::FenceSkipped, Mutant::OpensBeforeFetch] {
+        let found = run_seeds(FIRST_FAR_SEED, 60, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
+}
+
+/// Runs seeds, and prints and returns what they reached.
+fn invariants_hold(first: u64, count: u64) -> Counts {
+    let count = env("LITEFS_SIM_SEEDS").unwrap_or(count);
+    let first = first + env("LITEFS_SIM_FIRST").unwrap_or(0);
     let reports = match run_seeds(first, count, &[]) {
         Ok(reports) => reports,
         Err(failure) => panic!("{}", explain(&failure)),
@@ -81,6 +103,7 @@ fn whatever_happens_the_invariants_hold() {
     for (what, n) in &counts {
         println!("{n:>9} {what}");
     }
+    counts
 }
 
 #[test]
@@ -109,7 +132,7 @@ fn a_seed_replays() {
         }
         return;
     }
-    for seed in 0..20 {
+    for seed in (0..20).chain([FIRST_FAR_SEED]) {
         let (a, b) = (chaos::run(seed, false), chaos::run(seed, false));
         assert_eq!(a.expect("holds"), b.expect("holds"), "seed {seed}");
     }

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use consensus::Timing;
 use ltx::Pos;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::client::Client;
+use super::distance::{MESSAGE_LEN, Wires};
 use super::fence::{Answering, Fence};
 use super::invariants::{self, Invariant};
 use super::members::Change;
@@ -293,6 +295,9 @@ pub(crate) struct Network {
     /// Machines that refuse connections, and are not silent, when they are down or cut off.
     pub(crate) refusing: BTreeSet<u64>,
     pub(crate) delay: Range<Us>,
+    pub(crate) wires: Wires,
+    /// The times of Raft, which follow the distance.
+    pub(crate) timing: Timing,
     pub(crate) lose_percent: u32,
     /// How often a stream may stall before it breaks.
     pub(crate) stalls: u32,
@@ -317,6 +322,8 @@ impl World {
                 frozen: BTreeSet::new(),
                 refusing: (0..MACHINE).filter(|no| no % 2 == seed % 2).collect(),
                 delay: 100..1_000,
+                wires: Wires::new(),
+                timing: Timing::default(),
                 lose_percent: 0,
                 stalls: 200,
                 double_percent: 0,
@@ -441,7 +448,7 @@ impl World {
         if self.nodes[&id].is_up {
             return;
         }
-        let clock = self.clock(id);
+        let bound_until = self.clock(id) + us(self.net.timing.election_max);
         let node = self.node(id);
         node.is_up = true;
         node.is_paused = false;
@@ -453,7 +460,7 @@ impl World {
             ..Process::default()
         };
         node.disk.recover();
-        node.raft.restart(clock);
+        node.raft.restart(bound_until);
         node.raft_loop.is_changing_members = false;
         self.after(id, 1..20 * MS, What::Tick);
         self.after(id, 1..5 * MS, What::Guard);
@@ -567,6 +574,7 @@ impl World {
                 return;
             }
             let mut at = self.now + self.random(self.net.delay.clone());
+            at += self.travel(from, to, MESSAGE_LEN);
             if self.net.double_percent > 0 && self.one_in(10) {
                 at += self.random(0..300 * MS);
             }
