@@ -125,12 +125,14 @@ def handoffs(site: Site, count: int) -> list[Outage]:
     """Hands the role on and on. It always takes the way that was taken least often."""
     site.restore()
     taken: Counter[tuple[str, str]] = Counter()
+    reached: Counter[str] = Counter()
     outages = []
     for _ in range(count):
         old = site.primary()
         ways = [(old, new) for new in reversed(site.layout.voters) if new != old]
-        way = min(ways, key=lambda way: taken[way])
+        way = min(ways, key=lambda way: (taken[way], reached[way[1]]))
         taken[way] += 1
+        reached[way[1]] += 1
         outages.append(handoff(site, *way))
     return outages
 

@@ -42,6 +42,7 @@ mod power;
 mod programs;
 mod proxy;
 mod recovery;
+mod regions;
 mod removed;
 mod replica_files;
 mod roles;
