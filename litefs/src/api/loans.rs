@@ -38,6 +38,9 @@ pub struct Loan {
     /// Whether others wait for it: who does not need it gives it back.
     #[serde(default)]
     pub is_wanted: bool,
+    /// How long the request waited for its turn. `ttl_ms` counts from the end of that wait.
+    #[serde(default)]
+    pub waited_ms: u64,
 }
 
 /// Answer of `POST /tx`.

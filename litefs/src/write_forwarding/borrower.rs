@@ -32,6 +32,9 @@ use crate::write_forwarding::terms;
 
 /// How long the primary may take for a request: it may wait for its programs first.
 const ANSWER: Duration = Duration::from_secs(4);
+/// The slowest expected way of a commit to the primary and on to a majority, in bytes a second. A
+/// request gets that time too, for as long as the primary renews the loan.
+const SLOWEST: u64 = 50_000;
 /// How long a program waits for its commit. It cannot be interrupted meanwhile.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long it may take to come to where the primary is.
@@ -42,6 +45,9 @@ const RETRY: Duration = Duration::from_millis(50);
 const REVOKE_TRY: Duration = Duration::from_millis(20);
 /// How long a loan is kept for the next transaction, if no program has the halt lock.
 const IDLE: Duration = Duration::from_millis(100);
+/// How long a new loan is kept for its first commit, even if others want it. The program may be in
+/// SQLite's busy handler, which sleeps for up to 100 ms.
+const FIRST_COMMIT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_micros(300);
 
 /// A database that this node has on loan.
@@ -55,7 +61,7 @@ struct Borrowed {
     /// The primary's position. A thread holds this lock while it sends. Order: before the locks of
     /// the database.
     sent: Mutex<Pos>,
-    is_over: AtomicBool,
+    ended: CancellationToken,
     /// Programs here have been able to write; and whether they never will (again). Changed with the
     /// role locked.
     is_open: AtomicBool,
@@ -65,13 +71,14 @@ struct Borrowed {
     is_kept: AtomicBool,
     is_wanted: AtomicBool,
     used_at: Mutex<Instant>,
+    has_commit: AtomicBool,
     /// Wakes the task that renews the loan.
     changed: Notify,
 }
 
 impl Borrowed {
     fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
+        self.ended.cancel();
         self.changed.notify_one();
     }
 
@@ -84,12 +91,17 @@ impl Borrowed {
 
     /// Returns whether no program needs it now.
     fn is_spare(&self) -> bool {
-        let is_idle = || self.used_at.lock().elapsed() >= IDLE;
+        let is_wanted = self.is_wanted.load(Ordering::Acquire);
+        let keep_for = match self.has_commit.load(Ordering::Acquire) {
+            true if is_wanted => Duration::ZERO,
+            false if is_wanted => FIRST_COMMIT,
+            _ => IDLE,
+        };
         // A thread holds `sent` while it sends.
         self.is_open.load(Ordering::Acquire)
             && !self.is_kept.load(Ordering::Acquire)
             && self.sent.try_lock().is_some()
-            && (self.is_wanted.load(Ordering::Acquire) || is_idle())
+            && self.used_at.lock().elapsed() >= keep_for
     }
 }
 
@@ -119,6 +131,8 @@ pub(crate) struct Borrower {
     borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
     /// Databases that are being borrowed.
     asking: Mutex<HashSet<DbName>>,
+    /// The ids of requests that found the database in use. The primary keeps their places.
+    queued: Mutex<HashMap<DbName, String>>,
     /// Takes the borrower's place while this node is the primary.
     pub(super) lender: Arc<Lender>,
     pub(super) locks: Arc<Locks>,
@@ -139,6 +153,7 @@ impl Borrower {
             target,
             borrowed: Mutex::default(),
             asking: Mutex::default(),
+            queued: Mutex::default(),
             locks: lender.locks.clone(),
             lender,
         })
@@ -186,12 +201,13 @@ impl Borrower {
         let head = Request::builder()
             .method(method)
             .uri(path_with_queries(&url, query));
+        let patience = ANSWER + Duration::from_millis(body.len() as u64 * 1000 / SLOWEST);
         let sent = tokio::select! {
             biased;
             () = self.stopped.cancelled() => {
                 return Err(Answer::Unknown(anyhow::anyhow!("this node is stopping")));
             }
-            sent = self.pool.ask(head, body, ANSWER) => sent,
+            sent = self.pool.ask(head, body, patience) => sent,
         };
         let response = sent
             .map_err(|e| Answer::Unknown(anyhow::Error::from(e).context(format!("ask {url}"))))?;
@@ -236,7 +252,7 @@ impl Borrower {
     fn borrow_alone(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
         let deadline = Instant::now() + ANSWER;
         while let Some(borrowed) = self.of(db) {
-            if db.is_writable() && !borrowed.is_over.load(Ordering::Acquire) {
+            if db.is_writable() && !borrowed.ended.is_cancelled() {
                 borrowed.is_kept.fetch_or(is_kept, Ordering::AcqRel);
                 return Ok(());
             }
@@ -248,16 +264,23 @@ impl Borrower {
         }
         let url = self.target.borrow().clone();
         let url = url.context("no primary is known")?;
-        let id = format!("{:016x}", rand::random::<u64>());
+        let queued = self.queued.lock().remove(db.name());
+        let id = queued.unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
         let sent = Instant::now();
         let asked = self.ask_for(&url, db.name(), &id, "false");
         let loan = match self.runtime.block_on(asked) {
             Ok(loan) => loan,
-            Err(Answer::Refused(error) | Answer::Unknown(error)) => return Err(error),
+            Err(Answer::Refused(error) | Answer::Unknown(error)) => {
+                if error.is::<InUse>() {
+                    self.queued.lock().insert(db.name().clone(), id);
+                }
+                return Err(error);
+            }
             Err(Answer::Taken) => bail!("no answer"),
         };
         let pos: Pos = loan.pos.parse().context("where the database is")?;
         let ttl = Duration::from_millis(loan.ttl_ms);
+        let sent = sent + Duration::from_millis(loan.waited_ms).min(sent.elapsed());
         let borrowed = Arc::new(Borrowed {
             db: db.clone(),
             url,
@@ -265,18 +288,19 @@ impl Borrower {
             epoch: loan.epoch,
             until: Mutex::new(terms::borrowed_until(sent, ttl)),
             sent: Mutex::new(pos),
-            is_over: AtomicBool::new(false),
+            ended: CancellationToken::new(),
             is_open: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             is_kept: AtomicBool::new(is_kept),
             is_wanted: AtomicBool::new(loan.is_wanted),
             used_at: Mutex::new(Instant::now() + CATCH_UP),
+            has_commit: AtomicBool::new(false),
             changed: Notify::new(),
         });
         self.borrowed
             .lock()
             .insert(db.name().clone(), borrowed.clone());
-        self.renew(borrowed.clone());
+        self.renew(borrowed.clone(), sent + ttl / 3);
         if let Err(error) = self.open(&borrowed, pos) {
             self.give_back(db);
             return Err(error);
@@ -291,7 +315,7 @@ impl Borrower {
         let deadline = Instant::now() + CATCH_UP;
         while borrowed.db.logged_pos() != pos {
             ensure!(
-                Instant::now() < deadline && !borrowed.is_over.load(Ordering::Acquire),
+                Instant::now() < deadline && !borrowed.ended.is_cancelled(),
                 "this node has not reached the primary's position {pos}"
             );
             std::thread::sleep(POLL);
@@ -320,12 +344,12 @@ impl Borrower {
 
     /// Keeps a loan for as long as it is not given back, and ends it here if the primary does not
     /// renew it.
-    fn renew(&self, borrowed: Arc<Borrowed>) {
+    fn renew(&self, borrowed: Arc<Borrowed>, first_at: Instant) {
         let this = self.this.clone();
         let mut role = self.roles.ports.role.subscribe();
         let mut changes = self.roles.ports.node.hub.subscribe();
         self.runtime.spawn(async move {
-            let mut renew_at = tokio::time::Instant::now() + terms::TTL / 3;
+            let mut renew_at = tokio::time::Instant::from_std(first_at);
             let mut is_closing = false;
             loop {
                 let mut until = *borrowed.until.lock();
@@ -345,7 +369,7 @@ impl Borrower {
                 let seen = role.borrow().epoch;
                 let until = *borrowed.until.lock();
                 let is_over = terms::is_over(until, borrowed.epoch, seen, Instant::now());
-                if is_over || borrowed.is_over.load(Ordering::Acquire) {
+                if is_over || borrowed.ended.is_cancelled() {
                     match is_closing {
                         true => borrowed.end(),
                         false => drop(tokio::task::spawn_blocking(move || this.end(&borrowed))),
@@ -365,17 +389,10 @@ impl Borrower {
                     .filter(|_| !is_closing)
                     .map(|sent| *sent);
                 if sent.is_some_and(|sent| sent != borrowed.db.log().end_pos()) {
-                    // These commits are from programs whose writes the kernel serves.
-                    let (this, of) = (this.clone(), borrowed.clone());
-                    let sent = tokio::task::spawn_blocking(move || this.send(&of));
-                    if let Ok(Answer::Refused(error)) = sent.await {
-                        tracing::error!(
-                            error = format!("{error:#}"),
-                            "the primary refuses the commits of this node"
-                        );
-                        borrowed.end();
-                        continue;
-                    }
+                    // These commits are from programs whose writes the kernel serves. They may be
+                    // large, so the loan is renewed meanwhile.
+                    let (this, borrowed) = (this.clone(), borrowed.clone());
+                    tokio::task::spawn_blocking(move || this.send_logged(&borrowed));
                 }
                 if tokio::time::Instant::now() < renew_at {
                     continue;
@@ -438,7 +455,7 @@ impl Borrower {
     /// Ends a loan that the primary does not keep any more.
     fn end(&self, borrowed: &Arc<Borrowed>) {
         tracing::warn!(db = %borrowed.db.name(), loan = borrowed.id, "the loan is over: programs here cannot write any more");
-        borrowed.is_over.store(true, Ordering::Release);
+        borrowed.ended.cancel();
         self.close(borrowed);
     }
 
@@ -446,7 +463,7 @@ impl Borrower {
         while !self.try_close(borrowed) {
             std::thread::sleep(POLL);
         }
-        if !borrowed.is_over.load(Ordering::Acquire)
+        if !borrowed.ended.is_cancelled()
             && let Answer::Refused(error) | Answer::Unknown(error) = self.send(borrowed)
         {
             tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
@@ -473,6 +490,19 @@ impl Borrower {
     pub(super) fn give_back(&self, db: &Db) {
         if let Some(borrowed) = self.of(db) {
             self.close(&borrowed);
+        }
+    }
+
+    /// Sends commits that no program waits for, and ends the loan if the primary refuses them.
+    fn send_logged(&self, borrowed: &Borrowed) {
+        match self.send(borrowed) {
+            Answer::Taken => borrowed.changed.notify_one(),
+            Answer::Refused(error) => {
+                let error = format!("{error:#}");
+                tracing::error!(error, "the primary refuses the commits of this node");
+                borrowed.end();
+            }
+            Answer::Unknown(_) => {}
         }
     }
 
@@ -504,8 +534,19 @@ impl Borrower {
                     ("name", borrowed.db.name().as_str()),
                     ("lockID", &borrowed.id),
                 ];
+                let ltx_len = ltx.len();
                 let asked = self.ask(Method::POST, &borrowed.url, "/tx", &query, ltx);
-                match self.runtime.block_on(asked) {
+                let is_large = ltx_len as u64 > SLOWEST;
+                let answer = self.runtime.block_on(async {
+                    tokio::select! {
+                        biased;
+                        answer = asked => answer,
+                        () = borrowed.ended.cancelled(), if is_large => {
+                            Err(Answer::Unknown(anyhow::anyhow!("the loan is over")))
+                        }
+                    }
+                });
+                match answer {
                     Ok(response) => {
                         *sent = pos;
                         let taken = serde_json::from_slice::<Taken>(&response);
@@ -519,10 +560,7 @@ impl Borrower {
 
     fn commit_until(&self, borrowed: &Borrowed, deadline: Instant) -> anyhow::Result<()> {
         loop {
-            ensure!(
-                !borrowed.is_over.load(Ordering::Acquire),
-                "the loan is over"
-            );
+            ensure!(!borrowed.ended.is_cancelled(), "the loan is over");
             match self.send(borrowed) {
                 Answer::Taken => return Ok(()),
                 Answer::Refused(error) => return Err(error),
@@ -542,6 +580,9 @@ impl Borrower {
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
             ensure!(db.accept_forwarded(pos)?, "the database is elsewhere");
+            if !borrowed.has_commit.swap(true, Ordering::AcqRel) {
+                borrowed.changed.notify_one();
+            }
             Ok(())
         })
         .inspect_err(|_| borrowed.end())

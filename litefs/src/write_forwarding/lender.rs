@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 
 use super::LeasedEpoch;
 use super::halt_lock::Locks;
+use super::turns::Turns;
 use crate::api::NodeError;
 use crate::api::loans::{Loan, LoansApi, Taken};
 use crate::base::{DbName, chain};
@@ -33,10 +34,12 @@ pub(crate) struct Lender {
     roles: Arc<Roles>,
     leased_epoch: LeasedEpoch,
     runtime: Handle,
-    /// Order: after `taking`, before `wanted`, `Locks::open` and the locks of the databases.
+    /// Order: after `taking`, before `wanted`, `turns`, `Locks::open` and the locks of the databases.
     lent: Mutex<HashMap<DbName, Lent>>,
     /// Databases that are lent and that others want to write.
     wanted: Mutex<HashSet<DbName>>,
+    /// A leaf lock.
+    turns: Mutex<HashMap<DbName, Turns>>,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
     /// it. Order: after `Ports::seen_epoch`, before `lent`.
     taking: RwLock<()>,
@@ -52,6 +55,7 @@ impl Lender {
             runtime: Handle::current(),
             lent: Mutex::default(),
             wanted: Mutex::default(),
+            turns: Mutex::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
         })
@@ -111,10 +115,20 @@ impl Lender {
     pub(super) fn wait_for(&self, db: &Db) {
         let deadline = Instant::now() + PATIENCE;
         // The loan ends after litefs has released SQLite's locks.
-        while self.is_lent(db.name()) && Instant::now() < deadline {
+        while Instant::now() < deadline {
+            let lent = self.lent.lock();
+            if !lent.contains_key(db.name()) {
+                return;
+            }
             self.wanted.lock().insert(db.name().clone());
+            self.with_turns(db.name(), |turns| turns.local_waits(Instant::now()));
+            drop(lent);
             std::thread::sleep(POLL);
         }
+    }
+
+    fn with_turns<T>(&self, name: &DbName, call: impl FnOnce(&mut Turns) -> T) -> T {
+        call(self.turns.lock().entry(name.clone()).or_default())
     }
 
     /// Returns whether a database is lent, or being taken back.
@@ -130,7 +144,8 @@ impl Lender {
     }
 
     fn is_wanted(&self, name: &DbName) -> bool {
-        self.wanted.lock().contains(name)
+        let is_wanted = self.wanted.lock().contains(name);
+        is_wanted || self.with_turns(name, |turns| turns.has_borrowers())
     }
 
     /// Lends it if its programs let us, within one try.
@@ -140,12 +155,13 @@ impl Lender {
         let epoch = self.epoch()?;
         let now = Instant::now();
         let answer = terms::asked(self.lent.lock().get(db.name()), id, epoch, now);
+        let pos = db.pos();
         match answer {
-            Answer::Wait => {
-                self.wanted.lock().insert(db.name().clone());
+            Answer::Wait => return Ok(None),
+            Answer::Renew => {}
+            Answer::Lend if !self.with_turns(db.name(), |turns| turns.is_turn_of(id, pos, now)) => {
                 return Ok(None);
             }
-            Answer::Renew => {}
             Answer::Lend if !db.is_writable() => return Ok(None), // a commit is in doubt
             Answer::Lend if !self.locks.lend(db.name()) => {
                 return Ok(None);
@@ -170,6 +186,7 @@ impl Lender {
             until: terms::lent_until(Instant::now()),
         };
         self.lent.lock().insert(db.name().clone(), lent);
+        self.with_turns(db.name(), |turns| turns.lent(id));
         if answer == Answer::Lend {
             tracing::info!(db = %db.name(), loan = id, pos = %db.pos(), "lent to another node");
             self.watch(db.name().clone(), id.to_owned());
@@ -184,6 +201,7 @@ impl Lender {
             epoch,
             ttl_ms: u64::try_from(terms::TTL.as_millis()).unwrap_or(u64::MAX),
             is_wanted: self.is_wanted(db.name()),
+            waited_ms: 0,
         }
     }
 
@@ -220,11 +238,13 @@ impl Lender {
 impl LoansApi for Lender {
     fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
-        let deadline = Instant::now() + PATIENCE;
+        let begin = Instant::now();
+        self.with_turns(name, |turns| turns.asks(id, begin));
         let failed = loop {
+            let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);
             match self.try_lend(&db, id) {
-                Ok(Some(loan)) => return Ok(loan),
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL),
+                Ok(Some(loan)) => return Ok(Loan { waited_ms, ..loan }),
+                Ok(None) if begin.elapsed() < PATIENCE => std::thread::sleep(POLL),
                 Ok(None) if db.is_writable() || self.is_lent(name) => {
                     break NodeError::InUse(name.clone());
                 }
@@ -234,6 +254,7 @@ impl LoansApi for Lender {
                 Err(error) => break error,
             }
         };
+        self.with_turns(name, |turns| turns.leaves(id, Instant::now()));
         // No other thread may lend it meanwhile.
         let _changing = self.roles.changing.lock();
         if !self.is_lent(name) {
@@ -286,6 +307,8 @@ impl LoansApi for Lender {
         if all.get(name).is_some_and(|lent| lent.id == id) {
             all.remove(name);
             self.wanted.lock().remove(name);
+            let pos = db.pos();
+            self.with_turns(name, |turns| turns.returned(pos, Instant::now()));
             self.locks.returned(name);
             tracing::info!(db = %name, loan = id, pos = %db.pos(), "taken back from another node");
         }

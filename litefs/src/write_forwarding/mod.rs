@@ -8,6 +8,7 @@ mod borrower;
 mod halt_lock;
 mod lender;
 mod terms;
+mod turns;
 
 use std::sync::Arc;
 
