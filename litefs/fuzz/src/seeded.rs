@@ -90,6 +90,7 @@ properties! {
     any_segment_recovers_to_a_readable_log: SEGMENT,
     only_what_was_encrypted_decrypts: ENCRYPTED,
     a_stream_message_is_refused_or_survives_a_round_trip: STREAM,
+    a_packed_range_is_refused_or_gives_the_pages_that_were_packed: PACKED,
     a_raft_message_is_refused_or_survives_a_round_trip: RAFT,
     a_position_token_is_refused_or_survives_a_round_trip: POSITION_TOKEN,
     no_header_removes_the_cookies_of_a_request: HEADERS,

@@ -1,8 +1,11 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
+use litefs::db::packed::format::{pack, unpack};
+use litefs::db::range::RangeMeta;
 use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
 use litefs::replication::message::{Message, PagePacker};
+use ltx::{Checksum, Pgno, Txid};
 
 use crate::{MIB, Target, put};
 
@@ -11,6 +14,14 @@ pub const STREAM: Target = Target {
     check: check_stream,
     seeds: frames,
     fixed_bytes: 48 * MIB,
+};
+
+/// An accepted range is a valid LTX file, and survives a round trip. Its CRC is the last check, so
+/// every change reaches the parser without a repair.
+pub const PACKED: Target = Target {
+    check: check_packed,
+    seeds: || vec![include_bytes!("../../testdata/stream/packed-v1.bin").to_vec()],
+    fixed_bytes: MIB,
 };
 
 /// An accepted request or response is accepted again after it was encoded.
@@ -56,6 +67,9 @@ fn check_stream(input: &[u8]) -> Option<()> {
         put(&mut frame, 8, &got.to_le_bytes())?;
     }
     let message = decode(&frame)?;
+    if let Message::PackedPages(packed) = &message {
+        let _ = packed.unpack();
+    }
     let mut out = WireBuf::default();
     message.encode(1, &mut out);
     let again = decode(&out.copy_to_bytes(out.remaining())).unwrap();
@@ -67,6 +81,30 @@ fn check_stream(input: &[u8]) -> Option<()> {
             if why.len() > MAX_WHY_LEN => {}
         _ => assert_eq!(again, message),
     }
+    Some(())
+}
+
+fn check_packed(input: &[u8]) -> Option<()> {
+    let meta = RangeMeta {
+        epoch: 3,
+        min_txid: Txid(9),
+        max_txid: Txid(9),
+        pre: Checksum::new(0x11),
+        post: Checksum::new(0x22),
+        timestamp_ms: 0,
+        commit: u32::MAX,
+        page_size: 512,
+    };
+    let old: Vec<u8> = (0..=255).chain((0..=255).rev()).collect();
+    let mut read_old = |pgno: Pgno, page: &mut [u8]| {
+        page.copy_from_slice(&old);
+        pgno.get().is_multiple_of(2)
+    };
+    let file = unpack(&meta, input, &mut read_old, &mut |_, _| {}).ok()?;
+    ltx::verify(&file).unwrap();
+    let packed = pack(&meta, &file, &mut read_old).unwrap();
+    let again = unpack(&meta, &packed, &mut read_old, &mut |_, _| {}).unwrap();
+    assert_eq!(again, file);
     Some(())
 }
 

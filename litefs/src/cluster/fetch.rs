@@ -8,7 +8,8 @@ use tokio::sync::watch;
 use super::decide::takeover::{Positions, Stream};
 use super::ports::Ports;
 use crate::base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
-use crate::db::range::{Applied, SnapshotStart, Wants};
+use crate::db::packed::Packing;
+use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 use crate::replication::{
     Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
     SnapshotWriter, Source, SourceError,
@@ -42,6 +43,10 @@ impl Source for FetchSource {
 
     fn read_after(&self, db: &DbName, after: Pos, max_bytes: usize) -> Result<Fetch, SourceError> {
         self.0.read_after(db, after, max_bytes)
+    }
+
+    fn pack(&self, db: &DbName, record: &LtxRange, packing: Packing) -> bytes::Bytes {
+        self.0.pack(db, record, packing)
     }
 
     fn open_snapshot(

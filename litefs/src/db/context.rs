@@ -50,6 +50,8 @@ pub struct NodeContext {
     pub hub: ChangeHub,
     /// Whether a replica may need what the logs hold.
     pub history: Arc<History>,
+    /// The newest ranges, packed for far replicas.
+    pub packed: super::packed::PackedRanges,
     /// Settings of logs.
     pub log_options: log::LogOptions,
 }
@@ -154,6 +156,7 @@ impl NodeContext {
             disk: Arc::new(RealDisk),
             hub: ChangeHub::new(),
             history: Arc::new(History::new(None, None)),
+            packed: Default::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
         }
     }

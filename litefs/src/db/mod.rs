@@ -13,6 +13,7 @@
 //! | `quorum_commit` | commits that wait for a majority |
 //! | `log`, `page_checksums` | the history of ranges, and the checksum of each page |
 //! | `replica` | applies ranges, and serves readers |
+//! | `packed` | ranges in few bytes, for far replicas |
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
 //! | `state`, `write_access` | writable or read-only, the changes between them, and loans |
 //! | `recovery` | makes files and log agree at a start |
@@ -46,6 +47,7 @@ mod error;
 pub mod files;
 mod history;
 pub mod log;
+pub mod packed;
 pub mod page_checksums;
 mod quorum_commit;
 pub mod range;

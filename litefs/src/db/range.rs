@@ -49,7 +49,7 @@ impl RangeMeta {
 pub struct LtxRange {
     /// The metadata.
     pub meta: RangeMeta,
-    /// The LTX file, header to trailer.
+    /// The LTX file, header to trailer. On the way to a far replica it is packed (`db::packed`).
     pub ltx: Bytes,
 }
 

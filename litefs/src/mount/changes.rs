@@ -59,7 +59,10 @@ impl LiteVolume {
                 if let Role::Wal(main) = Role::of(path) {
                     match self.owner(&main).filter(|db| db.is_borrowed()) {
                         Some(db) => self.before_wal_sync(&db)?,
-                        None => self.watcher.wal_sync_begins(&main),
+                        None => {
+                            self.capture_before_checkpoint(&main);
+                            self.watcher.wal_sync_begins(&main);
+                        }
                     }
                 }
             }

@@ -77,6 +77,16 @@ impl LiteVolume {
         })
     }
 
+    /// Captures the commits of a WAL that is about to be synced, while the file still has the old
+    /// pages for their deltas. SQLite syncs the WAL before it copies (`walCheckpoint` in wal.c).
+    pub(super) fn capture_before_checkpoint(&self, main: &Path) {
+        if self.node.packed.is_wanted()
+            && let Some(db) = self.owner(main).filter(|db| !self.commits_wait(db))
+        {
+            report(&db, "capture before a sync", db.capture_wal());
+        }
+    }
+
     /// Captures the transaction of a journal that is about to end, and waits until the commit may
     /// be acknowledged.
     pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -19,6 +20,8 @@ pub struct Conn {
     pub read: Box<dyn AsyncRead + Send + Unpin>,
     /// Where bytes go.
     pub write: Box<dyn AsyncWrite + Send + Unpin>,
+    /// A second descriptor of the TCP socket below, for its measurements and its options.
+    pub socket: Option<Socket>,
 }
 
 impl std::fmt::Debug for Conn {
@@ -35,7 +38,12 @@ impl Conn {
             Ok(parts) => match parts.io.into_inner() {
                 Stream::Plain(tcp) => Conn::from_tcp(tcp, parts.read_buf),
                 other => {
+                    let socket = match &other {
+                        Stream::Tls(tls, _) => SockRef::from(tls.get_ref().0).try_clone().ok(),
+                        _ => None,
+                    };
                     let mut conn = Conn::from_io(other);
+                    conn.socket = socket;
                     conn.read = Box::new(AsyncReadExt::chain(
                         io::Cursor::new(parts.read_buf),
                         conn.read,
@@ -51,8 +59,10 @@ impl Conn {
     #[must_use]
     pub fn from_tcp(tcp: TcpStream, already_read: Bytes) -> Conn {
         tune(&tcp);
+        let socket = SockRef::from(&tcp).try_clone().ok();
         let (read, write) = tcp.into_split();
         Conn {
+            socket,
             read: if already_read.is_empty() {
                 Box::new(read)
             } else {
@@ -67,6 +77,7 @@ impl Conn {
     pub fn from_io(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Conn {
         let (read, write) = tokio::io::split(io);
         Conn {
+            socket: None,
             read: Box::new(read),
             write: Box::new(write),
         }

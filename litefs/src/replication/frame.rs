@@ -88,11 +88,13 @@ pub enum Kind {
     Decided = 46,
     /// The mode and the owner of a database.
     Permissions = 47,
+    /// Pages of a snapshot that the replica keeps compressed until it writes them.
+    PackedPages = 48,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 26] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -118,16 +120,25 @@ impl Kind {
         Kind::History,
         Kind::Decided,
         Kind::Permissions,
+        Kind::PackedPages,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|k| *k as u8 == n)
     }
 
+    /// Returns whether the payload has a fixed header of its own, and may be large.
+    pub(super) fn is_bulk(self) -> bool {
+        matches!(
+            self,
+            Kind::Record | Kind::RecordPart | Kind::Pages | Kind::PackedPages | Kind::Checksums
+        )
+    }
+
     fn max_len(self) -> usize {
-        match self {
-            Kind::Record | Kind::RecordPart | Kind::Pages | Kind::Checksums => MAX_BULK_LEN,
-            _ => MAX_CONTROL_LEN,
+        match self.is_bulk() {
+            true => MAX_BULK_LEN,
+            false => MAX_CONTROL_LEN,
         }
     }
 }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::link::Link;
-use super::message::Message;
+use super::message::{Message, PackedPages};
 use super::receive::ReceiveError;
 use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
 use crate::base::{DbName, Permissions, chain};
@@ -61,6 +61,7 @@ pub(super) enum What {
         page_size: u32,
         pages: Vec<(Pgno, Bytes)>,
     },
+    PackedPages(PackedPages),
     SnapshotEnd(Pos),
     Drop {
         sender_epoch: u64,
@@ -97,6 +98,7 @@ enum Job {
     History(Vec<Milestone>),
     SnapshotBegin(SnapshotStart),
     SnapshotPages(Vec<(Pgno, Bytes)>),
+    SnapshotPacked(PackedPages),
     SnapshotRecords(Vec<LtxRange>),
     SnapshotFinish(Pos),
     Drop {
@@ -176,7 +178,14 @@ impl Decider {
                 });
                 Job::SnapshotBegin(start)
             }
-            What::Pages { page_size, pages } => self.pages(page_size, pages)?,
+            What::Pages { page_size, pages } => {
+                self.check_pages(page_size)?;
+                Job::SnapshotPages(pages)
+            }
+            What::PackedPages(packed) => {
+                self.check_pages(packed.page_size.get())?;
+                Job::SnapshotPacked(packed)
+            }
             What::SnapshotEnd(end) => {
                 match &mut self.snapshot {
                     Some(snapshot) if snapshot.end.is_none() => snapshot.end = Some(end),
@@ -211,20 +220,17 @@ impl Decider {
         })
     }
 
-    fn pages(&mut self, page_size: u32, pages: Vec<(Pgno, Bytes)>) -> Result<Job, ReceiveError> {
-        let Some(snapshot) = self.snapshot.as_mut().filter(|c| c.end.is_none()) else {
+    fn check_pages(&self, page_size: u32) -> Result<(), ReceiveError> {
+        let Some(snapshot) = self.snapshot.as_ref().filter(|c| c.end.is_none()) else {
             return Err(protocol("pages without a snapshot"));
-        };
-        let Some((first, _)) = pages.first() else {
-            return Err(protocol("no pages"));
         };
         if page_size != snapshot.page_size {
             return Err(ReceiveError::Protocol(format!(
-                "page {first} of {page_size} bytes in a snapshot of pages of {}",
+                "pages of {page_size} bytes in a snapshot of pages of {}",
                 snapshot.page_size
             )));
         }
-        Ok(Job::SnapshotPages(pages))
+        Ok(())
     }
 
     /// Gathers the records that follow directly into one batch.
@@ -452,7 +458,10 @@ impl Lane {
     fn run(&self, sink: &dyn Sink, work: &mut Work, job: Job, cover: Cover) -> After {
         if !matches!(
             job,
-            Job::SnapshotPages(_) | Job::SnapshotRecords(_) | Job::SnapshotFinish(_)
+            Job::SnapshotPages(_)
+                | Job::SnapshotPacked(_)
+                | Job::SnapshotRecords(_)
+                | Job::SnapshotFinish(_)
         ) && work.decider.snapshot.is_none()
         {
             work.writer = None;
@@ -496,6 +505,10 @@ impl Lane {
                 work.writer = Some(sink.begin_snapshot(&self.db, *start)?);
             }
             Job::SnapshotPages(pages) => writer(work)?.pages(pages.clone())?,
+            Job::SnapshotPacked(packed) => {
+                let batch = packed.unpack().map_err(SinkError::Invalid)?;
+                writer(work)?.pages(batch.pages)?;
+            }
             Job::SnapshotRecords(records) => writer(work)?.records(records.clone())?,
             Job::SnapshotFinish(end) => {
                 let finishing = work.writer.take().ok_or_else(no_writer)?;
@@ -555,6 +568,7 @@ impl Lane {
             job,
             Job::SnapshotBegin(_)
                 | Job::SnapshotPages(_)
+                | Job::SnapshotPacked(_)
                 | Job::SnapshotRecords(_)
                 | Job::SnapshotFinish(_)
         );

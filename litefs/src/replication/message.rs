@@ -16,7 +16,7 @@ use super::frame::{Frame, FrameError, Kind, WireBuf};
 use crate::base::{DbName, DbPattern, Permissions};
 use crate::db::range::{Applied, MAX_MILESTONES, RangeMeta, SnapshotStart, Wants};
 
-pub use bulk::PagePacker;
+pub use bulk::{PackedPages, PagePacker};
 use bulk::{RECORD_HEAD_LEN, decode_bulk, put_pages, put_record_head, record_flags};
 
 /// Version of every control payload, and of the protocol.
@@ -33,6 +33,7 @@ pub const MAX_CHECKSUMS: u32 = 1 << 26;
 pub const ENTRIES_PER_FRAME: usize = 512;
 
 const FLAG_TAKES_PERMISSIONS: u8 = 1;
+const FLAG_TAKES_PACKED: u8 = 2;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub struct Hello {
     pub filter_count: u32,
     /// Whether it knows [`Message::Permissions`]. This is a flag of the frame.
     pub takes_permissions: bool,
+    /// Whether it knows packed records and [`Message::PackedPages`]. This is a flag of the frame.
+    pub takes_packed: bool,
 }
 
 /// The primary accepts.
@@ -239,6 +242,8 @@ pub enum Message {
         /// The permissions on the sender.
         permissions: Permissions,
     },
+    /// See [`PackedPages`].
+    PackedPages(PackedPages),
 }
 
 type WirePos = (u64, u64);
@@ -266,6 +271,7 @@ impl Message {
                 (0, bytes)
             }
             Message::Pages(batch) => (put_pages(&mut head, batch, false), &no_body),
+            Message::PackedPages(packed) => (0, &packed.payload),
             Message::Checksums(sums) => {
                 sums.iter().for_each(|sum| head.put_u64_le(*sum));
                 (0, &no_body)
@@ -274,8 +280,10 @@ impl Message {
                 head.put_u8(VERSION);
                 head.extend_from_slice(&control.control_body());
                 match control {
-                    Message::Hello(hello) if hello.takes_permissions => {
-                        (FLAG_TAKES_PERMISSIONS, &no_body)
+                    Message::Hello(hello) => {
+                        let flags = (u8::from(hello.takes_permissions) * FLAG_TAKES_PERMISSIONS)
+                            | (u8::from(hello.takes_packed) * FLAG_TAKES_PACKED);
+                        (flags, &no_body)
                     }
                     _ => (0, &no_body),
                 }
@@ -313,6 +321,7 @@ impl Message {
             Message::History { .. } => Kind::History,
             Message::Decided { .. } => Kind::Decided,
             Message::Permissions { .. } => Kind::Permissions,
+            Message::PackedPages(_) => Kind::PackedPages,
         }
     }
 
@@ -323,6 +332,7 @@ impl Message {
             Message::Record(record) => record.bytes.len() as u64,
             Message::RecordPart { bytes, .. } => bytes.len() as u64,
             Message::Pages(batch) => (batch.pages.len() * batch.page_size.len()) as u64,
+            Message::PackedPages(packed) => packed.payload.len() as u64,
             _ => 0,
         }
     }
@@ -423,6 +433,7 @@ impl Message {
             Message::Record(_)
             | Message::RecordPart { .. }
             | Message::Pages(_)
+            | Message::PackedPages(_)
             | Message::Checksums(_) => unreachable!("{} is bulk", self.kind()),
         }
     }
@@ -433,7 +444,7 @@ impl Message {
     /// Names the kind and the field that is wrong.
     pub fn decode(frame: Frame) -> Result<Message, FrameError> {
         let kind = frame.kind;
-        if let Kind::Record | Kind::RecordPart | Kind::Pages | Kind::Checksums = kind {
+        if kind.is_bulk() {
             return decode_bulk(frame).map_err(|why| FrameError::Payload { kind, why });
         }
         let Some((version, fields)) = frame.payload.split_first() else {
@@ -537,7 +548,7 @@ fn decode_control(kind: Kind, flags: u8, b: &[u8]) -> Result<Message, String> {
                 took_place,
             }
         }
-        Kind::Record | Kind::RecordPart | Kind::Pages | Kind::Checksums => {
+        Kind::Record | Kind::RecordPart | Kind::Pages | Kind::PackedPages | Kind::Checksums => {
             return Err("bulk where control was expected".to_owned());
         }
     })
@@ -560,6 +571,7 @@ fn decode_hello(flags: u8, b: &[u8]) -> Result<Message, String> {
         position_count,
         filter_count,
         takes_permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
+        takes_packed: flags & FLAG_TAKES_PACKED != 0,
     }))
 }
 

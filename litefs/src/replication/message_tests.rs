@@ -36,6 +36,7 @@ fn one_of_each() -> Vec<Message> {
             position_count: 1,
             filter_count: 2,
             takes_permissions: false,
+            takes_packed: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),
@@ -149,6 +150,11 @@ fn one_of_each() -> Vec<Message> {
                 directory_owner: (3, 4),
             },
         },
+        PagePacker::default().pack(PageBatch {
+            generation: 2,
+            page_size: PageSize::new(512).unwrap(),
+            pages: vec![(Pgno::ONE, Bytes::from(vec![7; 512]))],
+        }),
     ]
 }
 
@@ -219,6 +225,7 @@ fn every_truncated_payload_is_an_error() {
             };
             let is_bulk = matches!(kind, Kind::Record | Kind::RecordPart | Kind::Checksums);
             match Message::decode(short) {
+                Ok(Message::PackedPages(packed)) => assert!(packed.unpack().is_err(), "{cut}"),
                 // Bulk is cut freely on purpose; the lengths add up elsewhere.
                 Ok(decoded) => assert!(is_bulk && decoded != message, "{kind} cut at {cut}"),
                 Err(e) => assert!(e.to_string().contains(&kind.to_string()), "{e}"),

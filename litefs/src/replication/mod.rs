@@ -26,14 +26,17 @@ use bytes::Bytes;
 use ltx::{Pgno, Pos};
 
 use crate::base::{Changes, DatabaseFilter, DbName, Permissions};
+use crate::db::packed::Packing;
 use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
 mod answers;
 pub mod conn;
+mod distance;
 pub mod frame;
 mod lane;
 mod link;
 pub mod message;
+mod pace;
 mod parker;
 mod permissions;
 pub mod receive;
@@ -125,6 +128,12 @@ pub trait Source: Send + Sync + 'static {
     /// # Errors
     /// A failure concerns this database alone: the sender leaves it and carries on with the others.
     fn read_after(&self, db: &DbName, after: Pos, max_bytes: usize) -> Result<Fetch, SourceError>;
+    /// Returns the bytes of a record for a far replica: packed (`db::packed`), or as they are.
+    fn pack(&self, _db: &DbName, record: &LtxRange, _packing: Packing) -> Bytes {
+        record.ltx.clone()
+    }
+    /// Notes, every second, that a replica takes packed records.
+    fn note_far_replica(&self) {}
     /// Opens a fuzzy snapshot and pins its start in the log until the reader is dropped.
     ///
     /// # Errors
@@ -195,7 +204,8 @@ pub struct Batch {
     /// How the replica must apply them.
     pub wants: Wants,
     /// The ranges; each begins where the one before ended. The first may begin before the replica's
-    /// position, if that is inside it: apply what follows, as the pages are whole pages.
+    /// position, if that is inside it: apply what follows, as the pages are whole pages. Each may be
+    /// packed ([`Source::pack`]).
     pub records: Vec<LtxRange>,
 }
 

@@ -262,7 +262,9 @@ impl Receiver {
     /// Always, as a stream has no end of its own.
     pub async fn follow(self: &Arc<Self>, target: &str) -> Result<(), ReceiveError> {
         let no = self.connections.fetch_add(1, Ordering::Relaxed) + 1;
-        let Conn { read, mut write } = self.dial.dial(target).await?;
+        let Conn {
+            read, mut write, ..
+        } = self.dial.dial(target).await?;
         let mut reader = FrameReader::new(read, self.config.silence);
         self.say_hello(&mut write).await?;
         let welcome = match read_message(&mut reader).await?.1 {
@@ -322,6 +324,7 @@ impl Receiver {
             position_count: count(positions.len()),
             filter_count: count(filter.patterns().len()),
             takes_permissions: true,
+            takes_packed: true,
         });
         let mut wire = WireBuf::default();
         hello.encode(0, &mut wire);
@@ -590,6 +593,10 @@ impl Inbound {
                 let page_size = batch.page_size.get();
                 let pages = batch.pages;
                 (batch.generation, What::Pages { page_size, pages })
+            }
+            Message::PackedPages(packed) => {
+                slot.link.check_window()?;
+                (packed.generation, What::PackedPages(packed))
             }
             Message::SnapshotEnd { generation, end } => (generation, What::SnapshotEnd(end)),
             Message::Drop {

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Buf;
 use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -20,14 +21,17 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::conn::{Conn, write_all};
+use super::distance::Distance;
 use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message, PagePacker, Welcome};
+use super::pace::Pace;
 use super::parker::Parker;
 use super::permissions::SentPermissions;
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams, SendSession, Turn};
 use super::{Fetch, SnapshotReader, SnapshotRequest, Source, SourceError};
 use crate::base::{Changes, DatabaseFilter, DbName, chain};
+use crate::db::packed::Packing;
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
 /// the socket.
@@ -53,6 +57,18 @@ pub struct SendConfig {
     pub write_stall: Duration,
     /// How fast snapshots are sent to a replica at most, in bytes a second.
     pub snapshot_rate: u64,
+    /// A replica with this round trip or a longer one is far, and gets packed records.
+    pub far_from: Duration,
+}
+
+/// Zones of one region are nearer than this, and the nearest regions are farther. Tests make every
+/// replica far with `LITEFS_ALL_FAR`.
+fn far_from() -> Duration {
+    let is_test_build = cfg!(any(debug_assertions, feature = "failpoints"));
+    match is_test_build && std::env::var_os("LITEFS_ALL_FAR").is_some() {
+        true => Duration::ZERO,
+        false => Duration::from_millis(5),
+    }
 }
 
 impl Default for SendConfig {
@@ -66,43 +82,8 @@ impl Default for SendConfig {
             // Faster than most networks; without a limit, a snapshot to a near replica took a third
             // of the programs' speed.
             snapshot_rate: 256_000_000,
+            far_from: far_from(),
         }
-    }
-}
-
-/// Keeps snapshots to a rate.
-#[derive(Debug)]
-struct Pace {
-    /// Bytes a second.
-    rate: u64,
-    /// The earliest time at which the rate allows all bytes read so far.
-    due: Instant,
-}
-
-impl Pace {
-    /// Pauses shorter than this are put off: timers are no more exact.
-    const MIN_PAUSE: Duration = Duration::from_millis(2);
-    /// How much time of a snapshot that was slower than the rate can be made up for.
-    const MAX_CREDIT: Duration = Duration::from_millis(20);
-
-    fn new(rate: u64) -> Pace {
-        Pace {
-            rate: rate.max(1),
-            due: Instant::now(),
-        }
-    }
-
-    /// Notes what was read at `now`.
-    fn add(&mut self, bytes: usize, now: Instant) {
-        let earliest = now.checked_sub(Self::MAX_CREDIT).unwrap_or(now);
-        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.rate;
-        self.due = self.due.max(earliest) + Duration::from_nanos(nanos);
-    }
-
-    /// Returns how long to pause at `now`.
-    fn pause(&self, now: Instant) -> Option<Duration> {
-        let ahead = self.due.saturating_duration_since(now);
-        (ahead >= Self::MIN_PAUSE).then_some(ahead)
     }
 }
 
@@ -178,7 +159,11 @@ impl Sender {
     /// # Errors
     /// Says why it ended; a clean end by the replica is no error.
     pub async fn serve(self: Arc<Self>, conn: Conn) -> Result<(), SendError> {
-        let Conn { read, mut write } = conn;
+        let Conn {
+            read,
+            mut write,
+            socket,
+        } = conn;
         let mut reader = FrameReader::new(read, self.config.silence);
         let greeting = match self.greet(&mut reader).await {
             Ok(greeting) => greeting,
@@ -204,6 +189,8 @@ impl Sender {
                 .hello
                 .takes_permissions
                 .then(SentPermissions::default),
+            takes_packed: greeting.hello.takes_packed,
+            distance: Distance::new(socket, self.config.far_from),
             snapshots: HashMap::new(),
             names: Arc::clone(&names),
             epoch: greeting.epoch,
@@ -397,6 +384,8 @@ struct Writer {
     packer: PagePacker,
     /// `None` for a replica that does not know these frames.
     permissions: Option<SentPermissions>,
+    takes_packed: bool,
+    distance: Distance,
     wire: WireBuf,
     write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
     inbox: mpsc::Receiver<(u16, Message)>,
@@ -453,6 +442,7 @@ impl Writer {
         for (db, _) in source.databases() {
             self.session.changed(&db)?;
         }
+        self.measure(Instant::now());
         let mut beat_at = Instant::now() + period;
         // A mark is owed until all the primary had at some moment is sent: at the start, and when a
         // beat found work left.
@@ -469,6 +459,7 @@ impl Writer {
             if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
                 self.session.decide_soon(now);
             }
+            self.session.adapt(self.distance.slice_len(), self.packs());
             let turn = self.session.next_turn(now);
             let is_idle = turn.is_none();
             if let Some(turn) = turn {
@@ -486,7 +477,9 @@ impl Writer {
                     nak_count: self.session.nak_count(),
                 };
                 beat.encode(0, &mut self.wire);
+                self.measure(now);
             }
+            self.distance.sending(self.wire.remaining(), now);
             self.write_out()?;
             if let Some((stream, len)) = bulk
                 && let Some(db) = self.session.name(stream)
@@ -509,6 +502,17 @@ impl Writer {
                 return Ok(());
             }
         }
+    }
+
+    fn measure(&mut self, now: Instant) {
+        self.distance.measure(now);
+        if self.packs() {
+            self.sender.source.note_far_replica();
+        }
+    }
+
+    fn packs(&self) -> bool {
+        self.takes_packed && self.distance.is_far()
     }
 
     fn take_inbox(&mut self) -> Result<(), FrameError> {
@@ -602,9 +606,10 @@ impl Writer {
                 after,
                 max_bytes,
             } => {
-                let fetched = source.read_after(&db, after, max_bytes);
-                if let Ok(fetch) = &fetched {
+                let mut fetched = source.read_after(&db, after, max_bytes);
+                if let Ok(fetch) = &mut fetched {
                     self.send_permissions(stream, &db, fetch);
+                    self.pack(stream, &db, after, fetch);
                 }
                 let wants = source.wants(&db);
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
@@ -697,6 +702,21 @@ impl Writer {
         Ok(())
     }
 
+    /// Packs the records for a far replica that will be at `after`.
+    fn pack(&mut self, stream: u16, db: &DbName, after: Pos, fetch: &mut Fetch) {
+        let (Fetch::Records(records), Some(packing)) = (fetch, self.session.packing(stream)) else {
+            return;
+        };
+        for record in records {
+            // The replica lacks the old pages of a record that begins before its position.
+            let packing = match record.meta.min_txid > after.txid {
+                true => packing,
+                false => Packing::Alone,
+            };
+            record.ltx = self.sender.source.pack(db, record, packing);
+        }
+    }
+
     fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {
         if let Some(sent) = &mut self.permissions
             && let Some(permissions) = sent.due(stream, fetch, self.sender.source.permissions(db))
@@ -747,29 +767,4 @@ fn closed(why: &str) -> SendError {
 fn valid_page_size(reader: &dyn SnapshotReader) -> Result<PageSize, SourceError> {
     PageSize::new(reader.page_size())
         .ok_or_else(|| SourceError::Corrupt(format!("snapshot: page size {}", reader.page_size())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshots_keep_to_their_rate_and_make_up_for_little() {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let mut pace = Pace {
-            rate: 1_000_000,
-            due: start,
-        };
-        pace.add(1_000, at(0));
-        assert_eq!(pace.pause(at(0)), None, "too short to be exact");
-        pace.add(9_000, at(0));
-        assert_eq!(pace.pause(at(0)), Some(Duration::from_millis(10)));
-        assert_eq!(pace.pause(at(9)), None);
-        // Slow for a second: 20 ms of it count.
-        pace.add(1_000, at(1010));
-        assert_eq!(pace.pause(at(1010)), None);
-        pace.add(30_000, at(1010));
-        assert_eq!(pace.pause(at(1010)), Some(Duration::from_millis(11)));
-    }
 }

@@ -25,9 +25,10 @@ use ltx::{Pgno, Pos};
 
 use self::unconfirmed::UnconfirmedCommits;
 use super::frame::{FrameError, Kind};
-use super::message::{MAX_RECORD_LEN, MAX_STREAMS, Message, RecordStart};
+use super::message::{MAX_RECORD_LEN, MAX_STREAMS, Message, PagePacker, RecordStart};
 use super::{Fetch, SnapshotRequest};
 use crate::base::{DatabaseFilter, DbName};
+use crate::db::packed::Packing;
 use crate::db::range::{Applied, LtxRange, Wants};
 
 /// Bounds of one connection.
@@ -131,6 +132,10 @@ pub struct SendSession {
     unconfirmed: UnconfirmedCommits,
     frames: Vec<(u16, Message)>,
     closed_snapshots: Vec<u16>,
+    /// Bytes that one turn sends at most, on a link that is too narrow for `turn_bytes`.
+    slice_len: usize,
+    /// `Some` while the replica gets packed records and pages.
+    packer: Option<PagePacker>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -217,6 +222,8 @@ impl SendSession {
             unconfirmed: UnconfirmedCommits::default(),
             frames: Vec::new(),
             closed_snapshots: Vec::new(),
+            slice_len: usize::MAX,
+            packer: None,
         };
         for (name, pos) in positions {
             if let Some(stream) = session.open(&name)? {
@@ -227,6 +234,24 @@ impl SendSession {
             }
         }
         Ok(session)
+    }
+
+    /// Adapts to the link: the most bytes of a turn, and whether they are packed.
+    pub fn adapt(&mut self, slice_len: usize, packs: bool) {
+        self.slice_len = slice_len;
+        self.packer = packs.then(|| self.packer.take().unwrap_or_default());
+    }
+
+    /// Returns how the records that were just read for a stream are packed, if at all.
+    pub fn packing(&mut self, stream: u16) -> Option<Packing> {
+        self.packer.as_ref()?;
+        let db = self.at(stream);
+        match db.phase {
+            // The replica may have failed to unpack, and a second nak would cost a snapshot.
+            _ if db.nak_at.is_some() => None,
+            Phase::Live => Some(Packing::Delta),
+            _ => Some(Packing::Alone),
+        }
     }
 
     /// Notes that a database moved, appeared or was dropped.
@@ -375,10 +400,11 @@ impl SendSession {
     fn turn_of(&mut self, stream: u16) -> Option<Turn> {
         let credit = self.credit(stream)?;
         let max_bytes = self.limits.turn_bytes.min(credit);
+        let slice_len = self.slice_len.min(max_bytes);
         let db = self.at(stream);
         match &mut db.phase {
             Phase::Live | Phase::Tail { .. } if !db.backlog.is_empty() => {
-                let is_any_sent = self.send_backlog(stream, max_bytes);
+                let is_any_sent = self.send_backlog(stream, slice_len);
                 self.touch(stream);
                 is_any_sent.then_some(Turn::Send)
             }
@@ -404,7 +430,10 @@ impl SendSession {
                     next: offer.resume.map_or(Pgno::ONE, |(_, next)| next),
                 })
             }
-            Phase::Sending { .. } => Some(Turn::ReadPages { stream, max_bytes }),
+            Phase::Sending { .. } => Some(Turn::ReadPages {
+                stream,
+                max_bytes: slice_len,
+            }),
             _ => None,
         }
     }

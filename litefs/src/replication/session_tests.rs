@@ -669,3 +669,32 @@ fn a_far_replica_is_told_the_outcome_once_and_before_its_own_acknowledgement() {
     ack(&mut s, 1, 3, 20);
     assert_eq!(s.deadline(), None);
 }
+
+#[test]
+fn a_far_replica_gets_deltas_except_after_a_nak() {
+    let mut s = session(&["a"]);
+    assert_eq!(s.packing(1), None);
+    s.adapt(KIB, true);
+    assert_eq!(s.packing(1), Some(Packing::Delta));
+    s.nak(1, 1, pos(1)).unwrap();
+    assert_eq!(s.packing(1), None);
+    fetch_of(&mut s);
+    s.fetched(1, Fetch::Records(vec![record(2, 2, 3 * KIB)]), SYNCED);
+    s.next_turn(Instant::now());
+    assert_eq!(s.in_flight(), KIB as u64, "one slice");
+    ack(&mut s, 1, 2, KIB as u64);
+    assert_eq!(s.packing(1), Some(Packing::Delta));
+}
+
+#[test]
+fn packed_pages_take_only_their_compressed_bytes_of_the_window() {
+    let mut s = session(&["a"]);
+    s.adapt(usize::MAX, true);
+    let pages = vec![(Pgno::ONE, Bytes::from(vec![0; 4 * KIB]))];
+    s.pages(1, PageSize::DEFAULT, pages.clone());
+    assert!(s.in_flight() < 100);
+    let [(1, Message::PackedPages(packed))] = &s.take_frames()[..] else {
+        panic!()
+    };
+    assert_eq!(packed.unpack().unwrap().pages, pages);
+}

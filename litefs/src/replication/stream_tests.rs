@@ -622,6 +622,7 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         position_count: 0,
         filter_count: 0,
         takes_permissions: false,
+        takes_packed: false,
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

@@ -13,6 +13,7 @@ mod doubts;
 mod election;
 mod encryption;
 mod failover;
+mod far_replicas;
 mod faults;
 mod fences;
 mod first_start;

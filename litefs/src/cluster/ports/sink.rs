@@ -11,6 +11,7 @@ use super::Ports;
 use crate::base::{DatabaseFilter, DbName, Permissions, chain};
 use crate::cluster::decide::epochs;
 use crate::db::log::Error as LogError;
+use crate::db::packed::unpack_alone;
 use crate::db::range::{Applied, LtxRange, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
@@ -161,7 +162,7 @@ impl Sink for Ports {
     fn apply(&self, name: &DbName, batch: Batch) -> Result<Applied, SinkError> {
         let _epoch = self.check_epoch(batch.sender_epoch)?;
         let db = self.db(name)?;
-        db.apply(&batch.records, batch.sender_epoch, batch.wants)
+        db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .map_err(|e| sink_error(name, e))?;
         Ok(db.applied())
     }
@@ -355,7 +356,8 @@ impl SnapshotWriter for Writer {
 
     fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
         if let Some(writer) = &mut self.writer {
-            writer.records(records);
+            let records: Result<_, _> = records.into_iter().map(unpack_alone).collect();
+            writer.records(records.map_err(|e| sink_error(self.db.name(), e))?);
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use super::Ports;
 use crate::base::{Changes, DbName, Permissions, chain};
 use crate::cluster::decide::history::{self, Lead};
 use crate::db::log::ReadAfter;
+use crate::db::packed::Packing;
 use crate::db::range::{LtxRange, Wants};
 use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot, record_from_log};
 use crate::replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
@@ -111,6 +112,14 @@ impl Source for Ports {
                 snapshot(format!("replica is at {after}, the log begins at {base}"))
             }
         }
+    }
+
+    fn pack(&self, name: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
+        self.node.packed.shortest(name, record, packing)
+    }
+
+    fn note_far_replica(&self) {
+        self.node.packed.want();
     }
 
     fn open_snapshot(
@@ -292,6 +301,50 @@ mod tests {
         };
         let ltx = encoder.finish(Some(post)).unwrap().into();
         LtxRange { meta, ltx }
+    }
+
+    /// INV-PACK-1. The second record needs the page of the first, which may be unconfirmed.
+    #[test]
+    fn a_delta_is_applied_only_on_the_pages_that_it_was_made_for() {
+        use crate::db::packed::format::pack;
+        let mut made = rusqlite::Connection::open_in_memory().unwrap();
+        let pages = [1, 2, 3, 4].map(|user_version| {
+            let set = format!("PRAGMA page_size=4096; PRAGMA user_version={user_version}");
+            made.execute_batch(&set).unwrap();
+            made.serialize("main").unwrap().to_vec()
+        });
+        let delta = |before, new: &[u8], old: &[u8]| {
+            let LtxRange { meta, ltx } = record(before, new);
+            let mut read_old = |_, page: &mut [u8]| {
+                page.copy_from_slice(old);
+                true
+            };
+            let ltx = pack(&meta, &ltx, &mut read_old).unwrap().into();
+            LtxRange { meta, ltx }
+        };
+        for hides_last in [false, true] {
+            let tmp = tempfile::tempdir().unwrap();
+            let ports = ports(tmp.path());
+            let db = ports.store.get_or_create(&"a.db".parse().unwrap()).unwrap();
+            let sync = false;
+            let apply = |records: &[_]| db.unpack_and_apply(records, 1, Wants { sync, hides_last });
+            let first = record(Pos::ZERO, &pages[0]);
+            let second = delta(first.meta.post_pos(), &pages[1], &pages[0]);
+            let at = second.meta.post_pos();
+            apply(&[first, second.clone()]).unwrap();
+
+            let wrong = delta(at, &pages[2], &pages[2]);
+            assert!(apply(&[wrong]).is_err());
+            assert_eq!((db.logged_pos(), db.log().end_pos()), (at, at));
+
+            let third = delta(at, &pages[2], &pages[1]);
+            let fourth = delta(third.meta.post_pos(), &pages[3], &pages[2]);
+            let end = fourth.meta.post_pos();
+            apply(std::slice::from_ref(&third)).unwrap();
+            apply(&[second, third, fourth]).unwrap();
+            db.decided(end, true, None).unwrap();
+            assert_eq!(std::fs::read(&db.paths().main).unwrap(), pages[3]);
+        }
     }
 
     /// The replica was told that a majority has the commit; the node that it follows now was not.

@@ -70,6 +70,7 @@ impl Db {
             inner.writable()?.forwarded = Some(ForwardedCommit::new(meta, encoded, sums));
             return Ok(());
         }
+        self.keep_delta(inner, &crate::db::record_from_log(&meta), &encoded);
         let appended = self.log.append(&meta, &encoded).map_err(self.log_error());
         self.captured_bytes
             .fetch_add(encoded.len() as u64, Ordering::Relaxed);
@@ -161,7 +162,8 @@ impl Db {
             node_id: self.node.node_id,
         };
         let mut encoder = Encoder::new(header, buf).map_err(self.ltx_error())?;
-        if meta.wal.is_none() || pages.len() > COMPRESS_PAGES {
+        let travels_far = self.is_borrowed() && self.node.packed.is_wanted();
+        if !travels_far && (meta.wal.is_none() || pages.len() > COMPRESS_PAGES) {
             // Skip compression, because a program is waiting. It waits at each commit in a rollback
             // mode, and at each checkpoint when it writes at full speed.
             encoder = encoder.stored();

@@ -54,6 +54,11 @@ impl Unconfirmed {
             merged,
         }
     }
+
+    /// Returns a page that the commit wrote.
+    pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<&Vec<u8>> {
+        self.merged.pages.get(&pgno)
+    }
 }
 
 impl Db {

@@ -259,6 +259,11 @@ impl ReplicaWal {
         self.header.n_page
     }
 
+    /// Returns the frame in which readers find a page, unless they find it in the file.
+    pub(in crate::db) fn frame_of(&self, pgno: Pgno) -> Option<u32> {
+        self.index.find(pgno, self.header.mx_frame).ok()?
+    }
+
     /// Reads pages as readers see them. Bytes past the end of the file are zeros.
     pub(in crate::db) fn read_seen(
         &self,

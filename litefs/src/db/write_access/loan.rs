@@ -73,6 +73,13 @@ impl ForwardedCommit {
         ForwardedCommit { meta, ltx, sums }
     }
 
+    /// Returns the LTX file, if a record with this header is this commit.
+    pub(in crate::db) fn ltx_if_is(&self, record: &LtxRange, header: ltx::Header) -> Option<Bytes> {
+        let is_same =
+            self.meta.pos() == record.meta.post_pos() && self.ltx.starts_with(&header.encode());
+        is_same.then(|| self.ltx.clone())
+    }
+
     /// Where the WAL stands once the commit is written.
     pub(in crate::db) fn cursor(&self) -> Option<WalCursor> {
         self.meta.wal
@@ -329,6 +336,7 @@ impl Db {
         }
         self.check_is_replica()?;
         self.show_unconfirmed(inner)?;
+        self.keep_delta(inner, &record.meta, &record.ltx);
         match wants.hides_last {
             true => self.hide(inner, record, epoch, wants.sync)?,
             false => self.apply_locked(inner, std::slice::from_ref(record), epoch, wants.sync)?,

@@ -1,7 +1,7 @@
 //! The payloads with fixed headers: records, pages and page checksums.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ltx::{Pgno, Txid};
+use ltx::{PageSize, Pgno, Txid};
 
 use super::{MAX_RECORD_LEN, Message, PageBatch, RecordStart, checksum_in, page_size_in, pgno_in};
 use crate::db::range::{RangeMeta, Wants};
@@ -86,6 +86,15 @@ pub(super) fn decode_bulk(frame: Frame) -> Result<Message, String> {
             })
         }
         Kind::Pages => decode_pages(frame.flags, b).map(Message::Pages),
+        Kind::PackedPages => {
+            let mut head = take(&mut b.clone(), PAGES_HEAD_LEN)?;
+            let (generation, _count) = (head.get_u32_le(), head.get_u32_le());
+            Ok(Message::PackedPages(PackedPages {
+                generation,
+                page_size: page_size_in(head.get_u32_le())?,
+                payload: b,
+            }))
+        }
         _ => {
             if !b.len().is_multiple_of(8) {
                 return Err(format!("{} bytes are not whole checksums", b.len()));
@@ -166,6 +175,28 @@ fn decode_pages(flags: u8, mut b: Bytes) -> Result<PageBatch, String> {
     })
 }
 
+/// Pages of a snapshot that stay compressed in the replica's queue. They take only their compressed
+/// bytes of the window.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackedPages {
+    /// See [`Message::Nak`].
+    pub generation: u32,
+    /// Bytes per page.
+    pub page_size: PageSize,
+    /// The payload of a compressed `Pages` frame.
+    pub(super) payload: Bytes,
+}
+
+impl PackedPages {
+    /// Decompresses the pages.
+    ///
+    /// # Errors
+    /// Says what is wrong with the payload.
+    pub fn unpack(&self) -> Result<PageBatch, String> {
+        decode_pages(FLAG_LZ4, self.payload.clone())
+    }
+}
+
 /// Encodes pages, trying LZ4 as long as it pays: after a batch that did not shrink, the next few
 /// are sent as they are.
 #[derive(Debug, Default)]
@@ -176,15 +207,31 @@ pub struct PagePacker {
 impl PagePacker {
     /// Appends the pages as one frame; returns the length of its payload.
     pub fn encode(&mut self, stream: u16, batch: &PageBatch, out: &mut WireBuf) -> usize {
+        let (flags, payload) = self.payload(batch);
+        out.put(Kind::Pages, flags, stream, &[], &payload);
+        payload.len()
+    }
+
+    /// Returns the pages as `PackedPages` if they shrink, and otherwise as `Pages`.
+    pub fn pack(&mut self, batch: PageBatch) -> Message {
+        match self.payload(&batch) {
+            (FLAG_LZ4, payload) => Message::PackedPages(PackedPages {
+                generation: batch.generation,
+                page_size: batch.page_size,
+                payload,
+            }),
+            _ => Message::Pages(batch),
+        }
+    }
+
+    fn payload(&mut self, batch: &PageBatch) -> (u8, Bytes) {
         let mut payload = BytesMut::new();
         let flags = put_pages(&mut payload, batch, self.skip == 0);
         self.skip = match (self.skip, flags) {
             (0, 0) => 15,
             (n, _) => n.saturating_sub(1),
         };
-        let payload = payload.freeze();
-        out.put(Kind::Pages, flags, stream, &[], &payload);
-        payload.len()
+        (flags, payload.freeze())
     }
 }
 

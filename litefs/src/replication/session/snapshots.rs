@@ -106,7 +106,11 @@ impl SendSession {
             page_size,
             pages,
         };
-        self.send(stream, Message::Pages(batch));
+        let message = match &mut self.packer {
+            Some(packer) => packer.pack(batch),
+            None => Message::Pages(batch),
+        };
+        self.send(stream, message);
         self.touch(stream);
     }
 
