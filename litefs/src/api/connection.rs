@@ -13,7 +13,8 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
+use hyper::service::{HttpService, service_fn};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpStream, UnixStream};
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::limits::Limits;
 use super::{Forwarded, NodeError, access};
+use crate::net::trunk::{self, Pipe};
 use crate::net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
 use crate::security::Security;
 
@@ -37,6 +39,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_STREAMS: u32 = 100;
 /// How often a silent client of HTTP/2 is asked whether it is there.
 const PING: Duration = Duration::from_secs(20);
+/// How often a trunk looks whether its secret is being replaced.
+const OUTDATED: Duration = Duration::from_secs(1);
 
 /// What all connections of a node share.
 pub(super) struct Connections {
@@ -65,6 +69,8 @@ struct Client {
     seat: Mutex<Option<Seat>>,
     /// Ends the connection at once.
     cut_off: CancellationToken,
+    /// Set when the connection turns into a trunk.
+    trunk: Mutex<Option<OnUpgrade>>,
 }
 
 impl Client {
@@ -74,6 +80,7 @@ impl Client {
             slot: Mutex::new(slot),
             seat: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
             cut_off,
+            trunk: Mutex::default(),
         })
     }
 }
@@ -132,15 +139,12 @@ impl Connections {
 
     /// Answers requests until the connection ends.
     async fn serve(self: &Arc<Self>, client: Arc<Client>, admitted: Admitted) {
-        let (this, origin) = (self.clone(), admitted.origin);
+        let origin = admitted.origin;
         let max_head_len = match self.is_guarded() && !origin.is_node() {
             true => MAX_CLIENT_HEAD_LEN,
             false => MAX_HEAD_LEN,
         };
-        let service = service_fn(move |request| {
-            let (this, client, origin) = (this.clone(), client.clone(), origin.clone());
-            async move { Ok::<_, Infallible>(this.answer(&client, &origin, request).await) }
-        });
+        let service = self.service(client.clone(), origin.clone());
         let io = TokioIo::new(admitted.stream);
         if admitted.is_http2 {
             let http = http2::Builder::new(TokioExecutor::new())
@@ -150,16 +154,41 @@ impl Connections {
                 .serve_connection(io, service);
             self.run(http, |http| http.graceful_shutdown()).await;
         } else {
-            let http = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .max_headers(MAX_HEADERS)
-                .max_buf_size(max_head_len)
-                .preserve_header_case(true)
+            let http = http1_builder(max_head_len)
                 .serve_connection(io, service)
                 .with_upgrades();
             self.run(http, |http| http.graceful_shutdown()).await;
         }
+        let upgrade = client.trunk.lock().take();
+        if let Some(upgrade) = upgrade {
+            let serve_pipe = |slot, pipe| self.clone().serve_pipe(slot, pipe, origin.clone());
+            let (slots, retired) = (&self.forwarding, outdated(&origin));
+            trunk::serve(upgrade, slots, serve_pipe, retired, &self.closing).await;
+        }
+    }
+
+    /// Serves one pipe of a trunk. A shutdown does not close it: its request is on the way, and
+    /// the other node could not tell whether that was done.
+    async fn serve_pipe(self: Arc<Self>, slot: Slot, pipe: Pipe, origin: Origin) {
+        let client = Client::new(slot, None);
+        let http = http1_builder(MAX_HEAD_LEN)
+            .serve_connection(TokioIo::new(pipe), self.service(client.clone(), origin))
+            .with_upgrades();
+        // The other node reports a failure.
+        let _ = client.cut_off.run_until_cancelled(http).await;
+    }
+
+    fn service(
+        self: &Arc<Self>,
+        client: Arc<Client>,
+        origin: Origin,
+    ) -> impl HttpService<Incoming, ResBody = Body, Error = Infallible, Future: Send + 'static> + use<>
+    {
+        let this = self.clone();
+        service_fn(move |request| {
+            let (this, client, origin) = (this.clone(), client.clone(), origin.clone());
+            async move { Ok(this.answer(&client, &origin, request).await) }
+        })
     }
 
     async fn run<F: Future<Output = hyper::Result<()>>>(&self, http: F, end: impl Fn(Pin<&mut F>)) {
@@ -186,6 +215,7 @@ impl Connections {
             slot,
             seat,
             cut_off,
+            ..
         } = client;
         if self.is_guarded()
             && let Err(refusal) = access::check(origin, &mut request)
@@ -198,6 +228,10 @@ impl Connections {
             Some(_) if !move_to(&self.forwarding, slot) => no_room(),
             Some(forwarded) => forwarded.handle(request).await,
             None => {
+                if let Some((response, upgrade)) = trunk::accept(&mut request) {
+                    *client.trunk.lock() = Some(upgrade);
+                    return response;
+                }
                 let limits = match origin.is_node() {
                     true => &self.guards.of_nodes,
                     false => &self.guards.of_clients,
@@ -213,6 +247,27 @@ impl Connections {
             Origin::Tls(session) if !is_upgrade && session.is_outdated() => as_last(response),
             _ => response,
         }
+    }
+}
+
+fn http1_builder(max_head_len: usize) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_headers(MAX_HEADERS)
+        .max_buf_size(max_head_len)
+        .preserve_header_case(true);
+    builder
+}
+
+/// Ends once a connection rests on a secret that is being replaced.
+async fn outdated(origin: &Origin) {
+    let Origin::Tls(session) = origin else {
+        return std::future::pending().await;
+    };
+    while !session.is_outdated() {
+        tokio::time::sleep(OUTDATED).await;
     }
 }
 

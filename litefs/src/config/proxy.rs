@@ -9,7 +9,8 @@ use crate::base::{DbName, DbPattern};
 use crate::config::{Consistency, PathPattern};
 
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(10);
-const DEFAULT_REDIRECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between regions, a failover that needs a second election can take more than five seconds.
+const DEFAULT_REDIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_READ_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A balancer has to close an idle connection first. nginx and AWS's ALB keep one for 60 seconds.
@@ -325,7 +326,7 @@ mod tests {
         assert_eq!(proxy.target.to_string(), "localhost:3000");
         assert_eq!(proxy.only.as_ref().map(DbName::as_str), Some("app.db"));
         assert_eq!(proxy.max_lag, Some(Duration::from_secs(10)));
-        assert_eq!(proxy.timeouts.primary_redirect, Duration::from_secs(5));
+        assert_eq!(proxy.timeouts.primary_redirect, Duration::from_secs(10));
         assert_eq!((proxy.timeouts.read, proxy.timeouts.write), (None, None));
         assert_eq!(proxy.timeouts.read_header, Some(Duration::from_secs(10)));
         assert_eq!(proxy.timeouts.idle, Some(Duration::from_secs(75)));

@@ -13,6 +13,7 @@ mod lobby;
 mod local;
 mod rate;
 mod stream;
+pub mod trunk;
 
 pub use admit::{Admitted, Origin, admit, admit_local, begins_with_http2};
 pub use client::{NODE_IDLE, Pool, pool_builder, send_once};

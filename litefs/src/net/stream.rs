@@ -41,6 +41,18 @@ impl Stream {
         }
     }
 
+    /// Returns a second descriptor of the socket, for its options and counters.
+    ///
+    /// # Errors
+    /// The process has no descriptor to spare.
+    pub fn socket(&self) -> io::Result<socket2::Socket> {
+        match self {
+            Stream::Plain(tcp) => socket2::SockRef::from(tcp).try_clone(),
+            Stream::Tls(tls, _) => socket2::SockRef::from(tls.get_ref().0).try_clone(),
+            Stream::Local(unix) => socket2::SockRef::from(unix).try_clone(),
+        }
+    }
+
     fn io(&mut self) -> io::Result<Pin<&mut dyn Io>> {
         let io: &mut dyn Io = match self {
             Stream::Plain(tcp) => tcp,

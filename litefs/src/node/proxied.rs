@@ -46,6 +46,23 @@ impl ProxyNode for Proxied {
         self.ports.lag.primary_hostname()
     }
 
+    fn voter_urls(&self) -> Vec<String> {
+        let Some(election) = &self.election else {
+            return Vec::new();
+        };
+        let mut voters = election.cluster.view().voters;
+        voters.remove(&election.node_id());
+        voters.into_values().map(|voter| voter.url).collect()
+    }
+
+    fn is_taking_over(&self) -> bool {
+        let is_elected = |election: &Arc<Election>| {
+            let leader = election.cluster.view().leader;
+            leader.is_some_and(|(id, _)| id == election.node_id())
+        };
+        !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
+    }
+
     fn primary_changed(&self) -> Waiting {
         let (mut role, mut target) = (self.ports.role.subscribe(), self.target.clone());
         target.mark_unchanged();

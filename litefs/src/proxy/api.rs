@@ -19,7 +19,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::confirm::{self, Confirm, PositionsReply};
-use super::links::Link;
+use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::Positions;
 use super::token::{self, Token};
@@ -34,11 +34,11 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 struct Desk {
     positions: Arc<Positions>,
-    nodes: Link,
+    nodes: Arc<Nodes>,
 }
 
 /// Makes the routes.
-pub(super) fn router(positions: Arc<Positions>, nodes: Link) -> Router {
+pub(super) fn router(positions: Arc<Positions>, nodes: Arc<Nodes>) -> Router {
     Router::new()
         .route("/v1/wait", get(wait))
         .route("/v1/positions", get(positions_route))
@@ -215,12 +215,12 @@ impl Desk {
                 // The name is one, so it is a pattern.
                 let patterns = db.as_str().parse().into_iter().collect();
                 let filter = DatabaseFilter::new(patterns);
-                let confirm = Confirm::new(
+                let confirm = Arc::new(Confirm::new(
                     positions.clone(),
                     self.nodes.clone(),
                     filter,
                     Some(db.clone()),
-                );
+                ));
                 loop {
                     let changed = positions.node.primary_changed();
                     if let Some(evidence) = confirm.ask(asked).await {

@@ -1,4 +1,4 @@
-//! Streams bodies chunk by chunk. Only the first 64 KiB of a request are buffered, for a retry.
+//! Streams bodies chunk by chunk. Only the first 128 KiB of a request are buffered, for a retry.
 
 use std::error::Error;
 use std::future::Future;
@@ -16,8 +16,8 @@ use tokio::time::Sleep;
 use super::port::InFlight;
 use super::server::Busy;
 
-/// So much of a request can be sent again.
-pub(super) const KEPT_LEN: usize = 64 << 10;
+/// So much of a request can be sent again, and the rest of the chunk that reaches this length.
+pub(super) const KEPT_LEN: usize = 128 << 10;
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
 
@@ -32,6 +32,7 @@ struct Source {
     body: Incoming,
     kept: Vec<Bytes>,
     kept_len: usize,
+    kept_trailers: Option<HeaderMap>,
     /// Part of it was sent and is kept no more.
     is_spent: bool,
     /// All of it came in.
@@ -58,6 +59,7 @@ impl RequestBody {
                 body,
                 kept: Vec::new(),
                 kept_len: 0,
+                kept_trailers: None,
                 is_spent: false,
                 is_done: false,
                 deadline: timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout))),
@@ -97,7 +99,7 @@ impl RequestBody {
         self.source.as_ref().and_then(|source| source.lock().fault)
     }
 
-    /// Lends it to an attempt, which sends nothing of it before `gate`.
+    /// Lends it to an attempt, which stops at `gate`.
     pub(super) fn for_attempt(&self, gate: Option<Gate>) -> AttemptBody {
         AttemptBody {
             source: self.source.clone(),
@@ -108,8 +110,12 @@ impl RequestBody {
     }
 }
 
-/// What has to happen before a body is sent.
-pub(super) type Gate = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// Holds a body back.
+pub(super) struct Gate {
+    /// The part that is kept passes at once.
+    pub(super) passes_kept: bool,
+    pub(super) opened: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
 
 /// The body of one attempt.
 pub(super) struct AttemptBody {
@@ -144,12 +150,13 @@ impl Body for AttemptBody {
         let Some(shared) = &this.source else {
             return Poll::Ready(None);
         };
-        if let Some(gate) = &mut this.gate {
-            ready!(gate.as_mut().poll(cx));
-            this.gate = None;
-        }
         let mut source = shared.lock();
         let source = &mut *source;
+        let is_kept = this.next < source.kept.len() || source.kept_len < KEPT_LEN;
+        if let Some(gate) = (this.gate.as_mut()).filter(|gate| !(gate.passes_kept && is_kept)) {
+            ready!(gate.opened.as_mut().poll(cx));
+            this.gate = None;
+        }
         let sent = |left: &mut Option<u64>, chunk: &Bytes| {
             *left = left.map(|left| left.saturating_sub(chunk.len() as u64));
         };
@@ -157,6 +164,11 @@ impl Body for AttemptBody {
             this.next += 1;
             sent(&mut this.left, chunk);
             return Poll::Ready(Some(Ok(Frame::data(chunk.clone()))));
+        }
+        if let Some(trailers) = &source.kept_trailers {
+            this.next += 1;
+            let is_first = this.next == source.kept.len() + 1;
+            return Poll::Ready(is_first.then(|| Ok(Frame::trailers(trailers.clone()))));
         }
         if source
             .deadline
@@ -182,9 +194,14 @@ impl Body for AttemptBody {
         };
         source.is_done = source.body.is_end_stream();
         match frame.data_ref() {
-            Some(chunk) if !source.is_spent && source.kept_len + chunk.len() <= KEPT_LEN => {
+            Some(chunk) if source.kept_len < KEPT_LEN => {
                 source.kept_len += chunk.len();
                 source.kept.push(chunk.clone());
+                this.next += 1;
+            }
+            None if !source.is_spent => {
+                source.kept_trailers = frame.trailers_ref().cloned();
+                source.is_done = true;
                 this.next += 1;
             }
             _ => {
@@ -204,7 +221,8 @@ impl Body for AttemptBody {
             None => true,
             Some(source) => {
                 let source = source.lock();
-                self.next >= source.kept.len() && source.body.is_end_stream()
+                self.next >= source.kept.len() + usize::from(source.kept_trailers.is_some())
+                    && source.body.is_end_stream()
             }
         }
     }

@@ -7,15 +7,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 use http_body_util::{BodyExt as _, Limited};
-use hyper::{Request, StatusCode};
+use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::body::AttemptBody;
-use super::links::{self, Link, SendError};
+use super::links::SendError;
 use super::moment::Moment;
-use super::port::{Primary, ProxyNode};
+use super::nodes::Nodes;
+use super::peer::Peer;
+use super::port::{Primary, ProxyNode, replaced};
 use super::positions::Positions;
 use super::token::{self, Token};
 use crate::api::client::path_with_query;
@@ -25,6 +28,8 @@ use crate::base::{DatabaseFilter, DbName};
 const PATH: &str = "/v1/positions";
 /// How long the primary may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// Questions to a far primary in one round trip. A read waits for the next one to be asked.
+const OVERLAP: u32 = 16;
 /// Answers that this node was not at yet, of which so many are kept, for `bounded`.
 const KEPT: usize = 64;
 /// How often a question is asked again whose connection broke.
@@ -52,18 +57,25 @@ pub(super) struct Evidence {
     moment: Option<Moment>,
 }
 
-/// Asks the primary about some databases; one question at a time, for all who wait.
+/// A question. It has a task of its own: a read that stops waiting would close the connection.
+#[derive(Clone)]
+struct Question {
+    asked_at: Instant,
+    answer: Shared<BoxFuture<'static, Option<Evidence>>>,
+}
+
+/// Asks the primary about some databases. Reads that wait at the same time share a question.
 pub(super) struct Confirm {
     node: Arc<dyn ProxyNode>,
     positions: Arc<Positions>,
-    link: Link,
+    nodes: Arc<Nodes>,
     path: String,
     filter: DatabaseFilter,
     only: Option<DbName>,
     or_all: bool,
-    /// Order: before `proof` and `Positions::listing`.
-    last: tokio::sync::Mutex<Option<Evidence>>,
-    /// Order: after `last`, before the locks of the databases.
+    /// Held until the next question may be asked. Order: first.
+    last: tokio::sync::Mutex<Option<Question>>,
+    /// Order: before the locks of the databases.
     proof: Mutex<Proof>,
 }
 
@@ -77,6 +89,8 @@ struct Proof {
     /// This node has every commit from before this moment.
     reached: Option<Moment>,
     last: Heard,
+    /// When the question of `last` was asked.
+    last_asked_at: Option<Instant>,
 }
 
 /// The outcome of the last question.
@@ -129,7 +143,7 @@ impl Proof {
 impl Confirm {
     pub(super) fn new(
         positions: Arc<Positions>,
-        link: Link,
+        nodes: Arc<Nodes>,
         filter: DatabaseFilter,
         only: Option<DbName>,
     ) -> Confirm {
@@ -143,7 +157,7 @@ impl Confirm {
         Confirm {
             node: positions.node.clone(),
             positions,
-            link,
+            nodes,
             path: path_with_query(PATH, "db", &list),
             filter,
             only,
@@ -160,47 +174,76 @@ impl Confirm {
         self
     }
 
-    /// Asks, unless an answer is there to a question that was asked since.
-    pub(super) async fn ask(&self, since: Instant) -> Option<Evidence> {
+    /// Returns the answer to a question that was asked since a moment, and asks one if needed.
+    pub(super) async fn ask(self: &Arc<Self>, since: Instant) -> Option<Evidence> {
         let mut last = self.last.lock().await;
-        if let Some(last) = last.as_ref().filter(|e| e.asked_at >= since) {
-            return Some(last.clone());
-        }
-        let asked_at = Instant::now();
-        let (moment, token) = match self.node.primary() {
-            Primary::Here => {
-                let (moment, token) = own(
-                    &self.positions,
-                    &self.filter,
-                    self.only.as_ref(),
-                    self.or_all,
-                )
-                .await?;
-                (Some(moment), token)
-            }
-            Primary::At(url) => {
-                let Ok(Some(listed)) = tokio::time::timeout(PATIENCE, self.fetch(&url)).await
-                else {
-                    self.proof.lock().last = Heard::Silence;
-                    return None;
-                };
-                listed
-            }
-            Primary::Unknown => {
-                self.proof.lock().last = Heard::Silence;
-                return None;
+        let is_of_use =
+            |last: &&Question| last.asked_at >= since && !matches!(last.answer.peek(), Some(None));
+        let answer = match last.as_ref().filter(is_of_use) {
+            Some(question) => question.answer.clone(),
+            None => {
+                if let Some(Question { asked_at, answer }) = last.clone() {
+                    let _ = tokio::time::timeout_at((asked_at + self.pace()).into(), answer).await;
+                }
+                let asked_at = Instant::now();
+                let task = tokio::spawn(self.clone().find_out(asked_at));
+                let answer = task.map(|done| done.ok().flatten()).boxed().shared();
+                last.insert(Question { asked_at, answer }).answer.clone()
             }
         };
-        let evidence = Evidence {
+        drop(last);
+        answer.await
+    }
+
+    /// Returns how long a question waits for the one before it.
+    fn pace(&self) -> Duration {
+        let round_trip = match self.node.primary() {
+            Primary::At(url) => self.nodes.peer(&url).and_then(|peer| peer.round_trip()),
+            Primary::Here | Primary::Unknown => None,
+        };
+        round_trip.map_or(PATIENCE, |round_trip| round_trip / OVERLAP)
+    }
+
+    async fn find_out(self: Arc<Self>, asked_at: Instant) -> Option<Evidence> {
+        let listed = self.list().await;
+        let evidence = listed.map(|(moment, token)| Evidence {
             moment,
             asked_at,
             token: Arc::new(token),
-        };
-        *last = Some(evidence.clone());
+        });
         let mut proof = self.proof.lock();
-        proof.add(evidence.clone());
-        proof.settle(&self.positions);
-        Some(evidence)
+        // A later question may have been answered first.
+        if proof.last_asked_at <= Some(asked_at) {
+            proof.last_asked_at = Some(asked_at);
+            match &evidence {
+                Some(evidence) => proof.add(evidence.clone()),
+                None => proof.last = Heard::Silence,
+            }
+            proof.settle(&self.positions);
+        }
+        evidence
+    }
+
+    /// Gets the positions from whichever node is the primary, also if that changes meanwhile.
+    async fn list(&self) -> Option<(Option<Moment>, Token)> {
+        loop {
+            let url = match self.node.primary() {
+                Primary::Here => {
+                    let only = self.only.as_ref();
+                    let own = own(&self.positions, &self.filter, only, self.or_all).await;
+                    return own.map(|(moment, token)| (Some(moment), token));
+                }
+                Primary::At(url) => url,
+                Primary::Unknown => return None,
+            };
+            let peer = self.nodes.peer(&url)?;
+            tokio::select! {
+                listed = tokio::time::timeout(PATIENCE, self.fetch(&peer)) => {
+                    return listed.inspect_err(|_| self.nodes.probe(&peer)).ok()?;
+                }
+                () = replaced(&*self.node, &url) => {}
+            }
+        }
     }
 
     /// Whether this node is known to be no older than `bound`.
@@ -246,14 +289,11 @@ impl Confirm {
         matches!(self.proof.lock().last, Heard::Silence)
     }
 
-    async fn fetch(&self, url: &str) -> Option<(Option<Moment>, Token)> {
-        let authority = links::authority_of(url)?;
-        let uri = links::uri(&authority, &self.path.parse().ok()?);
+    async fn fetch(&self, peer: &Arc<Peer>) -> Option<(Option<Moment>, Token)> {
+        let path = self.path.parse().ok()?;
         let mut tries = 0;
         let answer = loop {
-            let mut request = Request::new(AttemptBody::empty());
-            *request.uri_mut() = uri.clone();
-            match self.link.send(request).await {
+            match self.nodes.get(peer, &path).await {
                 Ok(answer) => break answer,
                 // The connection was kept by us alone.
                 Err(SendError::Broken(_)) if tries < TRIES => tries += 1,
@@ -322,12 +362,12 @@ mod tests {
         let positions = Positions::new(node.clone());
         let only: DbName = "app.db".parse().unwrap();
         let filter = DatabaseFilter::new(vec!["app.db".parse().unwrap()]);
-        let confirm = Confirm::new(
+        let confirm = Arc::new(Confirm::new(
             positions,
-            Link::to_nodes(&crate::net::Dialer::Plain),
+            Nodes::new(&crate::net::Dialer::Plain),
             filter,
             Some(only),
-        );
+        ));
         let bound = Duration::from_millis(500);
         assert!(!confirm.is_within(bound, Instant::now()));
         let before = Instant::now();

@@ -22,6 +22,7 @@
 
 mod detour;
 mod issue;
+mod relay;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Once};
@@ -29,18 +30,18 @@ use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
-use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::answer::{
     Answer, Refusal, as_last, bad_body, bad_request, no_primary, outcome_unknown, say,
 };
-use super::body::{AnswerBody, AttemptBody};
+use super::body::AnswerBody;
 use super::confirm::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::inbound::Inbound;
-use super::links::{self, Link, SendError};
+use super::links::{Link, SendError};
+use super::nodes::Nodes;
 use super::port::{Primary, ProxyNode};
 use super::positions::Positions;
 use super::rules::{self, Class};
@@ -58,23 +59,26 @@ const TARGET_PACE: Duration = Duration::from_millis(100);
 const SAFE_TRIES: u32 = 3;
 /// Pause before the primary is tried again, unless another is known sooner.
 const RETRY: Duration = Duration::from_millis(25);
+const LONGEST_RETRY: Duration = Duration::from_millis(500);
 /// How often is looked whether there is one, beside being told.
 const UNKNOWN: Duration = Duration::from_millis(200);
 /// A read that has waited so long has the primary asked whether it waits in vain.
 const DOUBT: Duration = Duration::from_millis(100);
-/// What a node that was primary has to answer what it has done, and how often it is asked then
-/// whether it is there.
-const LAST_WORDS: Duration = Duration::from_millis(500);
-const IS_THERE: Duration = Duration::from_secs(1);
+/// How long a node that was elected holds a forwarded request until it takes writes, and how often
+/// it looks. A refusal would cost the request another round trip.
+const TAKEOVER: Duration = Duration::from_secs(2);
+const TAKEOVER_PACE: Duration = Duration::from_millis(5);
+/// A node that is further behind than this, and than half of `proxy.wait-timeout`, does not wait.
+const FAR_BEHIND: Duration = Duration::from_secs(2);
 
 /// The proxy of a node.
 pub(super) struct Proxy {
     pub(super) config: config::Proxy,
     node: Arc<dyn ProxyNode>,
     positions: Arc<Positions>,
-    confirm: Confirm,
+    confirm: Arc<Confirm>,
     target: Link,
-    nodes: Link,
+    nodes: Arc<Nodes>,
     grpc_target: Link,
     health: Health,
     writing_paths: detour::WritingPaths,
@@ -121,16 +125,22 @@ enum Current {
 }
 
 impl Proxy {
-    pub(super) fn new(config: config::Proxy, positions: Arc<Positions>, nodes: Link) -> Proxy {
+    pub(super) fn new(
+        config: config::Proxy,
+        positions: Arc<Positions>,
+        nodes: Arc<Nodes>,
+    ) -> Proxy {
         Proxy {
             node: positions.node.clone(),
-            confirm: Confirm::new(
-                positions.clone(),
-                nodes.clone(),
-                config.databases.clone(),
-                config.only.clone(),
-            )
-            .or_all(),
+            confirm: Arc::new(
+                Confirm::new(
+                    positions.clone(),
+                    nodes.clone(),
+                    config.databases.clone(),
+                    config.only.clone(),
+                )
+                .or_all(),
+            ),
             config,
             positions,
             target: Link::to_target(),
@@ -201,6 +211,12 @@ impl Proxy {
             Err(answer) => return *answer,
         };
         let class = self.classify(&mut inbound, &[]);
+        while self.node.primary() != Primary::Here
+            && self.node.is_taking_over()
+            && inbound.started.elapsed() < TAKEOVER
+        {
+            tokio::time::sleep(TAKEOVER_PACE).await;
+        }
         let deadline = Instant::now() + self.config.timeouts.wait;
         let answer = self
             .answer_as_primary(&mut inbound, &token, class, level, deadline)
@@ -375,9 +391,21 @@ impl Proxy {
                 },
             }
         };
-        tokio::time::timeout_at(deadline.into(), wait)
-            .await
-            .unwrap_or(Current::No)
+        tokio::select! {
+            biased;
+            current = tokio::time::timeout_at(deadline.into(), wait) => current.unwrap_or(Current::No),
+            () = self.far_behind() => Current::No,
+        }
+    }
+
+    /// Ends once the replication lag shows that the primary would answer sooner than this node.
+    async fn far_behind(&self) {
+        let limit = FAR_BEHIND.max(self.config.timeouts.wait / 2);
+        let limit = self.config.max_lag.map_or(limit, |max| max.min(limit));
+        let lag = || Duration::from_millis(self.node.lag_ms().unwrap_or(0).unsigned_abs());
+        while lag() <= limit || self.confirm.is_primary_silent() {
+            tokio::time::sleep(DOUBT).await;
+        }
     }
 
     /// Waits for the databases that a token leaves out (INV-PROXY-6). Returns false if no primary
@@ -483,7 +511,7 @@ impl Proxy {
         let is_behind = class == Class::Read && !self.config.is_primary_only;
         let deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
-            let changed = self.node.primary_changed();
+            let (changed, began) = (self.node.primary_changed(), Instant::now());
             match self.node.primary() {
                 Primary::Here => {
                     let answer = self
@@ -518,7 +546,10 @@ impl Proxy {
             let pause = match self.node.primary() {
                 // A handoff that came to nothing is told to nobody.
                 Primary::Unknown => UNKNOWN.min(deadline - now),
-                _ => RETRY.min(deadline - now),
+                // A request on its way to a far node that refuses it misses the next primary.
+                _ => (now - began)
+                    .clamp(RETRY, LONGEST_RETRY)
+                    .min(deadline - now),
             };
             tokio::select! {
                 () = changed => {}
@@ -592,84 +623,6 @@ impl Proxy {
         let mut answer = Response::new(AnswerBody::ours(""));
         answer.headers_mut().insert("fly-replay", value);
         Some(answer)
-    }
-
-    /// Hands a request to the node that should be primary. An error is a reason to try again: its
-    /// program has not seen it, or may see it twice.
-    async fn to_node(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
-        let cluster = self.node.cluster_id().unwrap_or_default();
-        let authority = links::authority_of(url).ok_or("its address is not a URL")?;
-        let request = inbound.for_node(&authority, &cluster);
-        let is_safe = inbound.is_safe();
-        let sent = tokio::select! {
-            biased;
-            sent = self.nodes.send(request) => sent,
-            () = self.is_left_behind(url, &authority, is_safe) => {
-                Err(SendError::Broken("another node is primary now, and it does not answer".to_owned()))
-            }
-        };
-        let answer = match sent {
-            Ok(answer) => answer,
-            Err(SendError::Broken(why)) => {
-                if let Some(fault) = inbound.body.fault() {
-                    return Ok(bad_body(fault));
-                }
-                return match inbound.is_safe() && inbound.body.is_whole() {
-                    true => Err(why),
-                    false => Ok(outcome_unknown("the primary", &why)),
-                };
-            }
-            Err(error) => return Err(error.why().to_owned()),
-        };
-        let who = self
-            .node
-            .primary_hostname()
-            .unwrap_or_else(|| url.to_owned());
-        match Refusal::of(&answer) {
-            None => {
-                self.warn_of_split_session(inbound, answer.status());
-                Ok(grpc::unpack(upgrade::pass(inbound, answer, None)))
-            }
-            Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
-            Some(Refusal::NoProxy) => Ok(say(
-                StatusCode::BAD_GATEWAY,
-                &format!(
-                    "the primary, {who}, has no proxy, so requests cannot be forwarded to its \
-                     program"
-                ),
-                "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
-            )),
-            Some(Refusal::OtherCluster) => Ok(say(
-                StatusCode::BAD_GATEWAY,
-                &format!("the node at {url} belongs to another cluster"),
-                "check lease.advertise-url of all nodes",
-            )),
-        }
-    }
-
-    /// Ends once an answer of a node is not worth waiting for: another is primary, and it cannot be
-    /// reached, or might as well be asked.
-    async fn is_left_behind(&self, url: &str, authority: &Authority, is_safe: bool) {
-        loop {
-            let changed = self.node.primary_changed();
-            match self.node.primary() {
-                Primary::Here => break,
-                Primary::At(other) if other != url => break,
-                _ => changed.await,
-            }
-        }
-        // What it has done already it says about now.
-        tokio::time::sleep(LAST_WORDS).await;
-        while !is_safe && self.is_there(authority).await {
-            tokio::time::sleep(LAST_WORDS).await;
-        }
-    }
-
-    async fn is_there(&self, authority: &Authority) -> bool {
-        let mut request = Request::new(AttemptBody::empty());
-        *request.uri_mut() = links::uri(authority, &PathAndQuery::from_static("/info"));
-        let asked = tokio::time::timeout(IS_THERE, self.nodes.send(request));
-        asked.await.is_ok_and(|answer| answer.is_ok())
     }
 
     /// Hands a request to this node's program.

@@ -21,6 +21,9 @@ use super::{cookies, cors, forwarded, grpc, links, rules};
 /// for ever).
 const ASK_TARGET: Duration = Duration::from_secs(1);
 const ASK_NODE: Duration = Duration::from_secs(5);
+/// A body up to this length fits into the buffers of a TCP connection. A node that refuses a longer
+/// one closes the connection while it is being written, and the refusal would be lost.
+const BUFFERED_LEN: usize = 64 << 10;
 /// What follows the cluster's id where the expectation is the node's and not the client's.
 const EXPECT_IS_OURS: &str = ";expect";
 
@@ -168,7 +171,7 @@ impl Inbound {
 
     /// The request for the program.
     pub(super) fn for_target(&self, authority: &Authority) -> Request<AttemptBody> {
-        let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET));
+        let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET), false);
         cookies::hide_from_program(request.headers_mut());
         cors::hide_from_program(request.headers_mut());
         if self.is_grpc {
@@ -181,13 +184,23 @@ impl Inbound {
     }
 
     /// The request for the node at an address.
-    pub(super) fn for_node(&self, authority: &Authority, cluster: &str) -> Request<AttemptBody> {
-        // What is too long to be sent again is sent once the other node has looked at the rest.
+    pub(super) fn for_node(
+        &self,
+        authority: &Authority,
+        cluster: &str,
+        is_trunk: bool,
+    ) -> Request<AttemptBody> {
+        // What cannot be sent again is sent once the other node has asked for it.
+        let short_len = if is_trunk { KEPT_LEN } else { BUFFERED_LEN };
         let is_long =
-            !self.body.is_empty() && self.body.len().is_none_or(|len| len > KEPT_LEN as u64);
+            !self.body.is_empty() && self.body.len().is_none_or(|len| len > short_len as u64);
         let is_ours = is_long && !self.expects;
-        let waits = (is_long || self.expects).then_some(ASK_NODE);
-        let mut request = self.outbound(authority, waits);
+        // On a trunk, a short body is cheaper than the round trip that its client offers to wait.
+        let waits = is_long || self.expects && !is_trunk;
+        let mut request = self.outbound(authority, waits.then_some(ASK_NODE), is_ours && is_trunk);
+        if !waits {
+            request.headers_mut().remove(header::EXPECT);
+        }
         let suffix = if is_ours { EXPECT_IS_OURS } else { "" };
         // The id was read from a file of ours.
         let mark = HeaderValue::try_from(format!("{cluster}{suffix}"));
@@ -208,13 +221,19 @@ impl Inbound {
         request
     }
 
-    fn outbound(&self, authority: &Authority, waits: Option<Duration>) -> Request<AttemptBody> {
+    fn outbound(
+        &self,
+        authority: &Authority,
+        waits: Option<Duration>,
+        passes_kept: bool,
+    ) -> Request<AttemptBody> {
         let asked = waits.map(|limit| (limit, Arc::new(Notify::new())));
-        let gate = asked.clone().map(|(limit, asked)| -> Gate {
-            Box::pin(async move {
+        let gate = asked.clone().map(|(limit, asked)| Gate {
+            passes_kept,
+            opened: Box::pin(async move {
                 // Not asked is asked, in the end.
                 let _ = tokio::time::timeout(limit, asked.notified()).await;
-            })
+            }),
         });
         let mut request = Request::new(self.body.for_attempt(gate));
         *request.method_mut() = self.method.clone();

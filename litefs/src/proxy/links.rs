@@ -5,11 +5,15 @@ use std::io;
 use std::time::Duration;
 
 use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderValue};
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy;
+use hyper_util::rt::TokioIo;
 
 use super::body::AttemptBody;
+use crate::net::trunk::Trunk;
 use crate::net::{Connector, Dialer, NODE_IDLE, pool_builder};
 
 /// A program may close a connection that it was silent on at the very moment when a request is sent
@@ -32,7 +36,7 @@ pub(super) struct Link(legacy::Client<Connector, AttemptBody>);
 pub(super) enum SendError {
     /// Nobody listens there.
     Refused(String),
-    /// No connection: nothing was sent.
+    /// Nothing was sent, or it is certain that nothing was read.
     Connect(String),
     /// Something was sent.
     Broken(String),
@@ -89,6 +93,35 @@ impl Link {
             }
         })
     }
+}
+
+/// Sends a request to a node over a pipe of its own, as [`Link::to_nodes`] would.
+pub(super) async fn send_by_trunk(
+    trunk: &Trunk,
+    mut request: Request<AttemptBody>,
+) -> Result<Response<Incoming>, SendError> {
+    let uri = std::mem::take(request.uri_mut()).into_parts();
+    *request.uri_mut() = uri.path_and_query.map(Uri::from).unwrap_or_default();
+    if let Some(Ok(host)) = uri.authority.map(|at| HeaderValue::from_str(at.as_str())) {
+        request.headers_mut().entry(HOST).or_insert(host);
+    }
+    let (pipe, fate) = trunk.pipe();
+    let exchange = async {
+        let (mut sender, connection) = http1::Builder::new()
+            .preserve_header_case(true)
+            .title_case_headers(true)
+            .max_buf_size(MAX_HEAD_LEN)
+            .max_headers(MAX_NODE_HEADERS)
+            .handshake(TokioIo::new(pipe))
+            .await?;
+        // The task ends with an upgrade, with the body of the response, or when that is dropped.
+        tokio::spawn(connection.with_upgrades());
+        sender.send_request(request).await
+    };
+    exchange.await.map_err(|error| match fate.is_unread() {
+        true => SendError::Connect(innermost(&error)),
+        false => SendError::Broken(innermost(&error)),
+    })
 }
 
 fn builder() -> legacy::Builder {

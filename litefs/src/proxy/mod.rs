@@ -31,6 +31,8 @@ mod health;
 mod inbound;
 mod links;
 mod moment;
+mod nodes;
+mod peer;
 mod port;
 mod positions;
 mod rules;
@@ -56,23 +58,25 @@ use crate::config;
 use crate::net::Dialer;
 use answer::Refusal;
 use handle::Proxy;
-use links::Link;
+use nodes::Nodes;
 use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, wait_path};
 pub use port::{InFlight, Primary, ProxyNode, Waiting};
 
-/// How often an idle connection to the primary is used, so that it is there when a write comes.
+/// How often the primary is asked for its positions. That also keeps one pooled connection open.
 const WARM: Duration = Duration::from_secs(3);
 /// How often a primary that did not answer is asked again.
 const SILENT: Duration = Duration::from_millis(250);
+/// How often missing trunks are dialled.
+const TEND: Duration = Duration::from_secs(1);
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
     proxy: Option<Arc<Proxy>>,
     positions: Arc<Positions>,
-    nodes: Link,
+    nodes: Arc<Nodes>,
     running: Mutex<Option<Running>>,
 }
 
@@ -85,7 +89,7 @@ impl Front {
         dialer: &Dialer,
     ) -> Arc<Front> {
         let positions = Positions::new(node);
-        let nodes = Link::to_nodes(dialer);
+        let nodes = Nodes::new(dialer);
         let proxy =
             config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
         Arc::new(Front {
@@ -111,6 +115,8 @@ impl Front {
         };
         let running = server::start(proxy.clone()).await?;
         *self.running.lock() = Some(running);
+        let node = self.positions.node.clone();
+        tokio::spawn(keep_trunks(Arc::downgrade(&self.nodes), node));
         tokio::spawn(keep_warm(
             Arc::downgrade(proxy),
             self.positions.node.clone(),
@@ -144,6 +150,22 @@ impl Forwarded for Front {
             };
             answer.map(Body::new)
         })
+    }
+}
+
+/// Keeps trunks to the primary and to every voter, so that no request waits for a dial.
+async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
+    loop {
+        let changed = node.primary_changed();
+        let primary = match node.primary() {
+            Primary::At(url) => Some(url),
+            Primary::Here | Primary::Unknown => None,
+        };
+        match nodes.upgrade() {
+            Some(nodes) => nodes.keep_warm(primary.as_deref(), &node.voter_urls()),
+            None => return,
+        }
+        let _ = tokio::time::timeout(TEND, changed).await;
     }
 }
 

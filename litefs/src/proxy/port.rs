@@ -31,6 +31,14 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn primary(&self) -> Primary;
     /// Host name of the primary, if it is another node and known.
     fn primary_hostname(&self) -> Option<String>;
+    /// Addresses of the other nodes that may become the primary.
+    fn voter_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Whether this node was elected, and does not take writes yet.
+    fn is_taking_over(&self) -> bool {
+        false
+    }
     /// Ends when another node may have become primary, since the call.
     fn primary_changed(&self) -> Waiting;
     /// The epoch in which this node is primary at this moment: nobody else can have been since it
@@ -69,4 +77,16 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn is_seen(&self, db: &DbName) -> bool;
     /// Tells of databases that move.
     fn changes(&self) -> Changes;
+}
+
+/// Ends once the primary is another node than the one at `url`.
+pub(super) async fn replaced(node: &dyn ProxyNode, url: &str) {
+    loop {
+        let changed = node.primary_changed();
+        match node.primary() {
+            Primary::Here => return,
+            Primary::At(other) if other != url => return,
+            _ => changed.await,
+        }
+    }
 }

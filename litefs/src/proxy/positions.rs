@@ -30,7 +30,7 @@ pub(super) struct Positions {
     /// Order: before `ChangeHub::subscribers`.
     waiters: Mutex<Waiters>,
     /// Held while positions are listed, so that a list with a later moment has no older position.
-    /// Order: after `Confirm::last`, before the locks of the databases.
+    /// Order: before the locks of the databases.
     listing: Mutex<()>,
 }
 

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fake::FakeNode;
 use super::handle::Proxy;
-use super::links::Link;
+use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::Positions;
 use super::server;
@@ -84,7 +84,7 @@ fn site(
     let proxy = Proxy::new(
         config,
         Positions::new(node.clone()),
-        Link::to_nodes(&crate::net::Dialer::Plain),
+        Nodes::new(&crate::net::Dialer::Plain),
     );
     let stop = CancellationToken::new();
     tokio::spawn(server::serve(

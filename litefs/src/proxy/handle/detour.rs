@@ -15,12 +15,10 @@ use crate::config::Redirect;
 use crate::proxy::answer::Answer;
 use crate::proxy::inbound::Inbound;
 use crate::proxy::port::Primary;
-use crate::proxy::{links, sessions};
+use crate::proxy::sessions;
 
 /// How long the primary may take to better a response that this node already has.
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
-/// How often a primary that has not answered yet is asked whether it is there.
-const PROBE: Duration = Duration::from_secs(2);
 /// How long a path goes straight to the primary after it failed here and succeeded there.
 const REMEMBERED: Duration = Duration::from_secs(300);
 const MAX_PATHS: usize = 1024;
@@ -98,16 +96,9 @@ impl Proxy {
         {
             return None;
         }
-        let authority = links::authority_of(&url)?;
-        let gone = async {
-            tokio::time::sleep(PROBE).await;
-            while self.is_there(&authority).await {
-                tokio::time::sleep(PROBE).await;
-            }
-        };
         let answer = tokio::select! {
             answer = self.to_node(inbound, &url) => answer.ok()?,
-            () = gone => return None,
+            () = self.silence_of(&url) => return None,
         };
         (answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
     }

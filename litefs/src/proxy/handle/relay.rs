@@ -1,0 +1,126 @@
+//! Sends a request to another node's program, and decides how long its response is waited for.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use hyper_util::client::legacy::connect::capture_connection;
+
+use super::Proxy;
+use crate::proxy::answer::{Answer, Refusal, bad_body, outcome_unknown, say};
+use crate::proxy::inbound::Inbound;
+use crate::proxy::links::SendError;
+use crate::proxy::peer::Peer;
+use crate::proxy::port::replaced;
+use crate::proxy::{grpc, upgrade};
+
+/// A request that has waited so long has its node probed. The pauses double up to the second value.
+const FIRST_PROBE: Duration = Duration::from_millis(500);
+const RAREST_PROBE: Duration = Duration::from_secs(30);
+/// How long a former primary has for a response before a safe request goes to the next one. It is
+/// probed at this pace while it has other requests.
+const LAST_WORDS: Duration = Duration::from_millis(500);
+/// How often a request looks at the result of a probe.
+const LOOK: Duration = Duration::from_millis(50);
+
+impl Proxy {
+    /// Sends a request to the node that should be the primary. An error is a reason to try again:
+    /// its program has not seen the request, or may see it twice.
+    pub(super) async fn to_node(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
+        let cluster = self.node.cluster_id().unwrap_or_default();
+        let peer = self.nodes.peer(url).ok_or("its address is not a URL")?;
+        if peer.is_silent() {
+            // A request that is held back can still go to the next primary.
+            self.nodes.probe(&peer);
+            return Err("it does not respond".to_owned());
+        }
+        let route = self.nodes.choose(&peer, inbound.body.len());
+        let is_trunk = route.is_trunk();
+        let mut request = inbound.for_node(&peer.authority, &cluster, is_trunk);
+        let connection = capture_connection(&mut request);
+        let has_left = || is_trunk || connection.connection_metadata().is_some();
+        let sent = tokio::select! {
+            biased;
+            sent = route.send(request) => sent,
+            error = self.give_up(url, &peer, inbound.is_safe(), has_left) => Err(error),
+        };
+        let answer = match sent {
+            Ok(answer) => answer,
+            Err(SendError::Broken(why)) => {
+                if let Some(fault) = inbound.body.fault() {
+                    return Ok(bad_body(fault));
+                }
+                return match inbound.is_safe() && inbound.body.is_whole() {
+                    true => Err(why),
+                    false => Ok(outcome_unknown("the primary", &why)),
+                };
+            }
+            Err(error) => return Err(error.why().to_owned()),
+        };
+        match Refusal::of(&answer) {
+            None => {
+                self.warn_of_split_session(inbound, answer.status());
+                Ok(grpc::unpack(upgrade::pass(inbound, answer, None)))
+            }
+            Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
+            Some(Refusal::NoProxy) => Ok(say(
+                StatusCode::BAD_GATEWAY,
+                &format!(
+                    "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
+                    self.node.primary_hostname().as_deref().unwrap_or(url)
+                ),
+                "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
+            )),
+            Some(Refusal::OtherCluster) => Ok(say(
+                StatusCode::BAD_GATEWAY,
+                &format!("the node at {url} belongs to another cluster"),
+                "check lease.advertise-url of all nodes",
+            )),
+        }
+    }
+
+    /// Ends once a response is not worth waiting for: another node is the primary, and this one is
+    /// silent or the request can go there instead. The probes begin before that, so that the
+    /// verdict is ready when the next primary is.
+    async fn give_up(
+        &self,
+        url: &str,
+        peer: &Arc<Peer>,
+        is_safe: bool,
+        has_left: impl Fn() -> bool,
+    ) -> SendError {
+        tokio::select! {
+            () = replaced(&*self.node, url) => {}
+            () = self.keep_probing(peer) => {}
+        }
+        if !has_left() {
+            return SendError::Connect("another node is the primary now".to_owned());
+        }
+        let (since, mut probe_at) = (Instant::now(), Instant::now());
+        while !(peer.is_silent() || is_safe && since.elapsed() >= LAST_WORDS) {
+            if probe_at <= Instant::now() {
+                self.nodes.probe(peer);
+                probe_at = Instant::now() + LAST_WORDS;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        SendError::Broken("another node is primary now, and it does not answer".to_owned())
+    }
+
+    /// Never ends.
+    async fn keep_probing(&self, peer: &Arc<Peer>) {
+        let mut pause = FIRST_PROBE;
+        loop {
+            tokio::time::sleep(pause).await;
+            self.nodes.probe(peer);
+            pause = (2 * pause).min(RAREST_PROBE);
+        }
+    }
+
+    /// Ends once a node is silent. Only [`Proxy::to_node`] has it probed.
+    pub(super) async fn silence_of(&self, url: &str) {
+        while self.nodes.peer(url).is_some_and(|peer| !peer.is_silent()) {
+            tokio::time::sleep(FIRST_PROBE).await;
+        }
+    }
+}
