@@ -63,6 +63,6 @@ log:
 #   always-forward: ["/live/*"] # default: none
 #   max-lag: "10s"
 #   wait-timeout: "5s"
-#   primary-redirect-timeout: "5s"
+#   primary-redirect-timeout: "10s"
 #   read-header-timeout: "10s"
 #   idle-timeout: "30s"

@@ -129,6 +129,7 @@ pub(crate) struct Proxy {
     pub(crate) consistency: Option<String>,
     pub(crate) wait_timeout: Option<GoDuration>,
     pub(crate) redirect: Option<String>,
+    pub(crate) served_by: Option<Flag>,
 }
 
 /// `proxy.db`: one name, or a list of names and patterns.

@@ -98,6 +98,7 @@ pub const KEYS: &[Key] = &[
     key("proxy.consistency", Ours),
     key("proxy.wait-timeout", Ours),
     key("proxy.redirect", Ours),
+    key("proxy.served-by", Ours),
     key("backup.type", Refused),
     key("backup.path", Ignored),
     key("backup.url", Ignored),

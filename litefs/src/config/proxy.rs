@@ -43,6 +43,8 @@ pub struct Proxy {
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
     pub debug: bool,
+    /// Whether responses name the node that served them, and its region.
+    pub shows_served_by: bool,
     /// Whether the program runs on the primary only (`exec.if-primary`).
     pub is_primary_only: bool,
     /// What a read promises that does not say.
@@ -63,7 +65,7 @@ pub struct ProxyRouting {
     pub passthrough: Vec<PathPattern>,
     /// Paths whose reads go to the primary, too.
     pub always_forward: Vec<PathPattern>,
-    /// Cookies whose sessions live in the primary's program.
+    /// Cookies whose sessions live in one node's program.
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
     pub retry_on_primary: Vec<u16>,
@@ -184,6 +186,7 @@ impl Proxy {
             only,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
+            shows_served_by: file.served_by.is_some_and(|flag| flag.0),
             routing: ProxyRouting {
                 passthrough,
                 always_forward,
@@ -333,7 +336,7 @@ mod tests {
         assert_eq!(proxy.consistency, Consistency::Session);
         assert_eq!(proxy.timeouts.wait, Duration::from_secs(5));
         assert_eq!(proxy.redirect, Redirect::Forward);
-        assert!(!proxy.debug && proxy.routing.passthrough.is_empty());
+        assert!(!proxy.debug && !proxy.shows_served_by && proxy.routing.passthrough.is_empty());
     }
 
     #[test]

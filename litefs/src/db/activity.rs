@@ -48,6 +48,7 @@ impl Db {
             ..
         } = &self.activity;
         commit_count.fetch_add(commits, Ordering::Relaxed);
+        (self.node.role.commit_count).fetch_add(commits, Ordering::AcqRel);
         lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
         on_position(&self.name, now);
     }

@@ -93,6 +93,8 @@ pub struct NodeRole {
     pub has_doubts: AtomicBool,
     /// A database was found damaged, and the primary has not been told yet.
     pub has_new_damage: AtomicBool,
+    /// Counts the commits of programs on this node, in all databases. A borrower's count too.
+    pub commit_count: AtomicU64,
 }
 
 /// The FUSE mount, as the databases use it.

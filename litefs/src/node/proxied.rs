@@ -12,7 +12,7 @@ use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
 use crate::cluster::primary_programs::PrimaryPrograms;
 use crate::proxy::token::Standing;
-use crate::proxy::{InFlight, Primary, ProxyNode, Waiting};
+use crate::proxy::{Identity, InFlight, Primary, ProxyNode, Waiting};
 use crate::replication::Sink;
 
 /// How often a request looks whether a majority has confirmed the lease.
@@ -20,6 +20,7 @@ const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
+    pub(super) region: String,
     pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
@@ -27,6 +28,24 @@ pub(super) struct Proxied {
 }
 
 impl ProxyNode for Proxied {
+    fn identity(&self) -> Identity {
+        Identity {
+            id: self.ports.node.node_id,
+            hostname: self.ports.node.hostname.clone(),
+            region: self.region.clone(),
+            forwards_writes: self.ports.node.role.forwards_writes,
+        }
+    }
+
+    fn url_of(&self, id: u64) -> Option<String> {
+        let view = self.election.as_ref()?.cluster.view();
+        Some(view.voters.get(&id).or(view.learners.get(&id))?.url.clone())
+    }
+
+    fn commit_count(&self) -> u64 {
+        self.ports.node.role.commit_count.load(Ordering::Acquire)
+    }
+
     fn cluster_id(&self) -> Option<String> {
         Sink::cluster_id(&*self.ports)
     }
@@ -177,7 +196,10 @@ impl ProxyNode for Proxied {
         let Some(db) = self.ports.store.get(name.as_str()) else {
             return;
         };
-        if let Err(error) = db.capture_now() {
+        if let Err(error) = db
+            .capture_returned_commits()
+            .and_then(|()| db.capture_now())
+        {
             // The watcher tries again.
             tracing::warn!(db = %name, error = chain(&error), "cannot capture");
         }

@@ -9,6 +9,10 @@ use super::headers::REFUSED;
 /// An answer on its way to a client.
 pub(super) type Answer = Response<AnswerBody>;
 
+/// Marks a response that another node served, among its extensions.
+#[derive(Clone)]
+pub(super) struct Relayed;
+
 /// Why a node does not give a forwarded request to its program, which has seen nothing of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
@@ -18,16 +22,24 @@ pub(super) enum Refusal {
     NoProxy,
     /// It is of another cluster.
     OtherCluster,
+    /// Its program does not listen, and the request is a detour.
+    NoProgram,
 }
 
 impl Refusal {
-    const ALL: [Refusal; 3] = [Refusal::NotPrimary, Refusal::NoProxy, Refusal::OtherCluster];
+    const ALL: [Refusal; 4] = [
+        Refusal::NotPrimary,
+        Refusal::NoProxy,
+        Refusal::OtherCluster,
+        Refusal::NoProgram,
+    ];
 
     fn name(self) -> &'static str {
         match self {
             Refusal::NotPrimary => "not-primary",
             Refusal::NoProxy => "no-proxy",
             Refusal::OtherCluster => "other-cluster",
+            Refusal::NoProgram => "no-program",
         }
     }
 
@@ -53,6 +65,10 @@ impl Refusal {
             Refusal::OtherCluster => (
                 "this node belongs to another cluster",
                 "check lease.advertise-url",
+            ),
+            Refusal::NoProgram => (
+                "this node's program does not listen",
+                "check that it runs, and listens at proxy.target",
             ),
         };
         let mut answer = say(StatusCode::SERVICE_UNAVAILABLE, what, remedy);
@@ -124,6 +140,15 @@ pub(super) fn no_primary(is_read: bool) -> Answer {
             "send it again in a moment; see `litefs status` if it lasts",
         ),
     }
+}
+
+/// Nothing of the request was done, and its body cannot be sent again.
+pub(super) fn body_lost() -> Answer {
+    say(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the primary changed while the body of this request came in; nothing of it was done",
+        "send it again",
+    )
 }
 
 /// Nobody knows whether the request was done.

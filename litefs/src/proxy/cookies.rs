@@ -9,6 +9,7 @@ use hyper::HeaderMap;
 use hyper::header::{self, HeaderValue};
 
 use super::headers;
+use super::sessions::HOME;
 use super::token::Token;
 
 /// LiteFS's cookie, and what the names of ours begin with.
@@ -20,21 +21,26 @@ const MAX_NAMES: u32 = 64;
 /// 8 KiB.
 const ROOM: u64 = 4 << 10;
 /// Bytes of a response's head for the token, which stands there twice, and for deleted cookies.
-/// Names and attributes take the rest of 1 KiB. nginx refuses a head above `proxy_buffer_size`,
-/// which is 4 KiB by default.
-const HEAD_ROOM: usize = 860;
+/// Names, attributes and the cookie of a session's home take the rest of 1 KiB. nginx refuses a
+/// head above `proxy_buffer_size`, which is 4 KiB by default.
+const HEAD_ROOM: usize = 765;
 
 /// The tokens that came with a request, with the names of their cookies.
 pub(super) fn tokens(request: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     headers::cookies(request).filter(|(name, _)| name.starts_with(NAME))
 }
 
-/// Takes the tokens out of a request for the program.
+/// Takes the proxy's cookies out of a request for the program.
 pub(super) fn hide_from_program(request: &mut HeaderMap) {
-    if tokens(request).next().is_none() {
+    let is_ours = |pair: &[u8]| {
+        [NAME, HOME]
+            .iter()
+            .any(|name| pair.starts_with(name.as_bytes()))
+    };
+    if !headers::raw_cookies(request).any(is_ours) {
         return;
     }
-    let theirs = headers::raw_cookies(request).filter(|pair| !pair.starts_with(NAME.as_bytes()));
+    let theirs = headers::raw_cookies(request).filter(|pair| !is_ours(pair));
     let theirs = theirs.collect::<Vec<_>>().join(&b"; "[..]);
     match HeaderValue::try_from(theirs) {
         Ok(value) if !value.is_empty() => request.insert(header::COOKIE, value),

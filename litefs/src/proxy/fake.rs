@@ -8,7 +8,7 @@ use ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::port::{Primary, ProxyNode, Waiting};
+use super::port::{Identity, Primary, ProxyNode, Waiting};
 use super::token::Standing;
 use crate::base::{ChangeHub, Changes, DbName};
 
@@ -65,6 +65,22 @@ impl FakeNode {
 }
 
 impl ProxyNode for FakeNode {
+    fn identity(&self) -> Identity {
+        Identity {
+            hostname: "fake".to_owned(),
+            region: "sin".to_owned(),
+            ..Identity::default()
+        }
+    }
+
+    fn url_of(&self, _: u64) -> Option<String> {
+        None
+    }
+
+    fn commit_count(&self) -> u64 {
+        0
+    }
+
     fn cluster_id(&self) -> Option<String> {
         Some("LFSC0".to_owned())
     }

@@ -2,7 +2,8 @@
 //!
 //! A balancer in front usually writes one form, and a program may read the other. So a missing
 //! form starts as a translation of the form that came (RFC 7239, 7.4). Both lists always end with
-//! the address that connected to this proxy.
+//! the address that connected to this proxy. A `Forwarded` that cannot be read is dropped, because
+//! an open quote in it would swallow that last element.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -16,25 +17,30 @@ pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwa
 pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
 const X_FORWARDED_SSL: HeaderName = HeaderName::from_static("x-forwarded-ssl");
+/// The standard has four parameters for an element.
+const MAX_PAIRS: usize = 16;
 
 /// Adds the client to what earlier proxies said.
 pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     let client = client.to_canonical().to_string();
-    let (host, proto) = (host(headers), proto(headers));
+    let said = read(headers).unwrap_or_default();
+    headers.remove(FORWARDED);
+    let (host, proto) = (host(headers, &said), proto(headers, &said));
     let mut site = format!(";proto={}", quoted(&proto));
     if let Some(host) = &host {
         site.insert_str(0, &format!(";host={}", quoted(host)));
     }
-    let (mut elements, mut addresses) = (Vec::new(), Vec::new());
-    if !headers.contains_key(FORWARDED) {
+    let mut elements: Vec<String> = said.iter().map(|pairs| write(pairs)).collect();
+    if said.is_empty() {
         elements.extend(list(headers, X_FORWARDED_FOR).map(element));
+        // Some programs look for the site in the first element, and some in the last.
+        if let Some(first) = elements.first_mut() {
+            first.push_str(&site);
+        }
     }
+    let mut addresses = Vec::new();
     if !headers.contains_key(X_FORWARDED_FOR) {
-        addresses.extend(parameters(headers, "for").map(address));
-    }
-    // Some programs look for the site in the first element, and some in the last.
-    if let Some(first) = elements.first_mut() {
-        first.push_str(&site);
+        addresses.extend(parameters(&said, "for").map(address));
     }
     elements.push(element(&client) + &site);
     addresses.push(client);
@@ -47,30 +53,84 @@ pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     }
 }
 
-fn host(headers: &HeaderMap) -> Option<String> {
+fn host(headers: &HeaderMap, said: &[Element]) -> Option<String> {
     (list(headers, X_FORWARDED_HOST).next())
-        .or_else(|| parameters(headers, "host").last())
+        .or_else(|| parameters(said, "host").last())
         .or_else(|| list(headers, HOST).next())
         .map(str::to_owned)
 }
 
-fn proto(headers: &HeaderMap) -> String {
+fn proto(headers: &HeaderMap, said: &[Element]) -> String {
     let is_ssl = || list(headers, X_FORWARDED_SSL).any(|word| word.eq_ignore_ascii_case("on"));
     (list(headers, X_FORWARDED_PROTO).next())
         .or_else(|| list(headers, X_FORWARDED_SCHEME).next())
         .or_else(|| is_ssl().then_some("https"))
-        .or_else(|| parameters(headers, "proto").last())
+        .or_else(|| parameters(said, "proto").last())
         .unwrap_or("http")
         .to_owned()
 }
 
-/// Returns the values of one parameter of `Forwarded`. Addresses and hosts contain no separators.
-fn parameters<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
-    list(headers, FORWARDED)
-        .flat_map(|element| element.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='))
+/// The names and values that one proxy wrote.
+type Element = Vec<(String, String)>;
+
+/// Reads `Forwarded` (RFC 7239, 4). Balancers often omit the quotes around a port, so that passes.
+pub(super) fn read(headers: &HeaderMap) -> Option<Vec<Element>> {
+    let mut elements = Vec::new();
+    for line in headers.get_all(FORWARDED) {
+        let (mut rest, mut pairs) = (std::str::from_utf8(line.as_bytes()).ok()?, Element::new());
+        loop {
+            rest = rest.trim_start_matches([' ', '\t', ';']);
+            if rest.is_empty() || rest.starts_with(',') {
+                elements.extend((!pairs.is_empty()).then(|| std::mem::take(&mut pairs)));
+                let Some(next) = rest.get(1..) else { break };
+                rest = next;
+                continue;
+            }
+            let (name, after) = rest.split_once('=')?;
+            let (value, after) = read_value(after)?;
+            rest = after.trim_ascii_start();
+            let is_repeated = pairs
+                .iter()
+                .any(|(other, _)| other.eq_ignore_ascii_case(name));
+            let is_ended = rest.is_empty() || rest.starts_with([';', ',']);
+            if !is_token(name) || is_repeated || !is_ended || pairs.len() == MAX_PAIRS {
+                return None;
+            }
+            pairs.push((name.to_owned(), value));
+        }
+    }
+    Some(elements)
+}
+
+/// Returns the value with which a text begins, and the rest of the text.
+fn read_value(text: &str) -> Option<(String, &str)> {
+    let Some(inner) = text.strip_prefix('"') else {
+        let (value, rest) =
+            text.split_at(text.find([';', ',', ' ', '\t', '"']).unwrap_or(text.len()));
+        return Some((value.to_owned(), rest));
+    };
+    let (mut value, mut chars) = (String::new(), inner.chars());
+    loop {
+        match chars.next()? {
+            '"' => return Some((value, chars.as_str())),
+            '\\' => value.push(chars.next()?),
+            other => value.push(other),
+        }
+    }
+}
+
+fn write(pairs: &[(String, String)]) -> String {
+    let pairs = pairs
+        .iter()
+        .map(|(name, value)| format!("{name}={}", quoted(value)));
+    pairs.collect::<Vec<_>>().join(";")
+}
+
+/// Returns the values of one parameter of `Forwarded`.
+fn parameters<'a>(said: &'a [Element], name: &'a str) -> impl Iterator<Item = &'a str> {
+    (said.iter().flatten())
         .filter(move |(found, _)| found.eq_ignore_ascii_case(name))
-        .map(|(_, value)| value.trim_matches('"'))
+        .map(|(_, value)| value.as_str())
 }
 
 /// Writes an address for `Forwarded`, where IPv6 needs brackets (RFC 7239, 6).
@@ -89,9 +149,13 @@ fn address(node: &str) -> String {
     }
 }
 
+fn is_token(text: &str) -> bool {
+    let is_part = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
+    !text.is_empty() && text.bytes().all(is_part)
+}
+
 fn quoted(text: &str) -> String {
-    let is_token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    if !text.is_empty() && text.bytes().all(is_token) {
+    if is_token(text) {
         return text.to_owned();
     }
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
@@ -133,6 +197,41 @@ mod tests {
                  for=10.0.0.1;host=shop;proto=https"
             );
             assert_eq!(map[X_FORWARDED_PROTO], "https");
+        }
+    }
+
+    #[test]
+    fn a_malformed_forwarded_is_replaced_and_a_sloppy_one_mended() {
+        let ours = "for=10.0.0.1;host=\"inner:80\";proto=http";
+        for bad in [
+            "for=192.0.2.7;by=\"",
+            "for=\"a\\\"",
+            "for=a\"b",
+            "for",
+            "for=a;For=b",
+            "\"=a",
+        ] {
+            let map = seen(&[("forwarded", bad)]);
+            assert_eq!(map[FORWARDED], ours, "{bad}");
+            assert_eq!(map[X_FORWARDED_FOR], "10.0.0.1", "{bad}");
+        }
+        let map = seen(&[("forwarded", "for=192.0.2.7:80; by=\"a,for=b\",,")]);
+        assert_eq!(
+            map[FORWARDED],
+            format!("for=\"192.0.2.7:80\";by=\"a,for=b\", {ours}")
+        );
+        assert_eq!(map[X_FORWARDED_FOR], "192.0.2.7, 10.0.0.1");
+    }
+
+    proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(7239),
+            ..Default::default()
+        })]
+        #[test]
+        fn the_last_element_is_always_the_proxys_own(said in "(for=|by=|host=|[\"\\\\,; a:=]){0,12}") {
+            let elements = read(&seen(&[("forwarded", &said)])).unwrap();
+            assert_eq!(elements.last().unwrap()[0], ("for".into(), "10.0.0.1".into()));
         }
     }
 

@@ -8,7 +8,8 @@ use super::{caching, cors, forwarded, headers};
 /// Reads the headers of a request, and returns whether the proxy accepts them.
 ///
 /// # Panics
-/// If a header of the connection would be passed on, or a cookie would not.
+/// If a header of the connection would be passed on, a cookie would not, or `Forwarded` would
+/// not end with the client.
 #[must_use]
 pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     let request = HeaderMap::from_iter(request);
@@ -24,6 +25,8 @@ pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     assert!(headers::cookies(&passed).eq(headers::cookies(&request)));
     assert_eq!(passed.get(header::HOST), request.get(header::HOST));
     forwarded::add_client(&mut passed, [192, 0, 2, 1].into());
+    let elements = forwarded::read(&passed).unwrap_or_default();
+    assert_eq!(elements.last().map(|pairs| &*pairs[0].1), Some("192.0.2.1"));
     cors::hide_from_program(&mut passed);
     cors::allow(&request, &mut passed);
     let _ = caching::is_shared(&request, &passed, 0);

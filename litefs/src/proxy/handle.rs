@@ -1,4 +1,4 @@
-//! Routes a request to the local program or to the primary. A request is forwarded at most once.
+//! Routes a request to the local program or to another node. A request is forwarded at most once.
 //!
 //! ```text
 //! passthrough ─────────────────────────────────────────────▶ program
@@ -8,7 +8,8 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `detour` has the other reasons for which a read goes to the primary. `issue` makes the token.
+//! `detour` has the other reasons for which a request goes to another node, and `relay` sends it
+//! there. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
@@ -33,16 +34,17 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::answer::{
-    Answer, Refusal, as_last, bad_body, bad_request, no_primary, outcome_unknown, say,
+    Answer, Refusal, Relayed, as_last, bad_body, bad_request, body_lost, no_primary,
+    outcome_unknown, say,
 };
 use super::body::AnswerBody;
 use super::confirm::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
-use super::inbound::Inbound;
+use super::inbound::{Detour, Inbound};
 use super::links::{Link, SendError};
 use super::nodes::Nodes;
-use super::port::{Primary, ProxyNode};
+use super::port::{Identity, Primary, ProxyNode};
 use super::positions::Positions;
 use super::rules::{self, Class};
 use super::token::Token;
@@ -75,13 +77,14 @@ const FAR_BEHIND: Duration = Duration::from_secs(2);
 pub(super) struct Proxy {
     pub(super) config: config::Proxy,
     node: Arc<dyn ProxyNode>,
+    me: Identity,
     positions: Arc<Positions>,
     confirm: Arc<Confirm>,
     target: Link,
     nodes: Arc<Nodes>,
     grpc_target: Link,
     health: Health,
-    writing_paths: detour::WritingPaths,
+    learned: detour::Learned,
     split_session_warning: Once,
     wrong_name_warning: Once,
 }
@@ -101,13 +104,18 @@ enum Reason {
     Passthrough,
     /// This node is current enough. The primary could answer too.
     Current,
+    /// The request's session lives here, and this node is current enough.
+    Home,
     /// This node is the primary, and has to be so when the request is sent.
     Primary,
 }
 
 /// What is answered.
 enum Kind {
-    Write,
+    Write {
+        /// The node answers as the home of a session, and need not be the primary.
+        is_at_home: bool,
+    },
     Read {
         /// Where this node was when it began.
         before: Token,
@@ -132,6 +140,7 @@ impl Proxy {
     ) -> Proxy {
         Proxy {
             node: positions.node.clone(),
+            me: positions.node.identity(),
             confirm: Arc::new(
                 Confirm::new(
                     positions.clone(),
@@ -147,7 +156,7 @@ impl Proxy {
             nodes,
             grpc_target: Link::to_grpc_target(),
             health: Health::default(),
-            writing_paths: detour::WritingPaths::default(),
+            learned: detour::Learned::default(),
             split_session_warning: Once::new(),
             wrong_name_warning: Once::new(),
         }
@@ -179,7 +188,7 @@ impl Proxy {
             false => &self.config.routing.passthrough,
         };
         let class = self.classify(&mut inbound, passthrough);
-        let answer = match class {
+        let mut answer = match class {
             Class::Passthrough => self.pass_through(&mut inbound).await,
             Class::Health => self.health.answer(&self.config, &*self.node).await,
             Class::Read | Class::Write => match self.wishes(&inbound) {
@@ -188,6 +197,7 @@ impl Proxy {
                 Err(answer) => *answer,
             },
         };
+        self.forget_home(&inbound, class == Class::Write, &mut answer);
         if self.config.debug {
             tracing::info!(
                 %method, path = path.path(), ?class, status = answer.status().as_u16(),
@@ -197,7 +207,7 @@ impl Proxy {
         self.deliver(&inbound, answer)
     }
 
-    /// Answers a node, if this one is primary; forwards nothing.
+    /// Answers a node, if this one is the primary or the home of the session. Forwards nothing.
     pub(super) async fn serve_for_node(&self, request: Request<Incoming>) -> Answer {
         let (mut inbound, cluster) = match Inbound::from_node(request, self.config.timeouts.read) {
             Ok(inbound) => inbound,
@@ -218,10 +228,14 @@ impl Proxy {
             tokio::time::sleep(TAKEOVER_PACE).await;
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
-        let answer = self
-            .answer_as_primary(&mut inbound, &token, class, level, deadline)
-            .await
-            .unwrap_or_else(|| Refusal::NotPrimary.answer());
+        let answer = match inbound.detour == Some(Detour::Home) && self.is_home(&inbound) {
+            true => {
+                self.answer_at_home(&mut inbound, &token, class, level)
+                    .await
+            }
+            false => (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await,
+        };
+        let answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
         match inbound.is_grpc {
             true => self.deliver(&inbound, grpc::pack(answer)),
             false => self.deliver(&inbound, answer),
@@ -246,6 +260,7 @@ impl Proxy {
     /// Completes any response, the program's or the proxy's own.
     fn deliver(&self, inbound: &Inbound, mut answer: Answer) -> Answer {
         cors::allow(&inbound.headers, answer.headers_mut());
+        self.sign(&mut answer);
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
         if !inbound.body.is_done() && !inbound.is_http2 && !is_upgrade {
             // hyper closes a connection with an unread body. A next request on it would be lost.
@@ -255,6 +270,24 @@ impl Proxy {
         match self.config.timeouts.write {
             None => answer,
             Some(timeout) => answer.map(|body| body.until(Some((started + timeout).into()))),
+        }
+    }
+
+    /// Names this node in a response that it served, if the operator wants that.
+    fn sign(&self, answer: &mut Answer) {
+        if !self.config.shows_served_by || answer.extensions().get::<Relayed>().is_some() {
+            return;
+        }
+        for (name, text) in [
+            (headers::NODE, &self.me.hostname),
+            (headers::REGION, &self.me.region),
+        ] {
+            if let Some(value) = HeaderValue::try_from(text)
+                .ok()
+                .filter(|value| !value.is_empty())
+            {
+                answer.headers_mut().insert(name, value);
+            }
         }
     }
 
@@ -312,9 +345,7 @@ impl Proxy {
         if self.config.is_primary_only {
             return self.forward(inbound, token, class, level).await;
         }
-        if self.prefers_primary(inbound)
-            && let Some(answer) = self.detour(inbound).await
-        {
+        if let Some(answer) = self.first_answer(inbound).await {
             return answer;
         }
         loop {
@@ -336,8 +367,56 @@ impl Proxy {
     }
 
     async fn write(&self, inbound: &mut Inbound, token: Token) -> Answer {
-        self.forward(inbound, token, Class::Write, Consistency::Session)
-            .await
+        let (class, level) = (Class::Write, Consistency::Session);
+        let at_home = match self.home(inbound).filter(|_| self.me.forwards_writes) {
+            Some(home) if home != self.me.id => self.detour_home(inbound, home).await,
+            Some(_) if self.is_home(inbound) => {
+                self.answer_at_home(inbound, &token, class, level).await
+            }
+            _ => None,
+        };
+        match at_home {
+            Some(answer) => answer,
+            None => self.forward(inbound, token, class, level).await,
+        }
+    }
+
+    /// Returns whether this node is a replica on which the session of a request began.
+    fn is_home(&self, inbound: &Inbound) -> bool {
+        self.home(inbound) == Some(self.me.id) && self.node.leased_epoch().is_none()
+    }
+
+    /// Has this replica's program answer a request of its own session. Returns nothing if the node
+    /// is too far behind, or cannot write.
+    async fn answer_at_home(
+        &self,
+        inbound: &mut Inbound,
+        token: &Token,
+        class: Class,
+        level: Consistency,
+    ) -> Option<Answer> {
+        let is_write = class == Class::Write;
+        if is_write && !self.me.forwards_writes
+            || !matches!(
+                self.make_current(inbound.started, token, level).await,
+                Current::Yes
+            )
+        {
+            return None;
+        }
+        let kind = match is_write {
+            true => Kind::Write { is_at_home: true },
+            false => self.kind(class, level, token),
+        };
+        let mut answer = match self.to_target(inbound, Reason::Home).await {
+            Local::Answered(answer) => answer,
+            Local::Failed(answer) => return Some(answer),
+            Local::NotPrimary => return None,
+        };
+        if is_write || self.sets_session(answer.headers()) {
+            sessions::set_home(answer.headers_mut(), Some(self.me.id));
+        }
+        Some(self.finish(inbound, answer, token, kind).await)
     }
 
     /// Brings this node to where a read may be answered by it.
@@ -526,7 +605,7 @@ impl Proxy {
                         return answer;
                     }
                 }
-                Primary::At(url) => match self.to_node(inbound, &url).await {
+                Primary::At(url) => match self.to_node(inbound, &url, None).await {
                     Ok(answer) => return answer,
                     Err(why) => tracing::debug!(%url, why, "the primary is tried again"),
                 },
@@ -537,11 +616,7 @@ impl Proxy {
                 return no_primary(is_behind);
             }
             if !inbound.body.is_whole() {
-                return say(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "the primary changed while the body of this request came in; nothing of it was done",
-                    "send it again",
-                );
+                return body_lost();
             }
             let pause = match self.node.primary() {
                 // A handoff that came to nothing is told to nobody.
@@ -598,6 +673,7 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
+        let commit_count = self.node.commit_count();
         match self.to_target(inbound, reason).await {
             Local::NotPrimary => None,
             Local::Answered(_)
@@ -605,11 +681,16 @@ impl Proxy {
             {
                 None
             }
-            Local::Answered(answer) => {
-                if reason == Reason::Current
-                    && let Some(second) = self.second_answer(inbound, &answer).await
-                {
-                    return Some(second);
+            Local::Answered(mut answer) => {
+                if reason == Reason::Current && self.node.leased_epoch().is_none() {
+                    if let Some(second) = self.second_answer(inbound, &answer, commit_count).await {
+                        return Some(second);
+                    }
+                    if self.sets_session(answer.headers())
+                        && self.config.redirect == Redirect::Forward
+                    {
+                        sessions::set_home(answer.headers_mut(), Some(self.me.id));
+                    }
                 }
                 Some(self.finish(inbound, answer, token, kind).await)
             }
@@ -633,7 +714,9 @@ impl Proxy {
         };
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
-        let is_write = reason == Reason::Primary && !inbound.method.is_safe();
+        let is_write =
+            matches!(reason, Reason::Primary | Reason::Home) && !inbound.method.is_safe();
+        let commit_count = self.node.commit_count();
         let mut broken = 0;
         loop {
             let in_flight = self.node.begin_request(is_write);
@@ -654,6 +737,9 @@ impl Proxy {
                 Err(error) => error,
             };
             match &error {
+                SendError::Refused(_) if inbound.detour.is_some() => {
+                    return Local::Failed(Refusal::NoProgram.answer());
+                }
                 SendError::Refused(_) if Instant::now() < deadline => {
                     if reason == Reason::Current
                         && let Some(answer) = self.detour(inbound).await
@@ -676,7 +762,14 @@ impl Proxy {
                         return Local::Failed(bad_body(fault));
                     }
                     broken += 1;
-                    if !inbound.is_safe() || broken >= SAFE_TRIES || !inbound.body.is_whole() {
+                    // On the primary, the commits of other requests would rule out every retry.
+                    let may_have_written = self.node.leased_epoch().is_none()
+                        && self.node.commit_count() != commit_count;
+                    if !inbound.is_safe()
+                        || may_have_written
+                        || broken >= SAFE_TRIES
+                        || !inbound.body.is_whole()
+                    {
                         return Local::Failed(outcome_unknown("the program", why));
                     }
                 }
@@ -701,7 +794,7 @@ impl Proxy {
 
     fn kind(&self, class: Class, level: Consistency, caller: &Token) -> Kind {
         match class {
-            Class::Write => Kind::Write,
+            Class::Write => Kind::Write { is_at_home: false },
             _ => Kind::Read {
                 before: self.here(caller),
                 is_followed: level != Consistency::Eventual,

@@ -10,6 +10,13 @@ use super::forwarded::{X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO};
 pub(super) const FORWARDED_BY_NODE: HeaderName = HeaderName::from_static("litefs-forward");
 /// Marks an answer of a node that did not give the request to its program, with the reason.
 pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused");
+/// Marks a forwarded request that the sender's own program can answer too, with a [`Detour`].
+///
+/// [`Detour`]: super::inbound::Detour
+pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
+/// Name the node that served a response, and its region.
+pub(super) const NODE: HeaderName = HeaderName::from_static("litefs-node");
+pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");
 /// What a read is to promise.
 pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("litefs-consistency");
 /// Cookie of the same meaning.

@@ -27,6 +27,16 @@ const BUFFERED_LEN: usize = 64 << 10;
 /// What follows the cluster's id where the expectation is the node's and not the client's.
 const EXPECT_IS_OURS: &str = ";expect";
 
+/// Why a request goes to another node although this node's program could answer it. That node
+/// refuses it at once if its program does not listen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detour {
+    /// The primary's program may have a better response.
+    Primary,
+    /// The request's session lives on that node, which need not be the primary.
+    Home,
+}
+
 /// A request.
 pub(super) struct Inbound {
     pub(super) method: Method,
@@ -40,6 +50,8 @@ pub(super) struct Inbound {
     pub(super) is_always_forwarded: bool,
     /// The primary has been asked in place of this node's program.
     pub(super) had_detour: bool,
+    /// The detour by which another node sent the request here.
+    pub(super) detour: Option<Detour>,
     pub(super) is_grpc: bool,
     /// Holds hyper's record of how the names of the headers were spelt.
     extensions: Extensions,
@@ -62,6 +74,7 @@ impl Inbound {
         // Between nodes these mean what a client must not say.
         inbound.headers.remove(headers::FORWARDED_BY_NODE);
         inbound.headers.remove(headers::REFUSED);
+        inbound.headers.remove(headers::DETOUR);
         inbound.headers.remove(grpc::BETWEEN_NODES);
         inbound.is_grpc = inbound.is_http2 && grpc::is_call(&inbound.headers);
         forwarded::add_client(&mut inbound.headers, client);
@@ -78,6 +91,10 @@ impl Inbound {
     ) -> Result<(Inbound, String), Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
         inbound.is_grpc = inbound.headers.remove(grpc::BETWEEN_NODES).is_some();
+        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| match to == "home" {
+            true => Detour::Home,
+            false => Detour::Primary,
+        });
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()
@@ -157,6 +174,7 @@ impl Inbound {
             is_http2: version == Version::HTTP_2,
             is_always_forwarded: false,
             had_detour: false,
+            detour: None,
             is_grpc: false,
             extensions: parts.extensions,
             hop,
@@ -188,6 +206,7 @@ impl Inbound {
         &self,
         authority: &Authority,
         cluster: &str,
+        detour: Option<Detour>,
         is_trunk: bool,
     ) -> Request<AttemptBody> {
         // What cannot be sent again is sent once the other node has asked for it.
@@ -212,6 +231,13 @@ impl Inbound {
             request
                 .headers_mut()
                 .insert(grpc::BETWEEN_NODES, HeaderValue::from_static("1"));
+        }
+        if let Some(detour) = detour {
+            let to = HeaderValue::from_static(match detour {
+                Detour::Primary => "primary",
+                Detour::Home => "home",
+            });
+            request.headers_mut().insert(headers::DETOUR, to);
         }
         if is_ours {
             request

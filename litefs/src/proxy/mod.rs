@@ -30,6 +30,7 @@ mod headers;
 mod health;
 mod inbound;
 mod links;
+mod memory;
 mod moment;
 mod nodes;
 mod peer;
@@ -63,7 +64,7 @@ use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, wait_path};
-pub use port::{InFlight, Primary, ProxyNode, Waiting};
+pub use port::{Identity, InFlight, Primary, ProxyNode, Waiting};
 
 /// How often the primary is asked for its positions. That also keeps one pooled connection open.
 const WARM: Duration = Duration::from_secs(3);

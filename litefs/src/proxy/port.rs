@@ -17,6 +17,19 @@ pub enum Primary {
     Unknown,
 }
 
+/// The facts about this node that never change.
+#[derive(Debug, Clone, Default)]
+pub struct Identity {
+    /// Its id in the cluster.
+    pub id: u64,
+    /// `lease.hostname`.
+    pub hostname: String,
+    /// `lease.region`, which may be empty.
+    pub region: String,
+    /// Whether its programs can write while it is a replica (`write-forwarding: sqlite`).
+    pub forwards_writes: bool,
+}
+
 /// What somebody waits for.
 pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -25,6 +38,12 @@ pub type InFlight = std::sync::Arc<dyn Send + Sync>;
 
 /// The node. No call blocks unless it says so.
 pub trait ProxyNode: Send + Sync + 'static {
+    /// Says who this node is.
+    fn identity(&self) -> Identity;
+    /// The address of a member of the cluster.
+    fn url_of(&self, id: u64) -> Option<String>;
+    /// Counts the captured commits of programs on this node.
+    fn commit_count(&self) -> u64;
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
     /// Where writes go.

@@ -1,14 +1,34 @@
 //! Recognises requests of sessions that live in one program's memory or files.
 //!
-//! Writes go to the primary's program, so such a session works only if it lives there. The rules
-//! need no state, and every node comes to the same result.
+//! A session stays on the node where it began, which is its *home*. The cookie [`HOME`] names a
+//! replica; without it, the home is the primary. The rules need no state, and every node comes to
+//! the same result.
 
 use hyper::HeaderMap;
-use hyper::header::{ACCEPT, SET_COOKIE};
+use hyper::header::{ACCEPT, HeaderValue, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
 
 use super::headers;
 use crate::config::PathPattern;
+
+/// The cookie with the id of the replica on which a session began.
+pub(super) const HOME: &str = "__litefs_node";
+
+/// Returns the id of the node that a request names as its home.
+pub(super) fn home(request: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(headers::cookie(request, HOME)?, 16).ok()
+}
+
+/// Gives a browser its home for 30 days, or takes it away.
+pub(super) fn set_home(answer: &mut HeaderMap, id: Option<u64>) {
+    let cookie = match id {
+        Some(id) => format!("{HOME}={id:x}; Path=/; Max-Age=2592000; HttpOnly; SameSite=Lax"),
+        None => format!("{HOME}=; Path=/; Max-Age=0"),
+    };
+    if let Ok(cookie) = HeaderValue::try_from(cookie) {
+        answer.append(SET_COOKIE, cookie);
+    }
+}
 
 /// Returns whether a request belongs to a protocol that pairs `GET`s with `POST`s.
 pub(super) fn is_paired(path: &PathAndQuery, request: &HeaderMap) -> bool {
@@ -35,9 +55,17 @@ pub(super) fn has_cookie(request: &HeaderMap, names: &[PathPattern]) -> bool {
 
 /// Returns whether a response sets one of these cookies.
 pub(super) fn sets_cookie(answer: &HeaderMap, names: &[PathPattern]) -> bool {
+    set_names(answer).any(|name| names.iter().any(|p| p.matches(name)))
+}
+
+/// Returns whether a response sets or deletes [`HOME`].
+pub(super) fn sets_home(answer: &HeaderMap) -> bool {
+    set_names(answer).any(|name| name == HOME)
+}
+
+fn set_names(answer: &HeaderMap) -> impl Iterator<Item = &str> {
     (answer.get_all(SET_COOKIE).iter())
-        .filter_map(|value| value.to_str().ok()?.split_once('='))
-        .any(|(name, _)| names.iter().any(|p| p.matches(name.trim())))
+        .filter_map(|value| Some(value.to_str().ok()?.split_once('=')?.0.trim()))
 }
 
 fn parameter<'a>(path: &'a PathAndQuery, name: &str) -> Option<&'a str> {

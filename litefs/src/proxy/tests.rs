@@ -42,6 +42,7 @@ fn site(
         only: None,
         max_lag: None,
         debug: false,
+        shows_served_by: false,
         routing: ProxyRouting {
             passthrough: Vec::new(),
             always_forward: Vec::new(),
@@ -331,5 +332,21 @@ fn an_error_of_the_proxy_that_leaves_a_body_unread_announces_the_close() {
             answer.contains(status) && answer.contains("connection: close"),
             "{answer}"
         );
+    }
+}
+
+#[test]
+fn a_response_names_its_node_only_if_the_operator_wants_that() {
+    for is_on in [false, true] {
+        let site = site(
+            |config| config.shows_served_by = is_on,
+            |_, tcp| say(tcp, "200 OK"),
+        );
+        for path in ["/", "/litefs/health"] {
+            let answer = site.ask(&format!("GET {path} HTTP/1.1"));
+            for line in ["litefs-node: fake\r", "litefs-region: sin\r"] {
+                assert_eq!(answer.contains(line), is_on, "{answer}");
+            }
+        }
     }
 }

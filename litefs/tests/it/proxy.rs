@@ -4,6 +4,7 @@ mod app;
 mod browser;
 mod client;
 mod detours;
+mod distance;
 mod primary_only;
 mod protocols;
 mod rolling;

@@ -5,8 +5,10 @@
 //! decide, as they do for the next program. That includes `locking_mode=EXCLUSIVE`, which may keep
 //! its wal-index in private memory.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::time::{Duration, Instant};
 
 use fuse::Current;
 use ltx::{PageSize, Pgno};
@@ -35,6 +37,11 @@ const RANGE_LEN: usize = 8 << 20;
 /// With fewer frames than this, all are read in order.
 const FEW_FRAMES: u32 = 16;
 
+/// How long a writer may take between the two copies of the wal-index header, if it is preempted
+/// there. A header that stays invalid is a dead writer's, and the next program repairs it.
+const HEADER_PATIENCE: Duration = Duration::from_secs(2);
+const HEADER_PACE: Duration = Duration::from_micros(200);
+
 /// The result of one pass over the WAL.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Step {
@@ -50,13 +57,42 @@ impl Db {
     /// # Errors
     /// The disk or the log fails. The reset must then be refused (INV-DB-2).
     pub fn capture_wal(&self) -> Result<(), DbError> {
+        self.try_capture_wal().map(drop)
+    }
+
+    /// Captures every commit in the WAL that returned before the call (INV-PROXY-2). Waits for a
+    /// writer that is between the two copies of the wal-index header (`walIndexWriteHdr` in wal.c).
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn capture_returned_commits(&self) -> Result<(), DbError> {
+        let began = Instant::now();
+        while !self.try_capture_wal()? && began.elapsed() < HEADER_PATIENCE {
+            std::thread::sleep(HEADER_PACE.max(began.elapsed() / 8));
+        }
+        Ok(())
+    }
+
+    /// Returns false if the capture ended at an invalid wal-index header.
+    fn try_capture_wal(&self) -> Result<bool, DbError> {
         let Some(mut inner) = self.lock_if_writable() else {
-            return Ok(());
+            return Ok(true);
         };
         if inner.in_doubt().is_some() {
-            return Ok(()); // litefs wrote the frames, or they differ from the log
+            return Ok(true); // litefs wrote the frames, or they differ from the log
         }
-        self.capture_wal_locked(&mut inner)
+        self.capture_by_live_header(&mut inner)
+    }
+
+    fn capture_by_live_header(&self, inner: &mut Inner) -> Result<bool, DbError> {
+        let is_valid = Cell::new(true);
+        let extent = |header: &WalHeader| {
+            let live = self.live_header();
+            is_valid.set(!matches!(live, LiveHeader::Invalid));
+            committed_extent(live, header)
+        };
+        while self.capture_wal_with(inner, extent)? == Step::More {}
+        Ok(is_valid.get())
     }
 
     /// Captures all commits in the WAL and syncs the log, before the WAL is removed or truncated.
@@ -132,8 +168,7 @@ impl Db {
     }
 
     pub(in crate::db) fn capture_wal_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
-        while self.capture_wal_with(inner, |header| self.committed_extent(header))? == Step::More {}
-        Ok(())
+        self.capture_by_live_header(inner).map(drop)
     }
 
     /// Captures the commits that the frames alone show. A wal-index may be stale after a power cut.
@@ -259,16 +294,6 @@ impl Db {
             .filter(|c| c.frame_no == index.mx_frame)
             .map(|c| (c, index.change));
         Ok(step)
-    }
-
-    /// Returns how far the WAL is committed, if it has a commit.
-    fn committed_extent(&self, header: &WalHeader) -> Option<Extent> {
-        match self.live_header() {
-            LiveHeader::Absent => Some(Extent::Frames),
-            LiveHeader::Valid(index) if index.salts == header.salts => Some(Extent::Index(index)),
-            // Other salts: this round has no commit yet, or it ended and is captured (INV-DB-2).
-            LiveHeader::Valid(_) | LiveHeader::Invalid => None,
-        }
     }
 
     /// Captures a burst of transactions, and reads only the last version of each page. The
@@ -537,6 +562,16 @@ impl Db {
             missing.push((pgno, data));
         }
         Ok(missing)
+    }
+}
+
+/// Returns how far the WAL is committed, if it has a commit.
+fn committed_extent(live: LiveHeader, header: &WalHeader) -> Option<Extent> {
+    match live {
+        LiveHeader::Absent => Some(Extent::Frames),
+        LiveHeader::Valid(index) if index.salts == header.salts => Some(Extent::Index(index)),
+        // Other salts: this round has no commit yet, or it ended and is captured (INV-DB-2).
+        LiveHeader::Valid(_) | LiveHeader::Invalid => None,
     }
 }
 

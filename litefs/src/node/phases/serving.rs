@@ -74,6 +74,7 @@ impl Serving {
         let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
         let front = crate::proxy::Front::new(
             Arc::new(proxied::Proxied {
+                region: config.lease.election.region.clone(),
                 programs: roles.programs.clone(),
                 ports: ports.clone(),
                 election: joined.election(),

@@ -1,79 +1,161 @@
-//! Sends a read to the primary because this node's program is the wrong one to answer it.
+//! Sends a request to another node because this node's program is the wrong one to answer it.
 //!
-//! The read may write, or need a session or a file that only the primary's program has. A detour
-//! is tried once and waits for no election: without a primary, this node's program answers.
+//! A read may write, or need a session or a file that only one node has. The node is chosen before
+//! the handler runs where that is possible: by the home of a session, or by what such a request
+//! did before. A detour is tried once. It waits for no election and for no program.
+//!
+//! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
+//! first, and the first failed or began a session on a plain page.
 
-use std::collections::HashMap;
+use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
-use hyper::{Method, Response, StatusCode};
-use parking_lot::Mutex;
+use hyper::header::HOST;
+use hyper::{HeaderMap, Method, Response, StatusCode};
 
 use super::Proxy;
 use crate::config::Redirect;
-use crate::proxy::answer::Answer;
-use crate::proxy::inbound::Inbound;
+use crate::proxy::answer::{Answer, body_lost};
+use crate::proxy::inbound::{Detour, Inbound};
+use crate::proxy::memory::Memory;
 use crate::proxy::port::Primary;
 use crate::proxy::sessions;
 
 /// How long the primary may take to better a response that this node already has.
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
-/// How long a path goes straight to the primary after it failed here and succeeded there.
-const REMEMBERED: Duration = Duration::from_secs(300);
-const MAX_PATHS: usize = 1024;
-const MAX_PATH_LEN: usize = 1024;
+/// How long a URL goes straight to the primary after it failed here and succeeded there.
+const WRITING: Duration = Duration::from_secs(300);
+/// How long a page goes straight to the primary after it last began a session.
+const BEGINNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Paths whose `GET` seems to write. Each try on a replica would cost the program's busy timeout.
-#[derive(Default)]
-pub(super) struct WritingPaths(Mutex<HashMap<String, Instant>>);
+/// The reads that belong on the primary, as earlier ones have shown.
+pub(super) struct Learned {
+    /// URLs that seem to write. Each try on a replica would cost the program's busy timeout.
+    writing: Memory,
+    /// Pages that begin a session. Its writes will need it on the primary.
+    beginning: Memory,
+    /// Paths that the log has named.
+    logged: Memory,
+}
 
-impl WritingPaths {
-    fn contains(&self, path: &str, now: Instant) -> bool {
-        self.0.lock().get(path).is_some_and(|until| now < *until)
-    }
-
-    /// Returns whether the path is new, and there was room for it.
-    fn insert(&self, path: &str, now: Instant) -> bool {
-        let mut paths = self.0.lock();
-        paths.retain(|_, until| now < *until);
-        let has_room = paths.len() < MAX_PATHS && path.len() <= MAX_PATH_LEN;
-        has_room && paths.insert(path.to_owned(), now + REMEMBERED).is_none()
+impl Default for Learned {
+    fn default() -> Learned {
+        Learned {
+            writing: Memory::new(WRITING),
+            beginning: Memory::new(BEGINNING),
+            logged: Memory::new(WRITING),
+        }
     }
 }
 
+fn url(inbound: &Inbound) -> impl Hash {
+    (inbound.headers.get(HOST), inbound.path.as_str())
+}
+
+/// Identifies a URL without the values in its query, which differ between visitors.
+fn page(inbound: &Inbound) -> impl Hash {
+    let pairs = inbound.path.query().into_iter().flat_map(|q| q.split('&'));
+    let names: Vec<_> = pairs.filter_map(|pair| pair.split('=').next()).collect();
+    (inbound.headers.get(HOST), inbound.path.path(), names)
+}
+
 impl Proxy {
-    /// Returns whether the primary should be asked before this node's program.
-    pub(super) fn prefers_primary(&self, inbound: &Inbound) -> bool {
+    fn has_session(&self, inbound: &Inbound) -> bool {
         sessions::has_cookie(&inbound.headers, &self.config.routing.session_cookies)
-            || (self.writing_paths).contains(inbound.path.path(), inbound.started)
+    }
+
+    pub(super) fn sets_session(&self, answer: &HeaderMap) -> bool {
+        sessions::sets_cookie(answer, &self.config.routing.session_cookies)
+    }
+
+    /// Returns the replica on which the session of a request began.
+    pub(super) fn home(&self, inbound: &Inbound) -> Option<u64> {
+        let is_used = self.config.redirect == Redirect::Forward && !self.config.is_primary_only;
+        sessions::home(&inbound.headers).filter(|_| is_used && self.has_session(inbound))
+    }
+
+    /// Has another node answer a read, if that is known to be the right one.
+    pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
+        if let Some(home) = self.home(inbound) {
+            if home == self.me.id {
+                return None;
+            }
+            if let Some(answer) = self.detour_home(inbound, home).await {
+                return Some(answer);
+            }
+        }
+        let Learned {
+            writing, beginning, ..
+        } = &self.learned;
+        if self.has_session(inbound) || writing.contains(url(inbound), inbound.started) {
+            return self.detour(inbound).await;
+        }
+        if inbound.method == Method::OPTIONS || !beginning.contains(page(inbound), inbound.started)
+        {
+            return None;
+        }
+        let answer = self.detour(inbound).await?;
+        match self.sets_session(answer.headers()) {
+            true => beginning.insert(page(inbound), inbound.started),
+            false if answer.status() == StatusCode::OK => beginning.remove(page(inbound)),
+            false => {}
+        }
+        Some(answer)
     }
 
     /// Returns the primary's response, if it is to replace the one of this node's program.
+    /// `commit_count` is the node's from before that program ran.
     pub(super) async fn second_answer(
         &self,
         inbound: &mut Inbound,
         first: &Response<Incoming>,
+        commit_count: u64,
     ) -> Option<Answer> {
+        if inbound.method == Method::OPTIONS {
+            return None;
+        }
         let status = first.status();
-        // Not after a redirect: a login by link ends in one, and its link works only once.
-        let begins_session = status == StatusCode::OK
-            && sessions::sets_cookie(first.headers(), &self.config.routing.session_cookies);
-        let has_failed = self
-            .config
-            .routing
-            .retry_on_primary
-            .contains(&status.as_u16());
-        if inbound.method == Method::OPTIONS || !(begins_session || has_failed) {
+        let begins_session = self.sets_session(first.headers()) && !self.has_session(inbound);
+        if begins_session {
+            self.learned.beginning.insert(page(inbound), Instant::now());
+        }
+        // A form needs its session on the primary. A redirect or a query may have used up a code.
+        let is_plain_page = status == StatusCode::OK && inbound.path.query().is_none();
+        let moves_session = begins_session && is_plain_page && !self.me.forwards_writes;
+        let has_failed = (self.config.routing.retry_on_primary).contains(&status.as_u16());
+        if !(has_failed || moves_session) || self.has_committed_since(commit_count).await {
             return None;
         }
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
         let second = second.await.ok()??;
-        let path = inbound.path.path();
-        if status.is_server_error()
-            && second.status() < StatusCode::BAD_REQUEST
-            && self.writing_paths.insert(path, Instant::now())
-        {
+        if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
+            self.note_writing(inbound, status);
+        }
+        let is_trouble = |status: StatusCode| {
+            status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+        };
+        let replaces_session = self.home(inbound).is_some() && self.sets_session(second.headers());
+        let is_better = match has_failed {
+            true => is_trouble(status) || !(is_trouble(second.status()) || replaces_session),
+            false => second.status() == status,
+        };
+        is_better.then_some(second)
+    }
+
+    /// Commits do not say which request made them, so any commit counts.
+    async fn has_committed_since(&self, commit_count: u64) -> bool {
+        let (filter, only) = (&self.config.databases, self.config.only.as_ref());
+        let names = self.positions.names(filter, only);
+        self.positions.capture(&names).await;
+        self.node.commit_count() != commit_count
+    }
+
+    fn note_writing(&self, inbound: &Inbound, status: StatusCode) {
+        let (path, now) = (inbound.path.path(), Instant::now());
+        self.learned.writing.insert(url(inbound), now);
+        if !self.learned.logged.contains(path, now) {
+            self.learned.logged.insert(path, now);
             tracing::warn!(
                 path,
                 status = status.as_u16(),
@@ -81,7 +163,6 @@ impl Proxy {
                  its path to proxy.always-forward, or set `write-forwarding: sqlite`"
             );
         }
-        (has_failed || second.status() == status).then_some(second)
     }
 
     /// Has the primary's program answer a read, if that is possible now.
@@ -96,11 +177,32 @@ impl Proxy {
         {
             return None;
         }
-        let answer = tokio::select! {
-            answer = self.to_node(inbound, &url) => answer.ok()?,
-            () = self.silence_of(&url) => return None,
-        };
-        (answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
+        self.detour_to(inbound, &url, Detour::Primary).await
+    }
+
+    /// Has the program of a session's home answer, if that is possible now.
+    pub(super) async fn detour_home(&self, inbound: &mut Inbound, home: u64) -> Option<Answer> {
+        let url = self.node.url_of(home).filter(|_| inbound.body.is_whole())?;
+        let answer = self.detour_to(inbound, &url, Detour::Home).await;
+        answer.or_else(|| (!inbound.body.is_whole()).then(body_lost))
+    }
+
+    async fn detour_to(&self, inbound: &mut Inbound, url: &str, detour: Detour) -> Option<Answer> {
+        let is_safe = inbound.is_safe() || detour == Detour::Primary;
+        let answer = self.to_node(inbound, url, Some(detour)).await.ok()?;
+        (!is_safe || answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
+    }
+
+    /// Takes the cookie of a home away once the session has moved to the primary: it got a write,
+    /// or began anew there.
+    pub(super) fn forget_home(&self, inbound: &Inbound, is_write: bool, answer: &mut Answer) {
+        let has_moved = is_write && !answer.status().is_server_error();
+        if sessions::home(&inbound.headers).is_some()
+            && (has_moved || self.sets_session(answer.headers()))
+            && !sessions::sets_home(answer.headers())
+        {
+            sessions::set_home(answer.headers_mut(), None);
+        }
     }
 
     /// Warns once if the primary's program seems not to know a session that began here.
@@ -119,19 +221,5 @@ impl Proxy {
                 );
             });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn remembered_paths_are_bounded_in_number_and_time() {
-        let (paths, now) = (WritingPaths::default(), Instant::now());
-        assert!((0..MAX_PATHS).all(|i| paths.insert(&format!("/{i}"), now)));
-        assert!(!paths.insert("/more", now));
-        assert!(paths.contains("/7", now) && !paths.contains("/7", now + REMEMBERED));
-        assert!(paths.insert("/more", now + REMEMBERED));
     }
 }

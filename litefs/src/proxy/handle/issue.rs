@@ -24,14 +24,16 @@ impl Proxy {
         caller: &Token,
         kind: Kind,
     ) -> Answer {
-        let is_write = matches!(kind, Kind::Write);
+        let is_write = matches!(kind, Kind::Write { .. });
+        let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
         let now_ms = crate::base::clock::wall_ms();
         if !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms) {
             return upgrade::pass(inbound, answer, None);
         }
         let leased_epoch = self.node.leased_epoch();
         let mut is_misnamed = false;
-        if leased_epoch.is_some() {
+        // A replica's program that gets a write has borrowed the database.
+        if leased_epoch.is_some() || is_write {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
             let mut names = self.positions.names(filter, only);
             if is_write && let Some(all) = self.positions.all_if_misnamed(filter, &names) {
@@ -48,13 +50,17 @@ impl Proxy {
         let token = self.shortened(token, is_write);
         let token = token.as_ref().unwrap_or(caller);
         let needs_cookie = match &kind {
-            Kind::Write => true,
+            Kind::Write { .. } => true,
             Kind::Read {
                 before,
                 is_followed,
             } => (*is_followed || *before != here) && token != caller,
         };
-        let mut answer = upgrade::pass(inbound, answer, is_write.then(|| self.node.clone()));
+        let mut answer = upgrade::pass(
+            inbound,
+            answer,
+            (is_write && !is_at_home).then(|| self.node.clone()),
+        );
         let text = token.to_text();
         if needs_cookie {
             cookies::replace(

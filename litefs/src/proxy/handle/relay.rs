@@ -7,8 +7,8 @@ use hyper::StatusCode;
 use hyper_util::client::legacy::connect::capture_connection;
 
 use super::Proxy;
-use crate::proxy::answer::{Answer, Refusal, bad_body, outcome_unknown, say};
-use crate::proxy::inbound::Inbound;
+use crate::proxy::answer::{Answer, Refusal, Relayed, bad_body, outcome_unknown, say};
+use crate::proxy::inbound::{Detour, Inbound};
 use crate::proxy::links::SendError;
 use crate::proxy::peer::Peer;
 use crate::proxy::port::replaced;
@@ -24,9 +24,14 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(50);
 
 impl Proxy {
-    /// Sends a request to the node that should be the primary. An error is a reason to try again:
+    /// Sends a request to the node that should be the primary, or on a detour. An error is a reason to try again:
     /// its program has not seen the request, or may see it twice.
-    pub(super) async fn to_node(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
+    pub(super) async fn to_node(
+        &self,
+        inbound: &mut Inbound,
+        url: &str,
+        detour: Option<Detour>,
+    ) -> Result<Answer, String> {
         let cluster = self.node.cluster_id().unwrap_or_default();
         let peer = self.nodes.peer(url).ok_or("its address is not a URL")?;
         if peer.is_silent() {
@@ -36,13 +41,17 @@ impl Proxy {
         }
         let route = self.nodes.choose(&peer, inbound.body.len());
         let is_trunk = route.is_trunk();
-        let mut request = inbound.for_node(&peer.authority, &cluster, is_trunk);
+        let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_trunk);
         let connection = capture_connection(&mut request);
         let has_left = || is_trunk || connection.connection_metadata().is_some();
         let sent = tokio::select! {
             biased;
             sent = route.send(request) => sent,
-            error = self.give_up(url, &peer, inbound.is_safe(), has_left) => Err(error),
+            () = self.silence(&peer), if detour.is_some() => Err(match has_left() {
+                true => SendError::Broken("it does not respond".to_owned()),
+                false => SendError::Connect("it does not respond".to_owned()),
+            }),
+            error = self.give_up(url, &peer, inbound.is_safe(), has_left), if detour != Some(Detour::Home) => Err(error),
         };
         let answer = match sent {
             Ok(answer) => answer,
@@ -52,7 +61,10 @@ impl Proxy {
                 }
                 return match inbound.is_safe() && inbound.body.is_whole() {
                     true => Err(why),
-                    false => Ok(outcome_unknown("the primary", &why)),
+                    false => Ok(outcome_unknown(
+                        if detour.is_some() { url } else { "the primary" },
+                        &why,
+                    )),
                 };
             }
             Err(error) => return Err(error.why().to_owned()),
@@ -60,8 +72,11 @@ impl Proxy {
         match Refusal::of(&answer) {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
-                Ok(grpc::unpack(upgrade::pass(inbound, answer, None)))
+                let mut answer = grpc::unpack(upgrade::pass(inbound, answer, None));
+                answer.extensions_mut().insert(Relayed);
+                Ok(answer)
             }
+            Some(Refusal::NoProgram) => Err("its program does not listen".to_owned()),
             Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
             Some(Refusal::NoProxy) => Ok(say(
                 StatusCode::BAD_GATEWAY,
@@ -117,10 +132,16 @@ impl Proxy {
         }
     }
 
-    /// Ends once a node is silent. Only [`Proxy::to_node`] has it probed.
-    pub(super) async fn silence_of(&self, url: &str) {
-        while self.nodes.peer(url).is_some_and(|peer| !peer.is_silent()) {
-            tokio::time::sleep(FIRST_PROBE).await;
+    /// Ends once a node is silent.
+    async fn silence(&self, peer: &Arc<Peer>) {
+        let looking = async {
+            while !peer.is_silent() {
+                tokio::time::sleep(FIRST_PROBE).await;
+            }
+        };
+        tokio::select! {
+            () = looking => {}
+            () = self.keep_probing(peer) => {}
         }
     }
 }

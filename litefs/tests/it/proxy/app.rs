@@ -80,12 +80,14 @@ impl Drop for App {
 
 async fn serve(listener: std::net::TcpListener, state: Arc<State>) {
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+    // They end with the program.
+    let mut connections = tokio::task::JoinSet::new();
     loop {
         let Ok((tcp, _)) = listener.accept().await else {
             return;
         };
         let state = state.clone();
-        tokio::spawn(async move {
+        connections.spawn(async move {
             let service = service_fn(move |request| {
                 let state = state.clone();
                 async move { Ok::<_, Infallible>(answer(&state, request).await) }
@@ -220,6 +222,17 @@ async fn route(
             response.headers_mut().insert("set-cookie", cookie);
             Ok(response)
         }
+        "/login" => {
+            let mut response = text(StatusCode::FOUND, name);
+            let cookie = HeaderValue::from_static("PHPSESSID=1; Path=/");
+            response.headers_mut().insert("set-cookie", cookie);
+            Ok(response)
+        }
+        "/wrong-password" => {
+            state.insert("failure".into()).await?;
+            Ok(text(StatusCode::UNAUTHORIZED, name))
+        }
+        "/limited" if name == "primary" => Ok(text(StatusCode::TOO_MANY_REQUESTS, name)),
         "/public" => {
             let mut response = text(StatusCode::OK, name);
             let headers = response.headers_mut();

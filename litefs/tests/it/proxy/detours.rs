@@ -18,6 +18,8 @@ fn a_get_that_writes_is_repeated_on_the_primary_and_then_goes_straight_there() {
     assert_eq!((requests(&replica), requests(&primary)), (1, 2));
     assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 3);
     assert!(replica.node.log().contains("proxy.always-forward"));
+    get(replica.proxy, "/add-by-get?other", "");
+    assert_eq!(requests(&replica), 2, "another query is another page");
 }
 
 #[test]
@@ -63,4 +65,80 @@ fn a_node_without_its_program_is_unhealthy_and_has_the_primary_answer() {
         health.status == 503 && health.body.contains("proxy.target")
     });
     assert_eq!(get(replica.proxy, "/count", "").body, "primary 1");
+}
+
+/// Returns the cookies of a browser whose session began with this response.
+fn session_of(answer: &Answer) -> String {
+    let home = answer.head.split_once("__litefs_node=").unwrap().1;
+    let home = home.split(';').next().unwrap();
+    format!("Cookie: PHPSESSID=1; __litefs_node={home}\r\n")
+}
+
+#[test]
+fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
+    let dir = testkit::fixture!();
+    let sites = three(dir.path(), "");
+    let primary = sites.cluster.primary();
+    let home = sites.cluster.others(primary)[0];
+    let login = get(sites.proxies[home], "/login?next=a", "");
+    assert_eq!(login.body, format!("node{home}"));
+    assert_eq!(
+        sites.apps[primary].state.requests.load(Ordering::Acquire),
+        0
+    );
+    let session = session_of(&login);
+    for proxy in &sites.proxies {
+        assert_eq!(
+            get(*proxy, "/count", &session).body,
+            format!("node{home} 0")
+        );
+        assert!(!get(*proxy, "/headers", &session).body.contains("litefs"));
+    }
+    let written = ask(sites.proxies[home], "POST", "/add", &session, "x");
+    assert_eq!(written.body, format!("node{primary} added"));
+    assert!(written.head.contains("__litefs_node=; "), "{written:?}");
+    let next_visitor = get(sites.proxies[home], "/login?next=b", "");
+    assert_eq!(next_visitor.body, format!("node{primary}"));
+    assert!(!next_visitor.head.contains("__litefs_node"));
+}
+
+#[test]
+fn with_write_forwarding_a_handler_runs_once_and_a_session_writes_at_home() {
+    let dir = testkit::fixture!();
+    // The closing brace ends the section `proxy`.
+    let more = "}\nwrite-forwarding: sqlite\nlog: {debug: false";
+    let (primary, _relay, replica) = pair(dir.path(), more);
+    let refused = get(replica.proxy, "/wrong-password", "");
+    assert_eq!((refused.status, refused.body.as_str()), (401, "replica"));
+    let session = session_of(&get(replica.proxy, "/session", ""));
+    let written = ask(replica.proxy, "POST", "/add", &session, "x");
+    assert_eq!(written.body, "replica added");
+    assert_eq!(session_of(&written), session);
+    assert_eq!(requests(&primary), 0);
+    let token = written.header("litefs-position").unwrap();
+    assert_eq!(get(primary.proxy, "/count", &with(token)).body, "primary 3");
+}
+
+#[test]
+fn a_replica_keeps_its_own_response_while_the_primarys_program_is_in_trouble() {
+    let dir = testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), ", served-by: true");
+    let served = |path: &str, headers: &str| {
+        let answer = get(replica.proxy, path, headers);
+        (
+            answer.status,
+            answer.header("litefs-node").unwrap().to_owned(),
+        )
+    };
+    let here = served("/count", "").1;
+    assert_ne!(served("/missing", "").1, here);
+    assert_eq!(served("/limited", ""), (404, here.clone()));
+    drop(primary.app);
+    wait_for("the program to end", || {
+        get(primary.proxy, "/litefs/health", "").status == 503
+    });
+    let began = Instant::now();
+    assert_eq!(served("/missing", ""), (404, here.clone()));
+    assert_eq!(served("/count", "Cookie: PHPSESSID=1\r\n"), (200, here));
+    assert!(began.elapsed() < Duration::from_secs(9));
 }

@@ -84,3 +84,56 @@ fn a_wrong_name_in_proxy_db_is_logged_and_clients_still_read_their_writes() {
         assert_eq!(primary.node.log().matches("proxy.db names").count(), 1);
     }
 }
+
+#[test]
+fn a_position_has_a_commit_although_the_next_writer_is_between_the_two_index_headers() {
+    use std::os::unix::fs::FileExt as _;
+    /// The change counter in the second copy, which SQLite writes first.
+    const OFFSET: u64 = 48 + 8;
+    let dir = testkit::fixture!();
+    let primary = Site::primary(dir.path(), "");
+    let db = primary.node.open("app.db");
+    db.execute("INSERT INTO t(v) VALUES('x')", []).unwrap();
+    let mut index = std::fs::File::options();
+    let index = index.read(true).write(true);
+    let index = index.open(primary.node.path("app.db-shm")).unwrap();
+    let flip = || {
+        let mut byte = [0];
+        index.read_exact_at(&mut byte, OFFSET).unwrap();
+        index.write_all_at(&[!byte[0]], OFFSET).unwrap();
+    };
+    let port = primary.proxy;
+    // This handler does not use the database, so it does not repair the header.
+    let position = || ask(port, "POST", "/headers", "", "").cookie();
+    for _ in 0..5 {
+        db.execute("INSERT INTO t(v) VALUES('x')", []).unwrap();
+        flip();
+        let during = std::thread::scope(|scope| {
+            let asked = scope.spawn(position);
+            std::thread::sleep(Duration::from_millis(50));
+            flip();
+            asked.join().unwrap()
+        });
+        assert_eq!(during, position());
+    }
+}
+
+#[test]
+fn a_replica_that_is_far_behind_has_the_primary_answer_without_a_wait() {
+    let dir = testkit::fixture!();
+    let (_primary, relay, replica) = pair(dir.path(), ", wait-timeout: 1h, max-lag: 1s");
+    let is_healthy = || get(replica.proxy, "/litefs/health", "").status == 200;
+    let token = ask(replica.proxy, "POST", "/add", "", "x")
+        .cookie()
+        .unwrap();
+    get(replica.proxy, "/count", &with(&token));
+    relay.close();
+    let token = ask(replica.proxy, "POST", "/add", "", "x")
+        .cookie()
+        .unwrap();
+    wait_for("the lag to show", || !is_healthy());
+    assert_eq!(
+        get(replica.proxy, "/count", &with(&token)).body,
+        "primary 3"
+    );
+}

@@ -1,0 +1,125 @@
+//! The proxy of a replica that is far from its primary, where requests go by trunks.
+
+use super::*;
+use crate::regions::{self, Regions};
+
+const PROXY: u16 = 8080;
+const TRUNKS: usize = 8;
+
+/// Starts a fixed primary in iad and a replica in sin, and waits for the trunks.
+fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
+    let names = ["iad", "sin"];
+    let mut world = Regions::prepare(dir, &names, &Options::default());
+    let mut apps = Vec::new();
+    for name in names {
+        let app = world.inside(name, |node| App::start(node.dir.join("mnt"), name));
+        let node = world.node(name);
+        node.options.config = Some(format!(
+            "data: {{dir: {}}}\nfuse: {{dir: {}}}\nsecurity: {{secret-file: {}}}\n\
+             lease: {{type: static, hostname: iad, advertise-url: 'http://{}:{}', candidate: {}}}\n{}",
+            node.data().display(),
+            node.dir.join("mnt").display(),
+            dir.join("secret").display(),
+            wan::address(0),
+            node.port,
+            name == "iad",
+            options(
+                &app,
+                PROXY,
+                &format!("{PRIMARY_ONLY}, primary-redirect-timeout: 1s")
+            )
+            .keys,
+        ));
+        node.launch();
+        apps.push(app);
+    }
+    // The stream is one more connection.
+    wait_for("the trunks", || connection_count(&world) > TRUNKS);
+    // By now the last of them is open, and the first has long been.
+    for _ in 0..3 {
+        world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", "x"));
+    }
+    (world, apps)
+}
+
+/// Counts the replica's connections to the primary.
+fn connection_count(world: &Regions) -> usize {
+    world.inside("sin", |node| {
+        let table = std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap();
+        let established = format!(":{:04X} 01 ", node.port);
+        table.matches(&established).count()
+    })
+}
+
+#[test]
+fn requests_to_a_far_primary_dial_nothing_and_none_is_lost_after_its_death() {
+    const AT_ONCE: usize = 30;
+    let dir = regions::fixture!();
+    let (mut world, apps) = far_pair(dir.path());
+    let before = connection_count(&world);
+    let streams: Vec<_> = world.inside("sin", |_| {
+        let open = |_| {
+            let mut tcp = connect(PROXY);
+            write!(
+                tcp,
+                "GET /events-of-primary HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+            )
+            .unwrap();
+            tcp
+        };
+        (0..AT_ONCE).map(open).collect()
+    });
+    for tcp in &streams {
+        tcp.peek(&mut [0]).unwrap();
+    }
+    assert!(connection_count(&world) < before + AT_ONCE / 2);
+    apps[0].release();
+    for mut tcp in streams {
+        assert!(read_answer(&mut tcp).unwrap().body.contains("data: 2"));
+    }
+
+    // The replica learns of the death half a round trip later.
+    let mut tcp = world.inside("sin", |_| connect(PROXY));
+    world.node("iad").kill();
+    write!(
+        tcp,
+        "POST /add HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+    )
+    .unwrap();
+    let answer = read_answer(&mut tcp).unwrap();
+    assert!(
+        answer.body.contains("nothing of this request was done"),
+        "{answer:?}"
+    );
+}
+
+#[test]
+fn a_trunk_carries_long_bodies_trailers_and_websockets() {
+    let dir = regions::fixture!();
+    let (world, _apps) = far_pair(dir.path());
+    world.inside("sin", |_| {
+        let head = "HTTP/1.1\r\nHost: a\r\nConnection: close, TE\r\nTE: trailers\r\n";
+        let long = "x".repeat(150_000);
+        let want = format!("iad 150000 {:08x}", crc32fast::hash(long.as_bytes()));
+        assert_eq!(ask(PROXY, "POST", "/upload", "", &long).body, want);
+        let chunked = format!(
+            "POST /trailers {head}Trailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n\
+             3\r\nabc\r\n0\r\nX-Sum: 42\r\n\r\n"
+        );
+        let answer = raw(PROXY, chunked.as_bytes()).unwrap();
+        assert!(answer.body.contains("x-back: 42"), "{answer:?}");
+
+        let mut tcp = connect(PROXY);
+        let upgrade = "Connection: upgrade\r\nUpgrade: websocket";
+        write!(tcp, "GET /ws HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n").unwrap();
+        let mut seen = Vec::new();
+        while !seen.ends_with(b"\r\n\r\niad") {
+            let mut byte = [0];
+            tcp.read_exact(&mut byte).unwrap();
+            seen.push(byte[0]);
+        }
+        tcp.write_all(b"echo").unwrap();
+        tcp.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(std::io::read_to_string(tcp).unwrap(), "echo");
+    });
+}
