@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use consensus::{BoxFuture, Cluster, Member, NodeId, Options, Timing, Transport};
+use consensus::{BoxFuture, Cluster, Member, NodeId, Options, Transport};
 
 /// Calls from one node to another are function calls, unless one of them is silent.
 #[derive(Clone, Default)]
@@ -102,7 +102,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             dir: dir.path().join(id.to_string()),
             node_id: id,
             me: member(id),
-            timing: Timing::default(),
+            ttl: None,
             transport: Arc::new(Port {
                 wire: wire.clone(),
                 from: id,

@@ -1,197 +1,255 @@
-//! Elections on disks that are slow.
-//!
-//! openraft gives a request for a vote up after `election_min`, and a later answer does not count.
-//! But a vote must be on disk before it is given. So the disks are waited for in the round before,
-//! in which a candidate asks whether it could win (pre-vote). That round binds nobody, and it may
-//! take as long as the disks need:
+//! An election, from both sides.
 //!
 //! ```text
 //! candidate                            voter
-//!   │ would you elect me? ──────────▶    │ hears no leader, and misses nothing that the candidate lacks
-//!   │ writes its vote down               │ writes its vote down (`LogStore::prepare_vote`)
-//!   │ ◀────────────────────────── yes    │
-//!   │ elect me ─────────────────────▶    │ the vote is on disk already
-//!   │ ◀────────────────────────── yes    │
+//!   │ would you elect me? ──────────▶    │ its promise is about to end, and its log is no longer
+//!   │ ◀────────────────────────── yes    │ writes nothing
+//!   │ its own promise ends               │
+//!   │ elect me ─────────────────────▶    │ its promise has ended
+//!   │ writes its vote down               │ writes its vote down, and promises
+//!   │ ◀──────────── yes, with a lease    │
 //! ```
+//! The first round is a pre-vote. It binds no node and leaves no trace, so a voter that was cut off
+//! does not depose a leader that a majority hears. The votes carry the winner's first lease.
 //!
-//! A "yes" that comes after openraft has given the round up begins another round, whose answers are
-//! there at once.
+//! openraft's own timers are fixed at its start, so this module decides who may get a vote and
+//! when. openraft decides by terms and logs.
 //!
-//! While votes are being written, a second candidate would have them written anew, and so would the
-//! first one again. So a node that would elect a candidate does not campaign itself while that
-//! candidate goes on asking ([`Turns`]). This is about order, not about safety: who gets a vote,
-//! and when, is decided by openraft and `promise` alone.
+//! INV-RAFT-2: a node without a log grants no vote (`cluster`). It was emptied, and what it
+//! acknowledged before may be nowhere else.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::type_config::TypeConfigExt;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::type_config::{AsyncRuntime as _, TypeConfigExt};
+use openraft::{RaftTypeConfig, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use rand::RngExt as _;
 
+use crate::cluster::Cluster;
 use crate::member::NodeId;
-use crate::raft::{RaftInstant, TypeConfig, Vote};
-use crate::storage::LogStore;
-use crate::timing::Timing;
+use crate::mutation::mutated;
+use crate::promise::Made;
+use crate::raft::{LogId, RaftInstant, TypeConfig, Vote};
+use crate::wire::{Answer, Rpc};
 
-/// The state that a node's own campaigns share with its answers to other candidates.
-#[derive(Debug)]
-pub(crate) struct Campaign {
-    pub(crate) log: LogStore,
-    pub(crate) turns: Turns,
-    /// Votes for which a "yes" came too late.
-    late: mpsc::Sender<Vote>,
-}
-
-impl Campaign {
-    /// Returns what is shared, and the votes for which another round is to begin.
-    pub(crate) fn new(
-        me: NodeId,
-        log: LogStore,
-        timing: &Timing,
-    ) -> (Campaign, mpsc::Receiver<Vote>) {
-        let (late, rounds) = mpsc::channel(1);
-        let turns = Turns::new(me, timing);
-        (Campaign { log, turns, late }, rounds)
-    }
-
-    /// Asks for another round: a voter has its vote on disk by now.
-    pub(crate) fn ask_again(&self, vote: Vote) {
-        // Where one is asked for already, that one does.
-        let _ = self.late.try_send(vote);
-    }
-}
-
-/// Which candidate a node lets go first.
-#[derive(Debug)]
+/// Keeps two voters from standing at the same time. This is about order, not about safety.
+#[derive(Debug, Default)]
 pub(crate) struct Turns {
-    me: NodeId,
-    /// How long a candidate may be silent until it counts as gone; longer than between two of its
-    /// rounds.
-    silence: Duration,
-    /// How long a candidate that does not win is let go first.
-    patience: Duration,
-    turn: Mutex<Option<Turn>>,
+    /// Until when this node expects responses to its pre-vote.
+    asks_until: Mutex<Option<RaftInstant>>,
+    /// Until when this node lets another candidate go first.
+    yields_until: Mutex<Option<RaftInstant>>,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Turn {
-    candidate: NodeId,
-    since: RaftInstant,
-    last_heard: RaftInstant,
+/// What Raft knows now.
+struct Standing {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    is_leader: bool,
+    voter_sets: Vec<BTreeSet<NodeId>>,
 }
 
-impl Turns {
-    fn new(me: NodeId, timing: &Timing) -> Turns {
-        Turns {
-            me,
-            silence: timing.election_max + timing.heartbeat * 2,
-            patience: timing.election_max * 10,
-            turn: Mutex::new(None),
+impl Standing {
+    fn would_grant(&self, rpc: &VoteRequest<TypeConfig>) -> bool {
+        rpc.vote >= self.vote && rpc.last_log_id >= self.last_log_id
+    }
+
+    fn response(&self, is_granted: bool) -> VoteResponse<TypeConfig> {
+        VoteResponse::new(self.vote, self.last_log_id, is_granted)
+    }
+
+    fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let is_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() > set.len() / 2;
+        self.voter_sets.iter().all(is_majority)
+    }
+}
+
+pub(crate) fn random_below(end: Duration) -> Duration {
+    let mut rng = <TypeConfig as RaftTypeConfig>::AsyncRuntime::thread_rng();
+    end.mul_f64(rng.random_range(0.0..1.0))
+}
+
+impl Cluster {
+    async fn standing(&self) -> Result<Standing, Fatal<TypeConfig>> {
+        let asking = self.inner.raft.with_raft_state(|state| Standing {
+            vote: *state.vote_ref(),
+            last_log_id: state.log_ids.last().copied(),
+            is_leader: state.server_state == ServerState::Leader,
+            voter_sets: (state.membership_state.effective().membership())
+                .get_joint_config()
+                .clone(),
+        });
+        asking.await
+    }
+
+    /// Asks the voters until a majority would elect this node, and stands at `due` or later.
+    /// Returns also once this node has made a newer promise than `made`.
+    pub(crate) async fn campaign(
+        &self,
+        made: Made,
+        due: RaftInstant,
+    ) -> Result<(), Fatal<TypeConfig>> {
+        let (inner, timing) = (&self.inner, made.timing);
+        let (me, turns) = (inner.node_id, &inner.turns);
+        // A response that is late counts in the next round.
+        let mut asking = FuturesUnordered::new();
+        loop {
+            let yields_until = *turns.yields_until.lock();
+            TypeConfig::sleep_until(yields_until.unwrap_or_else(TypeConfig::now)).await;
+            let own = self.standing().await?;
+            if own.is_leader || inner.promise.latest() != made {
+                return Ok(());
+            }
+            let (began, far) = (TypeConfig::now(), inner.distances.far());
+            *turns.asks_until.lock() = Some(began + far + timing.heartbeat / 2);
+            let rpc = VoteRequest::new(Vote::new(own.vote.leader_id.term + 1, me), own.last_log_id);
+            let voters: BTreeSet<NodeId> = own.voter_sets.iter().flatten().copied().collect();
+            let others = voters.into_iter().filter(|id| *id != me);
+            asking.extend(others.map(|id| self.ask_voter(id, rpc.clone())));
+            let end = began + far * 2 + timing.heartbeat + random_below(timing.lease);
+            let mut willing = BTreeSet::from([me]);
+            while let Ok(Some((id, response))) = TypeConfig::timeout_at(end, asking.next()).await {
+                match response {
+                    Some(response) if response.vote_granted => drop(willing.insert(id)),
+                    Some(response) => self.learn_term(response.vote, made).await?,
+                    None => {}
+                }
+                if own.is_quorum(&willing) {
+                    TypeConfig::sleep_until(due).await;
+                    if *turns.yields_until.lock() == yields_until {
+                        return self.stand(made).await;
+                    }
+                    break;
+                }
+            }
+            TypeConfig::sleep_until(end).await;
         }
     }
 
-    /// Says whether this node may campaign, and notes that it does.
-    pub(crate) fn is_mine(&self) -> bool {
-        self.take(self.me, |turn| turn.candidate == self.me)
+    async fn ask_voter(
+        &self,
+        id: NodeId,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> (NodeId, Option<VoteResponse<TypeConfig>>) {
+        let (peer, patience) = (self.inner.network.peer(id), self.inner.distances.patience());
+        match peer.call(Rpc::PreVote(rpc), patience).await {
+            Ok(Answer::Vote(response)) => (id, Some(response)),
+            _ => (id, None),
+        }
     }
 
-    /// Says whether this node lets another candidate go first, and notes that it campaigns.
-    pub(crate) fn is_of(&self, candidate: NodeId, has_longer_log: bool) -> bool {
-        // Of two candidates, the one with the longer log goes first: it never gives way to the
-        // other. With equal logs the higher id goes first. A third node prefers the candidate that
-        // asks now, which may reach nodes that the earlier one does not.
-        self.take(candidate, |turn| {
-            turn.candidate != self.me || has_longer_log || candidate > self.me
+    /// Takes on a voter's higher term, as openraft's `handle_pre_vote_resp` does. The voter with
+    /// the longest log could otherwise ask for too low a term for ever.
+    async fn learn_term(&self, theirs: Vote, made: Made) -> Result<(), Fatal<TypeConfig>> {
+        let inner = &self.inner;
+        let _order = inner.promise.order.lock().await;
+        let (own, leader) = (self.standing().await?, theirs.leader_id);
+        let is_free = !own.is_leader && inner.promise.latest() == made;
+        if is_free && leader.term > own.vote.leader_id.term {
+            let vote = Vote::new(leader.term, leader.voted_for);
+            self.give(VoteRequest::new(vote, own.last_log_id)).await?;
+        }
+        Ok(())
+    }
+
+    /// Votes for this node in the next term, unless a promise forbids it.
+    pub(crate) async fn stand(&self, made: Made) -> Result<(), Fatal<TypeConfig>> {
+        let inner = &self.inner;
+        let _order = inner.promise.order.lock().await;
+        let is_free = inner.promise.latest() == made && made.until <= TypeConfig::now();
+        if is_free || mutated!(StandsWhileBound) {
+            inner.raft.trigger().elect(false).await?;
+            let own = self.standing().await?;
+            inner.network.promise_own_vote(&own.vote);
+        }
+        Ok(())
+    }
+
+    /// Says whether this node would elect a candidate.
+    pub(crate) async fn would_elect(
+        &self,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
+        let (inner, candidate) = (&self.inner, rpc.vote.leader_id.voted_for);
+        // The request for the vote itself comes a round trip later.
+        let ahead = inner.distances.to(candidate);
+        self.outwait_ending_promise(ahead).await;
+        let _order = inner.promise.order.lock().await;
+        let (own, now) = (self.standing().await?, TypeConfig::now());
+        // Of two candidates, the one with the longer log goes first, and then the higher id.
+        let goes_first = *inner.turns.asks_until.lock() < Some(now)
+            || (rpc.last_log_id, candidate) > (own.last_log_id, inner.node_id);
+        let is_granted = own.would_grant(&rpc) && self.is_free(ahead) && goes_first;
+        if is_granted {
+            let turn = inner.distances.far() * 2 + inner.promise.latest().timing.heartbeat;
+            *inner.turns.yields_until.lock() = Some(now + turn);
+        }
+        Ok(own.response(is_granted))
+    }
+
+    /// Answers a request for this node's vote. Returns the lease that it grants with the vote.
+    pub(crate) async fn vote(
+        &self,
+        rpc: VoteRequest<TypeConfig>,
+        asked: Option<Duration>,
+    ) -> Result<(VoteResponse<TypeConfig>, Option<Duration>), Fatal<TypeConfig>> {
+        let (inner, vote) = (&self.inner, rpc.vote);
+        let to = Some((vote.leader_id.term, vote.leader_id.voted_for));
+        let is_exempt = || rpc.leadership_transfer || inner.promise.latest().to == to;
+        if !is_exempt() {
+            self.outwait_ending_promise(Duration::ZERO).await;
+        }
+        let _order = inner.promise.order.lock().await;
+        let own = self.standing().await?;
+        if !own.would_grant(&rpc) || !(is_exempt() || self.is_free(Duration::ZERO)) {
+            return Ok((own.response(false), None));
+        }
+        // A response that is on its way must not bring this node's own lease back.
+        (inner.leases).surrender(vote.leader_id.term.saturating_sub(1));
+        let response = self.give(rpc).await?;
+        let granted = asked.filter(|_| response.vote_granted).map(|asked| {
+            match mutated!(VoteWithoutPromise) {
+                true => asked,
+                false => inner.promise.make(&vote, asked, None),
+            }
+        });
+        Ok((response, granted))
+    }
+
+    /// Passes a request for a vote to Raft, past openraft's own check of the leader's lease.
+    async fn give(
+        &self,
+        mut rpc: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
+        rpc.leadership_transfer = true;
+        let given = self.inner.raft.vote(rpc).await;
+        given.map_err(|error| match error {
+            RaftError::Fatal(fatal) => fatal,
+            RaftError::APIError(never) => match never {},
         })
     }
 
-    /// Learns that a voter has a longer log. If this node has campaigned in vain for a while, it
-    /// pauses. The voter may be a candidate that never asks this node, because its log removes it.
-    /// The other voters would then write down votes for both in turn, and always answer too late.
-    pub(crate) fn met_longer_log(&self, voter: NodeId) {
-        let now = TypeConfig::now();
-        let a_while = self.silence * 2;
-        let mut turn = self.turn.lock();
-        if turn.is_some_and(|turn| turn.candidate == self.me && now >= turn.since + a_while) {
-            *turn = Some(Turn {
-                candidate: voter,
-                since: now,
-                last_heard: now + a_while,
-            });
+    /// Says whether this node has no lease, and its promises end within `ahead` (INV-LEASE-1).
+    fn is_free(&self, ahead: Duration) -> bool {
+        let (inner, now) = (&self.inner, TypeConfig::now());
+        let made = inner.promise.latest();
+        made.until <= now + ahead
+            && self.overdue_at(&made) <= now
+            && !inner.leases.is_backed(&inner.metrics.borrow_watched())
+    }
+
+    /// Waits until `ahead` before the end of this node's promise, if the leader is overdue.
+    /// Promises end at different times, and a candidate that is refused asks again much later.
+    async fn outwait_ending_promise(&self, ahead: Duration) {
+        let made = self.inner.promise.latest();
+        if self.overdue_at(&made) <= TypeConfig::now() {
+            TypeConfig::sleep_until(made.until - ahead).await;
         }
-    }
-
-    fn take(&self, candidate: NodeId, gives_way: impl Fn(&Turn) -> bool) -> bool {
-        let now = TypeConfig::now();
-        let mut turn = self.turn.lock();
-        let current = turn.filter(|turn| now < turn.last_heard + self.silence);
-        let is_mine =
-            current.is_none_or(|turn| now >= turn.since + self.patience || gives_way(&turn));
-        if is_mine {
-            let same = current.filter(|turn| turn.candidate == candidate);
-            *turn = Some(Turn {
-                candidate,
-                since: same.map_or(now, |turn| turn.since),
-                last_heard: now,
-            });
-        }
-        is_mine
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::world;
-
-    async fn after(ms: u64) {
-        tokio::time::sleep(Duration::from_millis(ms)).await;
-    }
-
-    #[test]
-    fn a_node_lets_a_candidate_go_first_until_it_is_silent_or_does_not_win() {
-        world::run(0, |_| async {
-            let timing = Timing::default();
-            let turns = Turns::new(2, &timing);
-            assert!(turns.is_of(1, false) && !turns.is_mine());
-            after(700).await;
-            assert!(turns.is_of(1, false));
-            after(700).await;
-            assert!(!turns.is_mine(), "it asked 700 ms ago");
-            after(100).await;
-            assert!(turns.is_mine(), "it is silent");
-
-            let turns = Turns::new(2, &timing);
-            for _ in 0..12 {
-                assert!(turns.is_of(1, false) && !turns.is_mine());
-                after(470).await;
-            }
-            after(100).await;
-            assert!(turns.is_mine(), "it had its time");
-        });
-    }
-
-    #[test]
-    fn a_candidate_with_a_longer_log_goes_before_a_higher_id() {
-        world::run(0, |_| async {
-            let high = Turns::new(2, &Timing::default());
-            assert!(high.is_mine() && high.is_of(1, true) && !high.is_mine());
-        });
-    }
-
-    #[test]
-    fn of_two_that_begin_together_the_higher_id_goes_first() {
-        world::run(0, |_| async {
-            let (low, high) = (
-                Turns::new(1, &Timing::default()),
-                Turns::new(2, &Timing::default()),
-            );
-            assert!(low.is_mine() && high.is_mine());
-            assert!(!high.is_of(1, false) && low.is_of(2, false));
-            assert!(high.is_mine() && !low.is_mine());
-            // A third node takes whoever asked last.
-            let third = Turns::new(3, &Timing::default());
-            assert!(third.is_of(2, false) && third.is_of(1, false) && !third.is_mine());
-        });
     }
 }

@@ -4,37 +4,38 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, Fatal, LinearizableReadError, RaftError,
-};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::type_config::{AsyncRuntime as _, TypeConfigExt};
-use openraft::{Config, ReadPolicy, SnapshotPolicy, StepDownPolicy};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, RaftError};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::type_config::TypeConfigExt;
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use parking_lot::RwLock;
-use rand::RngExt as _;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use crate::campaign::Campaign;
+use crate::campaign::Turns;
 use crate::command::{Command, Outcome, Proposal};
 use crate::disk::{Disk, RealDisk};
+use crate::distance::Distances;
 use crate::error::Error;
 use crate::lease::{Lease, Leases};
 use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
 use crate::network::{Members, Network};
 use crate::promise::Promise;
-use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, Vote};
+use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, term_of};
 use crate::state_machine::{Applied, StateMachine};
 use crate::storage::{Dir, Identity, LogStore};
-use crate::timing::{Timing, is_within, millis};
+use crate::timing::millis;
 use crate::transport::{BoxFuture, Transport};
 use crate::view::View;
-use crate::wire::{self, Answer, Refusal, Rpc};
+use crate::wire::{self, Answer, Refusal, Reply, Rpc};
+
+/// How often a call checks for a response that it waits for.
+pub(crate) const POLL: Duration = Duration::from_millis(1);
 
 /// What a node needs to take part.
 pub struct Options {
@@ -44,8 +45,9 @@ pub struct Options {
     pub node_id: NodeId,
     /// How others see it, once it is a member.
     pub me: Member,
-    /// Time settings, the same on all nodes.
-    pub timing: Timing,
+    /// The lease that this node asks for as the leader. Without one, the lease follows the round
+    /// trips between the voters, and their stalls.
+    pub ttl: Option<Duration>,
     /// The way to other nodes.
     pub transport: Arc<dyn Transport>,
 }
@@ -56,7 +58,7 @@ impl fmt::Debug for Options {
             .field("dir", &self.dir)
             .field("node_id", &self.node_id)
             .field("me", &self.me)
-            .field("timing", &self.timing)
+            .field("ttl", &self.ttl)
             .finish_non_exhaustive()
     }
 }
@@ -82,16 +84,14 @@ impl fmt::Debug for Cluster {
 pub(crate) struct Inner {
     pub(crate) node_id: NodeId,
     pub(crate) me: Member,
-    pub(crate) timing: Timing,
+    pub(crate) distances: Arc<Distances>,
     pub(crate) raft: Raft,
     pub(crate) metrics: MetricsReceiver,
     pub(crate) leases: Arc<Leases>,
     pub(crate) view: watch::Receiver<View>,
     pub(crate) promise: Arc<Promise>,
-    pub(crate) campaign: Arc<Campaign>,
+    pub(crate) turns: Turns,
     pub(crate) network: Network,
-    /// The epoch in which this node must send no heartbeats now, or 0 (`silence`).
-    pub(crate) silent_epoch: AtomicU64,
     #[cfg(test)]
     pub(crate) applied: watch::Receiver<Applied>,
     dir: Dir,
@@ -107,40 +107,41 @@ pub(crate) struct Inner {
 impl Cluster {
     /// Opens this node's part of a cluster, or makes an empty one, and takes part.
     ///
-    /// A node that was a voter neither votes nor campaigns for `timing.election_max` from now, unless it
-    /// is the only one.
+    /// A node that was a voter neither votes nor campaigns until its longest promise has ended,
+    /// unless it is the only one.
     ///
     /// Boxed here, so that all of openraft is compiled with this crate, and not again wherever this is awaited.
     ///
     /// # Errors
-    /// `Timing`; `Io`; `OtherNode`; `Corrupt`, which names the file and the remedy.
+    /// `Io`; `OtherNode`; `Corrupt`, which names the file and the remedy.
     pub fn open(options: Options) -> BoxFuture<'static, Result<Cluster, Error>> {
         Box::pin(Cluster::open_on(Arc::new(RealDisk), options))
     }
 
     pub(crate) async fn open_on(disk: Arc<dyn Disk>, options: Options) -> Result<Cluster, Error> {
-        options.timing.validate()?;
         let closing = watch::Sender::new(false);
         let (dir, found) =
             Dir::open(disk, &options.dir, options.node_id, closing.subscribe()).await?;
         let identity = Arc::new(RwLock::new(found.identity));
         let members = Members::default();
-        let (campaign, late) = Campaign::new(options.node_id, found.log.clone(), &options.timing);
-        let campaign = Arc::new(campaign);
+        let distances = Arc::new(Distances::new(options.node_id, options.ttl));
+        let leases = Arc::new(Leases::new(options.node_id));
+        let promise = Promise::new(dir.clone(), found.longest_lease, distances.configured());
         let network = Network {
             transport: options.transport,
             identity: identity.clone(),
             members: members.clone(),
-            lease_ms: millis(options.timing.lease),
-            vote_patience: options.timing.election_max * 2,
-            campaign: campaign.clone(),
+            distances: distances.clone(),
+            leases: leases.clone(),
+            promise: promise.clone(),
+            log: found.log.clone(),
+            handed_epoch: Arc::default(),
             told: Arc::default(),
         };
         let snapshot = found.snapshot;
         let state_machine = StateMachine::new(dir.clone(), snapshot).map_err(|e| refused(&e))?;
         let applied = state_machine.watch();
-        let promise = Arc::new(Promise::new(options.timing.election_max));
-        let config = raft_config(&options.timing)?;
+        let config = raft_config()?;
         let raft = Raft::new(
             options.node_id,
             config,
@@ -150,7 +151,6 @@ impl Cluster {
         )
         .await
         .map_err(stopped)?;
-        let leases = Arc::new(Leases::new(options.node_id, options.timing));
         let (heartbeats, asked) = mpsc::channel(1);
         let metrics = raft.metrics();
         let feed = ViewFeed {
@@ -158,6 +158,7 @@ impl Cluster {
             applied: applied.clone(),
             leases: leases.clone(),
             members,
+            distances: distances.clone(),
             trouble: dir.trouble(),
         };
         let (sender, view) = watch::channel(feed.view());
@@ -166,15 +167,14 @@ impl Cluster {
             inner: Arc::new(Inner {
                 node_id: options.node_id,
                 me: options.me,
-                timing: options.timing,
+                distances,
                 raft,
                 metrics,
                 leases,
                 view,
                 promise,
-                campaign,
+                turns: Turns::default(),
                 network,
-                silent_epoch: AtomicU64::new(0),
                 #[cfg(test)]
                 applied,
                 dir,
@@ -185,52 +185,21 @@ impl Cluster {
                 heartbeats,
             }),
         };
-        TypeConfig::spawn(begin_rounds(cluster.inner.raft.clone(), late));
-        TypeConfig::spawn(send_heartbeats(cluster.inner.raft.clone(), asked));
-        cluster.begin().await?;
-        TypeConfig::spawn(cluster.clone().keep_watch());
+        TypeConfig::spawn(cluster.clone().keep_watch(asked));
         Ok(cluster)
     }
 
     /// Watches the leader as a follower, and the followers as a leader, until Raft stops.
-    async fn keep_watch(self) {
+    async fn keep_watch(self, asked: mpsc::Receiver<()>) {
         let mut closing = self.inner.closing.subscribe();
         tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => {}
             // The view says why Raft has stopped.
             _ = self.watch_leader() => {}
-            () = self.pace_heartbeats() => {}
+            () = self.send_heartbeats(asked) => {}
+            () = self.probe_voters() => {}
         }
-    }
-
-    /// Lets a node that has started campaign, at once or after its old promise has ended.
-    async fn begin(&self) -> Result<(), Error> {
-        let inner = &self.inner;
-        let me = inner.node_id;
-        let is_alone = inner
-            .raft
-            .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]))
-            .await
-            .map_err(stopped)?;
-        if is_alone || mutated!(NoRestartWait) {
-            inner.promise.release();
-        }
-        let (raft, promise) = (inner.raft.clone(), inner.promise.clone());
-        let mut closing = inner.closing.subscribe();
-        // Nodes that start together should not all campaign at the same moment.
-        let jitter = random_below(millis(inner.timing.election_min));
-        TypeConfig::spawn(async move {
-            if let Some(until) = promise.bound_until() {
-                let at = until + std::time::Duration::from_millis(jitter);
-                let closed = closing.wait_for(|closing| *closing);
-                if TypeConfig::timeout_at(at, closed).await.is_ok() {
-                    return;
-                }
-            }
-            raft.runtime_config().elect(true);
-        });
-        Ok(())
     }
 
     /// Says whether this node has ever been part of a cluster.
@@ -255,8 +224,6 @@ impl Cluster {
             Err(RaftError::APIError(_)) => return Err(self.already_initialized()),
             Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
-        inner.promise.release();
-        inner.raft.runtime_config().elect(true);
         self.wait_until(|view| view.is_leader).await?;
         self.propose(Command::SetClusterId(cluster_id)).await
     }
@@ -340,27 +307,47 @@ impl Cluster {
     /// All requests go out after the call.
     ///
     /// # Errors
-    /// `NotLeader`; `NoQuorum` if none answered within `election_max`, or has for a while.
+    /// `NotLeader`; `NoQuorum` if none answered within a promise.
     pub async fn confirm(&self) -> Result<u64, Error> {
-        let before = self.leading()?;
-        // The question is a heartbeat too, and would keep the others from an election.
-        if self.inner.silent_epoch.load(Ordering::Relaxed) == before {
-            return Err(Error::NoQuorum);
-        }
-        let asking = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match TypeConfig::timeout(self.inner.timing.election_max, asking).await {
-            Err(_) => return Err(Error::NoQuorum),
-            Ok(Ok(_)) => {}
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
-                return Err(self.not_leader());
+        let (inner, epoch, began) = (&self.inner, self.leading()?, TypeConfig::now());
+        let deadline = began + self.timing().promise;
+        // If the queue is full, a heartbeat is about to be sent.
+        let _ = inner.heartbeats.try_send(());
+        loop {
+            let is_answered = {
+                let metrics = inner.metrics.borrow_watched();
+                metrics.membership_config.voter_ids().eq([inner.node_id])
+                    || inner.leases.renewed_at(&metrics) > Some(began)
+            };
+            // Terms only grow, so if it is the same now, it was the same when the quorum answered.
+            match self.leading()? {
+                now if now != epoch => return Err(self.not_leader()),
+                _ if is_answered => return Ok(epoch),
+                _ if TypeConfig::now() >= deadline => return Err(Error::NoQuorum),
+                _ => TypeConfig::sleep(POLL).await,
             }
-            Ok(Err(RaftError::APIError(_))) => return Err(Error::NoQuorum),
-            Ok(Err(RaftError::Fatal(fatal))) => return Err(stopped(fatal)),
         }
-        // Terms only grow, so if it is the same now, it was the same when the quorum answered.
-        match self.leading()? {
-            epoch if epoch == before => Ok(epoch),
-            _ => Err(self.not_leader()),
+    }
+
+    /// Says whether the leader of the epoch before has handed this one over to this node.
+    #[must_use]
+    pub fn was_handed(&self, epoch: u64) -> bool {
+        self.inner.network.handed_epoch.load(Ordering::Relaxed) == epoch
+    }
+
+    /// Waits until Raft takes entries: a new leader has its lease before its first entry is
+    /// committed.
+    pub(crate) async fn until_writable(&self) -> Result<(), Error> {
+        let inner = &self.inner;
+        let deadline = TypeConfig::now() + inner.distances.patience();
+        loop {
+            let lease = self.lease().ok_or_else(|| self.not_leader())?;
+            let applied = inner.metrics.borrow_watched().last_applied;
+            match applied.as_ref().map(term_of) == Some(lease.epoch) {
+                true => return Ok(()),
+                false if TypeConfig::now() >= deadline => return Err(Error::NoQuorum),
+                false => TypeConfig::sleep(POLL).await,
+            }
         }
     }
 
@@ -370,6 +357,7 @@ impl Cluster {
     /// `NotLeader`; `Unknown` if it may or may not be committed.
     pub async fn propose(&self, command: Command) -> Result<(), Error> {
         let proposal = Proposal::new(&command).map_err(|e| refused(&e))?;
+        self.until_writable().await?;
         let written = self.inner.raft.client_write(proposal).await;
         match written.map_err(|e| self.write_error(e))?.data {
             Outcome::Done => Ok(()),
@@ -386,7 +374,7 @@ impl Cluster {
         let result = match wire::decode_request(&request) {
             Ok(request) => {
                 // A request whose answer nobody waits for any more is still done, like one that came late.
-                let patience = self.inner.timing.election_max * 2;
+                let patience = self.inner.distances.patience() * 4;
                 let answer = TypeConfig::timeout(patience, self.answer(request)).await;
                 let node_id = self.inner.node_id;
                 answer.unwrap_or(Err(Refusal::Busy { node_id }))
@@ -399,29 +387,36 @@ impl Cluster {
         wire::encode_response(result)
     }
 
-    async fn answer(&self, request: wire::Request) -> Result<Answer, Refusal> {
+    async fn answer(&self, request: wire::Request) -> Result<Reply, Refusal> {
         let inner = &self.inner;
         self.check(&request).await?;
         let stopped = |error: &dyn fmt::Display| Refusal::Stopped {
             node_id: inner.node_id,
             why: error.to_string(),
         };
-        match request.rpc {
+        let asked = request.asked_ms.map(Duration::from_millis);
+        let answer = match request.rpc {
             Rpc::Append(rpc) => {
-                let answer = self.append(rpc).await;
-                answer.map(Answer::Append).map_err(|e| stopped(&e))
-            }
-            Rpc::PreVote(rpc) => {
-                let answer = self.would_elect(rpc).await;
-                answer.map(Answer::Vote).map_err(|e| stopped(&e))
-            }
-            Rpc::Prepare { vote } => {
-                let prepared = inner.campaign.log.prepare_vote(&vote).await;
-                prepared.map(|_| Answer::Prepared).map_err(|e| stopped(&e))
+                // An older leader counts on its lease whatever the response says.
+                let fixed = Duration::from_millis(request.lease_ms);
+                let granted = self.hear(&rpc, asked.unwrap_or(fixed), request.place).await;
+                if asked.is_none() && granted.is_some_and(|granted| granted < fixed) {
+                    let node_id = inner.node_id;
+                    return Err(Refusal::Busy { node_id });
+                }
+                let answer = self.append(rpc).await.map_err(|e| stopped(&e))?;
+                return Ok((Answer::Append(answer), granted));
             }
             Rpc::Vote(rpc) => {
-                let answer = inner.raft.vote(rpc).await;
-                answer.map(Answer::Vote).map_err(|e| stopped(&e))
+                let (answer, granted) = self.vote(rpc, asked).await.map_err(|e| stopped(&e))?;
+                return Ok((Answer::Vote(answer), granted));
+            }
+            Rpc::PreVote(rpc) => {
+                Answer::Vote(self.would_elect(rpc).await.map_err(|e| stopped(&e))?)
+            }
+            Rpc::Probe => {
+                let trips = inner.distances.current().into_iter();
+                Answer::RoundTripsMs(trips.map(|(id, trip)| (id, millis(trip))).collect())
             }
             Rpc::Snapshot { vote, meta, data } => {
                 let snapshot = Snapshot {
@@ -429,20 +424,35 @@ impl Cluster {
                     snapshot: data,
                 };
                 let answer = inner.raft.install_full_snapshot(vote, snapshot).await;
-                answer.map(Answer::Snapshot).map_err(|e| stopped(&e))
+                Answer::Snapshot(answer.map_err(|e| stopped(&e))?)
             }
             Rpc::Transfer(rpc) => {
                 let answer = inner.raft.handle_transfer_leader(rpc).await;
-                answer.map(Answer::Transfer).map_err(|e| stopped(&e))
+                Answer::Transfer(answer.map_err(|e| stopped(&e))?)
             }
-        }
+        };
+        Ok((answer, None))
+    }
+
+    /// Makes a promise to a leader, and returns the lease that it covers. Raft refuses a leader
+    /// that gets none, because its term is over.
+    async fn hear(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        asked: Duration,
+        place: Option<u32>,
+    ) -> Option<Duration> {
+        let inner = &self.inner;
+        let _order = inner.promise.order.lock().await;
+        let term = inner.metrics.borrow_watched().current_term;
+        (rpc.vote.leader_id.term >= term).then(|| inner.promise.make(&rpc.vote, asked, place))
     }
 
     /// Passes entries of a leader on to Raft.
     ///
     /// openraft answers once all that it has accepted is on disk. A heartbeat brings nothing that
     /// would have to be, and the leader's lease must not depend on this disk. So it is answered as
-    /// soon as Raft has heard it, that is, promises to elect nobody else.
+    /// soon as Raft has accepted its leader.
     async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -471,32 +481,6 @@ impl Cluster {
         }
     }
 
-    /// Says whether this node would elect a candidate. If so, its vote is on disk by then: see
-    /// `campaign`.
-    async fn would_elect(
-        &self,
-        rpc: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        let Inner { raft, campaign, .. } = &*self.inner;
-        let vote = rpc.vote;
-        self.outwait_ending_promise().await?;
-        let mut answer = raft.pre_vote(rpc.clone()).await?;
-        if !answer.vote_granted || mutated!(VotesLate) {
-            return Ok(answer);
-        }
-        let has_longer_log = rpc.last_log_id > answer.last_log_id;
-        let is_ready = campaign
-            .turns
-            .is_of(vote.leader_id.voted_for, has_longer_log)
-            && campaign.log.prepare_vote(&vote).await.unwrap_or(false);
-        if !is_ready {
-            answer.vote_granted = false;
-            return Ok(answer);
-        }
-        // A leader may have been heard meanwhile.
-        raft.pre_vote(rpc).await
-    }
-
     /// Decides whether a request may reach Raft at all.
     async fn check(&self, request: &wire::Request) -> Result<(), Refusal> {
         let inner = &self.inner;
@@ -515,15 +499,6 @@ impl Cluster {
                 theirs: request.cluster_id.clone(),
             });
         }
-        // INV-LEASE-1: what this node promises must outlast the lease of whom it follows or elects.
-        let promise = inner.timing.election_max;
-        if !is_within(Duration::from_millis(request.lease_ms), promise) {
-            return Err(Refusal::LeaseTooLong {
-                node_id,
-                promise_ms: millis(promise),
-                lease_ms: request.lease_ms,
-            });
-        }
         match &request.rpc {
             Rpc::PreVote(vote) | Rpc::Vote(vote) => {
                 // INV-RAFT-2
@@ -531,7 +506,7 @@ impl Cluster {
                     return Err(Refusal::NoLog { node_id });
                 }
                 // INV-LEASE-2
-                if !vote.leadership_transfer && inner.promise.bound_until().is_some() {
+                if !vote.leadership_transfer && inner.promise.is_starting() {
                     return Err(Refusal::Bound { node_id });
                 }
                 Ok(())
@@ -628,55 +603,23 @@ pub(crate) fn refused(error: &dyn fmt::Display) -> Error {
     }
 }
 
-/// Begins another round of an election for each vote for which a "yes" came late, unless Raft has
-/// gone on since.
-async fn begin_rounds(raft: Raft, mut late: mpsc::Receiver<Vote>) {
-    while let Some(vote) = late.recv().await {
-        let is_open = raft.with_raft_state(move |state| vote > *state.vote_ref());
-        let begun = match is_open.await {
-            Ok(true) => raft.trigger().elect(true).await,
-            Ok(false) => Ok(()),
-            Err(stopped) => Err(stopped),
-        };
-        if begun.is_err() {
-            return;
-        }
-    }
-}
-
-/// Sends a heartbeat to all followers whenever one is asked for.
-async fn send_heartbeats(raft: Raft, mut asked: mpsc::Receiver<()>) {
-    while asked.recv().await.is_some() {
-        // The heartbeat must be younger than the jump, also by a coarse clock.
-        TypeConfig::sleep(Duration::from_millis(1)).await;
-        if raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
-    }
-}
-
-fn random_below(end: u64) -> u64 {
-    <TypeConfig as openraft::RaftTypeConfig>::AsyncRuntime::thread_rng().random_range(0..end)
-}
-
-/// Settings of openraft; see `timing` for those of time.
-fn raft_config(timing: &Timing) -> Result<Arc<Config>, Error> {
+/// Returns the settings of openraft.
+///
+/// Its times are fixed at its start, and cannot follow the distance. So it gets no ticks, and
+/// limits that are never reached. `heartbeat`, `succession` and `campaign` take their place.
+fn raft_config() -> Result<Arc<Config>, Error> {
+    const DAY_MS: u64 = 24 * 3600 * 1000;
     let config = Config {
         cluster_name: "litefs".to_owned(),
-        heartbeat_interval: millis(timing.heartbeat),
-        election_timeout_min: millis(timing.election_min),
-        election_timeout_max: millis(timing.election_max),
-        install_snapshot_timeout: millis(timing.election_max),
-        // A node that cannot win now does not raise the term of those that have a leader.
-        enable_pre_vote: Some(true),
-        // Begins after the wait of `promise`.
-        enable_elect: false,
+        enable_tick: false,
+        heartbeat_interval: DAY_MS,
+        election_timeout_min: DAY_MS + 1,
+        // openraft takes entries only for this long after a majority has answered its own requests.
+        election_timeout_max: 100 * 365 * DAY_MS,
         // Otherwise a leader that restarts goes on in its old epoch, which it may have surrendered.
         enable_leader_restore: Some(mutated!(LeaderRestored)),
         // Otherwise openraft transfers by itself, and the lease would not be surrendered first.
         removed_leader_step_down: StepDownPolicy::Never,
-        // `silence` does this.
-        quorum_loss_probe_interval: None,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(256),
         max_in_snapshot_log_to_keep: 64,
         purge_batch_size: 64,
@@ -692,6 +635,7 @@ struct ViewFeed {
     applied: watch::Receiver<Applied>,
     leases: Arc<Leases>,
     members: Members,
+    distances: Arc<Distances>,
     trouble: watch::Receiver<Option<String>>,
 }
 
@@ -717,6 +661,8 @@ impl ViewFeed {
                 .iter()
                 .map(|(id, m)| (*id, (m.clone(), false)));
             *self.members.write() = voters.chain(learners).collect();
+            let is_member = |id: &_| view.voters.contains_key(id) || view.learners.contains_key(id);
+            self.distances.keep(is_member);
             let has_stopped = view.stopped.is_some();
             sender.send_if_modified(|last| {
                 let is_new = *last != view;

@@ -4,15 +4,11 @@ use std::time::Duration;
 
 use crate::member::{Member, NodeId};
 use crate::storage::Fault;
-use crate::timing::TimingError;
 
 /// Why something was not done.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The time settings contradict each other.
-    #[error("invalid timing")]
-    Timing(#[from] TimingError),
     /// A file could not be read or written.
     #[error("{what} {}", path.display())]
     Io {
@@ -40,7 +36,7 @@ pub enum Error {
         fault: Fault,
     },
     /// The directory is that of another node.
-    #[error("{} belongs to node {have}, not to node {want}; each node needs a directory of its own", path.display())]
+    #[error("{} belongs to node {have:016X}, not to node {want:016X}; each node needs a directory of its own", path.display())]
     OtherNode {
         /// The directory.
         path: PathBuf,
@@ -56,7 +52,7 @@ pub enum Error {
         cluster_id: String,
     },
     /// Only the leader can do this.
-    #[error("node {node_id} does not lead{}", match leader { Some((id, m)) => format!("; node {id} at {} does", m.url), None => "; there is no leader now, try again".to_owned() })]
+    #[error("node {node_id:016X} does not lead{}", match leader { Some((id, m)) => format!("; node {id:016X} at {} does", m.url), None => "; there is no leader now, try again".to_owned() })]
     NotLeader {
         /// This node.
         node_id: NodeId,
@@ -70,7 +66,7 @@ pub enum Error {
     #[error("leadership was lost meanwhile: the outcome is unknown")]
     Unknown,
     /// The node is not a member.
-    #[error("node {id} is not a {role} of this cluster")]
+    #[error("node {id:016X} is not a {role} of this cluster")]
     NotMember {
         /// The node.
         id: NodeId,
@@ -78,7 +74,7 @@ pub enum Error {
         role: &'static str,
     },
     /// A member with the same URL is there under another id.
-    #[error("{url} is node {id} already; remove or replace it")]
+    #[error("{url} is node {id:016X} already; remove or replace it")]
     UrlInUse {
         /// The URL.
         url: String,
@@ -89,14 +85,14 @@ pub enum Error {
     #[error("another membership change is in progress; try again")]
     ChangeInProgress,
     /// A leader cannot take itself out; it has to hand over first.
-    #[error("node {id} leads and cannot be removed; transfer leadership first")]
+    #[error("node {id:016X} leads and cannot be removed; transfer leadership first")]
     RemoveLeader {
         /// This node.
         id: NodeId,
     },
     /// A new member did not come up to date.
     #[error(
-        "node {id} did not get the raft log within {waited:?}; is it running and reachable at {url}?"
+        "node {id:016X} did not get the raft log within {waited:?}; is it running and reachable at {url}?"
     )]
     NotCaughtUp {
         /// The node.
@@ -106,14 +102,8 @@ pub enum Error {
         /// How long it was waited for.
         waited: Duration,
     },
-    /// A leader that can be heard holds a lease, or this node may still be bound to one.
-    #[error("an election is not possible now: {why}")]
-    ElectionRefused {
-        /// The reason.
-        why: &'static str,
-    },
     /// The other node did not take over.
-    #[error("node {to} did not take over within {waited:?}; an election follows")]
+    #[error("node {to:016X} did not take over within {waited:?}; an election follows")]
     TransferFailed {
         /// The node.
         to: NodeId,

@@ -12,21 +12,23 @@
 //!
 //! | name | rule | kept in |
 //! |---|---|---|
-//! | INV-LEASE-1 | a lease ends before any other node can be elected, by each node's monotonic clock | `lease`, `timing` |
-//! | INV-LEASE-2 | a voter that starts keeps the promise it may have made before: it neither votes nor campaigns for `election_max` | `promise` |
+//! | INV-LEASE-1 | a lease ends before any other node can be elected, by each node's monotonic clock | `lease`, `promise`, `campaign` |
+//! | INV-LEASE-2 | a voter that starts keeps the promise it may have made before, however long that was and whatever its setting is now | `promise` |
 //! | INV-LEASE-3 | an epoch whose leader began a transfer has no lease any more | `lease` |
 //! | INV-LEASE-4 | after a clock jumps, a lease is unconfirmed until a majority answers | `pause` |
 //! | INV-LEASE-5 | a refused connection to the leader never shortens a promise | `succession` |
 //! | INV-RAFT-1 | what was acknowledged is durable: vote, log and snapshot are synced before the answer | `storage` |
 //! | INV-RAFT-4 | a leader's heartbeats, and the answers to them, wait for no disk | `storage::store`, `cluster` |
-//! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `promise` |
+//! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `campaign`, `cluster` |
 //! | INV-RAFT-3 | a message of another cluster, or for another node, changes nothing | `wire`, `cluster` |
 
 mod campaign;
 mod cluster;
 mod command;
 mod disk;
+mod distance;
 mod error;
+mod heartbeat;
 #[cfg(not(test))]
 mod host_clock;
 mod lease;
@@ -38,7 +40,6 @@ mod pause;
 mod promise;
 mod raft;
 mod runtime;
-mod silence;
 #[cfg(test)]
 mod sim;
 mod state_machine;
@@ -51,11 +52,12 @@ mod wire;
 
 pub use cluster::{Cluster, Options};
 pub use command::{ClusterState, Command, Durability};
+pub use distance::PROBE_INTERVAL;
 pub use error::Error;
 pub use lease::Lease;
 pub use member::{Member, NodeId};
 pub use storage::Fault;
-pub use timing::{Timing, TimingError};
+pub use timing::Timing;
 pub use transport::{BoxFuture, Transport};
 pub use view::View;
 #[doc(hidden)]

@@ -3,24 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::network::RaftNetworkFactory;
 use openraft::type_config::TypeConfigExt;
 
-use crate::cluster::{Cluster, refused, stopped};
+use crate::cluster::{Cluster, POLL, refused, stopped};
 use crate::error::Error;
+use crate::lease::Grant;
 use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
-use crate::raft::{TypeConfig, Vote};
+use crate::raft::TypeConfig;
+use crate::timing::millis;
 use crate::view::View;
-use crate::wire::Rpc;
-
-/// How long the voters may take to write down whom they will elect, in promises: longer than two
-/// syncs of a slow disk.
-const PREPARE: u32 = 4;
 
 /// How long a new voter may take to get the log before it is refused.
 const CATCH_UP: Duration = Duration::from_secs(10);
@@ -156,6 +150,7 @@ impl Cluster {
 
     /// Makes a change of the members. It is seen through even if the caller loses interest.
     async fn change(&self, change: Change) -> Result<(), Error> {
+        self.until_writable().await?;
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move {
             let inner = &cluster.inner;
@@ -189,13 +184,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a member has all entries there are now.
+    /// Waits until a member has all entries there are now, and grants a lease that has not ended
+    /// when its response arrives. The leader's lease may rest on it next.
     async fn catch_up(&self, id: NodeId, member: &Member) -> Result<(), Error> {
         if id == self.inner.node_id {
             return Ok(());
         }
         let target = self.inner.metrics.borrow_watched().last_log_index;
-        let arrived = self.has_log(id, target);
+        let arrived = async {
+            self.has_log(id, target).await?;
+            loop {
+                let grant = self.inner.leases.grant_of(self.leading()?, id);
+                // The next response is a heartbeat later, and must be in time too.
+                let lasts = |g: Grant| TypeConfig::now() < g.sent + g.lease * 2 / 3;
+                match grant.is_some_and(lasts) {
+                    true => return Ok(()),
+                    false => TypeConfig::sleep(POLL).await,
+                }
+            }
+        };
         match TypeConfig::timeout(CATCH_UP, arrived).await {
             Ok(result) => result,
             Err(_) => Err(Error::NotCaughtUp {
@@ -249,7 +256,7 @@ impl Cluster {
             return Ok(());
         }
         // A voter that is behind could not win.
-        let waited = self.inner.timing.election_max;
+        let waited = self.timing().promise;
         let target = self.inner.metrics.borrow_watched().last_log_index;
         match TypeConfig::timeout(waited, self.has_log(to, target)).await {
             Ok(result) => result?,
@@ -266,44 +273,8 @@ impl Cluster {
         task.await.map_err(|e| refused(&e))?
     }
 
-    /// Has the voters write down that they will elect a node next, so that no disk delays the
-    /// transfer.
-    async fn prepare_votes(&self, epoch: u64, to: NodeId) {
-        let inner = &self.inner;
-        let vote = Vote::new(epoch + 1, to);
-        let patience = inner.timing.election_max * PREPARE;
-        let view = self.view();
-        let mut prepared = BTreeSet::new();
-        let mut asking: FuturesUnordered<_> = view
-            .voters
-            .iter()
-            .map(|(id, member)| async move {
-                let is_prepared = if *id == inner.node_id {
-                    inner.campaign.log.prepare_vote(&vote).await.is_ok()
-                } else {
-                    let peer = inner.network.clone().new_client(*id, member).await;
-                    peer.call(Rpc::Prepare { vote }, patience).await.is_ok()
-                };
-                (*id, is_prepared)
-            })
-            .collect();
-        let enough = async {
-            while let Some((id, is_prepared)) = asking.next().await {
-                if is_prepared {
-                    prepared.insert(id);
-                }
-                if prepared.contains(&to) && view.is_quorum(&prepared) {
-                    return;
-                }
-            }
-        };
-        // Without it the transfer may still work: older nodes do not know the request.
-        let _ = TypeConfig::timeout(patience, enough).await;
-    }
-
     async fn hand_over(&self, epoch: u64, to: NodeId) -> Result<(), Error> {
         let inner = &self.inner;
-        self.prepare_votes(epoch, to).await;
         // INV-LEASE-3: before anybody hears that voters are free.
         if !mutated!(TransferKeepsLease) {
             inner.leases.surrender(epoch);
@@ -314,16 +285,19 @@ impl Cluster {
             .transfer_leader(to)
             .await
             .map_err(stopped)?;
-        let is_over = |view: &View| {
-            view.epoch > epoch && view.leader.as_ref().is_some_and(|l| l.0 != inner.node_id)
-        };
-        let waited = inner.timing.election_max;
+        let is_over = |view: &View| view.epoch > epoch && view.leader.is_some();
+        // The votes wait for disks.
+        let waited = inner.distances.patience() * 2;
+        let began = TypeConfig::now();
         let outcome = TypeConfig::timeout(waited, self.wait_until(is_over)).await;
         match outcome {
             Ok(Ok(view)) if view.leader.as_ref().is_some_and(|l| l.0 == to) => Ok(()),
             Ok(Err(error)) => Err(error),
-            // This node sends no more heartbeats in the epoch (`silence`), so an election follows.
-            Ok(Ok(_)) | Err(_) => Err(Error::TransferFailed { to, waited }),
+            // This node sends no more heartbeats in the epoch, so an election follows.
+            Ok(Ok(_)) | Err(_) => {
+                let waited = Duration::from_millis(millis(TypeConfig::now() - began));
+                Err(Error::TransferFailed { to, waited })
+            }
         }
     }
 
@@ -343,43 +317,6 @@ impl Cluster {
             ranked.max().map(|(_, _, id)| id.0)
         };
         self.transfer(best.ok_or(Error::OnlyVoter)?).await
-    }
-
-    /// Campaigns now instead of waiting for a timeout, and returns once this node leads.
-    ///
-    /// The voters are asked first whether they would elect it, so nothing is disturbed if not.
-    ///
-    /// # Errors
-    /// `NotMember` if this node does not vote; `ElectionRefused` within the lease of a leader that was heard of,
-    /// for `election_max` after a start, and if no quorum would elect it.
-    pub async fn elect(&self) -> Result<(), Error> {
-        let inner = &self.inner;
-        if inner.promise.bound_until().is_some() {
-            let why = "this node has just started and may have promised its vote to a leader";
-            return Err(Error::ElectionRefused { why });
-        }
-        if !self.view().voters.contains_key(&inner.node_id) {
-            return Err(Error::NotMember {
-                id: inner.node_id,
-                role: "voter",
-            });
-        }
-        // Not `elect(false)`: that votes for itself even within the lease of another (openraft's `do_elect`).
-        let ask_first = !mutated!(ElectWithoutAsking);
-        inner
-            .raft
-            .trigger()
-            .elect(ask_first)
-            .await
-            .map_err(stopped)?;
-        let waited = inner.timing.election_min * 2;
-        let won = self.wait_until(|view| view.is_leader);
-        match TypeConfig::timeout(waited, won).await {
-            Ok(result) => result.map(|_| ()),
-            Err(_) => Err(Error::ElectionRefused {
-                why: "a leader's lease has not ended yet, or no quorum would elect this node",
-            }),
-        }
     }
 }
 

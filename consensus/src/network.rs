@@ -1,12 +1,15 @@
-//! openraft's view of the transport.
+//! Requests to other members, and openraft's view of the transport.
+//!
+//! Each response passes here, so this module takes the samples of `distance` and the grants of
+//! `lease`. It sets the time limits too: those of openraft do not follow the distance.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
@@ -16,13 +19,15 @@ use openraft::raft::{
 };
 use openraft::type_config::TypeConfigExt;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::oneshot;
 
-use crate::campaign::Campaign;
+use crate::distance::Distances;
+use crate::lease::{Grant, Leases};
 use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
-use crate::raft::{Snapshot, SnapshotData, TypeConfig, Vote};
-use crate::storage::Identity;
+use crate::promise::Promise;
+use crate::raft::{RaftInstant, Snapshot, SnapshotData, TypeConfig, Vote};
+use crate::storage::{Identity, LogStore};
+use crate::timing::millis;
 use crate::transport::Transport;
 use crate::wire::{self, Answer, Refusal, Request, Rpc};
 
@@ -36,16 +41,33 @@ pub(crate) struct Network {
     pub(crate) identity: Arc<RwLock<Identity>>,
     /// Where members are now, and which vote; openraft does not tell a connection that its peer has moved.
     pub(crate) members: Members,
-    /// How long a leader may act, milliseconds.
-    pub(crate) lease_ms: u64,
-    /// How long a voter may take to write its vote down.
-    pub(crate) vote_patience: Duration,
-    pub(crate) campaign: Arc<Campaign>,
+    pub(crate) distances: Arc<Distances>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) promise: Arc<Promise>,
+    pub(crate) log: LogStore,
+    /// The last epoch for which this node stood because the leader handed over.
+    pub(crate) handed_epoch: Arc<AtomicU64>,
     /// Refusals that stay until somebody changes a configuration, by who refused: each is logged once.
     pub(crate) told: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
 impl Network {
+    /// Returns the way to a member.
+    pub(crate) fn peer(&self, to: NodeId) -> Peer {
+        Peer {
+            network: self.clone(),
+            to,
+            member: Member::default(),
+            place: None,
+        }
+    }
+
+    /// Keeps this node from electing another while its own election is open.
+    pub(crate) fn promise_own_vote(&self, vote: &Vote) {
+        let lease = self.distances.timing().lease;
+        self.promise.make(vote, lease, None);
+    }
+
     /// Logs why a peer does not take this node's messages: as a warning if that does not pass by itself.
     fn refused_by(&self, to: NodeId, url: &str, refusal: &Refusal) {
         let text = refusal.to_string();
@@ -70,6 +92,7 @@ pub(crate) struct Peer {
     network: Network,
     to: NodeId,
     member: Member,
+    place: Option<u32>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -77,91 +100,104 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, to: NodeId, member: &Member) -> Peer {
         Peer {
-            network: self.clone(),
-            to,
             member: member.clone(),
+            ..self.peer(to)
         }
     }
 }
 
 impl Peer {
+    /// Tells the peer in each request how many voters campaign before it.
+    pub(crate) fn at_place(self, place: Option<u32>) -> Peer {
+        Peer { place, ..self }
+    }
+
     pub(crate) async fn call(
         &self,
         rpc: Rpc,
         timeout: Duration,
     ) -> Result<Answer, RPCError<TypeConfig>> {
-        let (member, answer) = self.exchange(rpc, timeout).await;
+        let answer = self.exchange(rpc, timeout).await;
         let answer = answer.map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
-        wire::decode_response(&answer).map_err(|refusal| {
-            self.network.refused_by(self.to, &member.url, &refusal);
+        answer.map_err(|refusal| {
+            let url = self.located().0.url;
+            self.network.refused_by(self.to, &url, &refusal);
             RPCError::Unreachable(Unreachable::new(&refusal))
         })
     }
 
-    /// Sends a request to where the peer is now. Returns that place, and the answer.
-    async fn exchange(&self, rpc: Rpc, timeout: Duration) -> (Member, io::Result<Bytes>) {
-        let Network { transport, .. } = &self.network;
+    /// Returns where the peer is now, and whether it votes.
+    fn located(&self) -> (Member, bool) {
         let known = self.network.members.read().get(&self.to).cloned();
-        let (member, is_voter) = known.unwrap_or_else(|| (self.member.clone(), false));
-        let request = Request::new(
-            &self.network.identity.read(),
-            self.to,
-            is_voter,
-            self.network.lease_ms,
-            rpc,
-        );
-        let answer = match wire::encode_request(&request) {
-            Ok(request) => transport.call(self.to, &member, request, timeout).await,
-            Err(error) => Err(error.into()),
-        };
-        (member, answer)
+        known.unwrap_or_else(|| (self.member.clone(), false))
     }
 
-    /// Says whether a request to the peer fails within `patience`, and not for lack of time. Its
+    /// Sends a request, and notes what the response says about the distance and the lease.
+    pub(crate) async fn exchange(
+        &self,
+        rpc: Rpc,
+        timeout: Duration,
+    ) -> io::Result<Result<Answer, Refusal>> {
+        let Network {
+            transport,
+            distances,
+            ..
+        } = &self.network;
+        let (member, is_voter) = self.located();
+        let (configured, asked) = (distances.configured(), distances.timing().lease);
+        let epoch = rpc.leased_epoch();
+        let identity = self.network.identity.read().clone();
+        let mut request = Request::new(&identity, self.to, is_voter, millis(configured), rpc);
+        (request.asked_ms, request.place) = (epoch.map(|_| millis(asked)), self.place);
+        let request = wire::encode_request(&request)?;
+        let sent = TypeConfig::now();
+        let bytes = transport.call(self.to, &member, request, timeout).await?;
+        distances.answered(self.to, TypeConfig::now() - sent);
+        Ok(wire::decode_reply(&bytes).map(|(answer, granted)| {
+            let granted = match answer {
+                Answer::Append(AppendEntriesResponse::HigherVote(_)) => None,
+                Answer::Append(_) if mutated!(LeaseAsAsked) => Some(asked),
+                // An older node grants the configured lease, or refuses the request.
+                Answer::Append(_) => granted.or(Some(configured)),
+                _ => granted,
+            };
+            if let Some((epoch, lease)) = epoch.zip(granted.map(|lease| lease.min(asked))) {
+                let grant = Grant { sent, lease };
+                self.network.leases.granted(epoch, self.to, grant);
+            }
+            answer
+        }))
+    }
+
+    /// Says whether a request to the peer fails before `deadline`, and not for lack of time. Its
     /// process may have ended then, or have just started.
     ///
     /// The request is a pre-vote that no node grants. So it changes nothing, and every version
     /// answers it.
-    pub(crate) async fn refuses(&self, patience: Duration) -> bool {
+    pub(crate) async fn refuses(&self, deadline: RaftInstant) -> bool {
         let me = self.network.identity.read().node_id;
         let rpc = Rpc::PreVote(VoteRequest::new(Vote::new(0, me), None));
         // The transport gets more time, because it need not tell its timeout from other errors.
-        match TypeConfig::timeout(patience, self.exchange(rpc, patience * 2)).await {
-            Ok((_, Ok(answer))) => wire::decode_response(&answer).is_err(),
-            Ok((_, Err(error))) => error.kind() != io::ErrorKind::TimedOut,
+        let asking = self.exchange(rpc, self.network.distances.patience() * 2);
+        match TypeConfig::timeout_at(deadline, asking).await {
+            Ok(Ok(answer)) => answer.is_err(),
+            Ok(Err(error)) => error.kind() != io::ErrorKind::TimedOut,
             Err(_) => false,
         }
     }
 
-    /// Asks whether the peer would elect this node. Once it says so, both votes are on disk.
-    async fn would_elect(
-        &self,
-        rpc: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let campaign = &self.network.campaign;
-        if !campaign.turns.is_mine() {
-            let why = "another candidate goes first";
-            return Err(RPCError::Network(NetworkError::from_string(why)));
+    /// Waits until this node's vote for itself is on disk. It answers no other candidate meanwhile.
+    async fn keep_own_vote(&self, vote: &Vote) -> io::Result<()> {
+        let _order = self.network.promise.order.lock().await;
+        if !mutated!(OwnVoteNotAwaited) {
+            self.network.log.flush().await?;
         }
-        let (vote, own_log) = (rpc.vote, rpc.last_log_id);
-        let asking = self.call(Rpc::PreVote(rpc), self.network.vote_patience);
-        let preparing = async {
-            match mutated!(VotesLate) {
-                true => Ok(true),
-                false => campaign.log.prepare_vote(&vote).await,
-            }
-        };
-        let (answer, is_prepared) = tokio::join!(asking, preparing);
-        is_prepared.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
-        match answer? {
-            Answer::Vote(answer) => {
-                if answer.last_log_id > own_log {
-                    campaign.turns.met_longer_log(self.to);
-                }
-                Ok(answer)
-            }
-            _ => Err(mismatch()),
-        }
+        self.network.promise_own_vote(vote);
+        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        self.network.distances.patience()
     }
 }
 
@@ -175,44 +211,32 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Rpc::Append(rpc), option.hard_ttl()).await? {
+        match self.call(Rpc::Append(rpc), self.patience()).await? {
             Answer::Append(answer) => Ok(answer),
             _ => Err(mismatch()),
         }
     }
 
+    /// Asks for a vote while this node's own goes to the disk. Raft counts that one already, so it
+    /// gets no response before the disk has it (INV-RAFT-1).
     async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Rpc::Vote(rpc), option.hard_ttl()).await? {
-            Answer::Vote(answer) => Ok(answer),
-            _ => Err(mismatch()),
-        }
-    }
-
-    /// Asks whether the peer would elect this node. openraft drops this future after a while; the
-    /// question goes on, see `campaign`.
-    async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (sender, receiver) = oneshot::channel();
-        let peer = self.clone();
-        TypeConfig::spawn(async move {
-            let vote = rpc.vote;
-            let answer = peer.would_elect(rpc).await;
-            let is_granted = answer.as_ref().is_ok_and(|answer| answer.vote_granted);
-            if sender.send(answer).is_err() && is_granted {
-                peer.network.campaign.ask_again(vote);
-            }
-        });
-        let answer = receiver.await;
-        answer.unwrap_or_else(|e| Err(RPCError::Network(NetworkError::new(&e))))
+        let vote = rpc.vote;
+        if rpc.leadership_transfer {
+            (self.network.handed_epoch).fetch_max(vote.leader_id.term, Ordering::Relaxed);
+        }
+        let asking = self.call(Rpc::Vote(rpc), self.patience() * 4);
+        let (answer, kept) = tokio::join!(biased; asking, self.keep_own_vote(&vote));
+        kept.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        match answer? {
+            Answer::Vote(answer) => Ok(answer),
+            _ => Err(mismatch()),
+        }
     }
 
     async fn full_snapshot(
@@ -220,14 +244,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         vote: Vote,
         snapshot: Snapshot,
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let rpc = Rpc::Snapshot {
             vote,
             meta: snapshot.meta,
             data: snapshot.snapshot,
         };
-        match self.call(rpc, option.hard_ttl()).await? {
+        match self.call(rpc, self.patience()).await? {
             Answer::Snapshot(answer) => Ok(answer),
             _ => Err(mismatch().into()),
         }
@@ -236,9 +260,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Rpc::Transfer(rpc), option.hard_ttl()).await? {
+        match self.call(Rpc::Transfer(rpc), self.patience()).await? {
             Answer::Transfer(answer) => Ok(answer),
             _ => Err(mismatch()),
         }

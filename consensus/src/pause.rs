@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig};
 use crate::runtime;
-use crate::timing::Timing;
+use crate::timing::{MAX_LEASE, Timing};
 
 /// The host's clock is read at most this often, because each read leaves the virtual machine.
 pub(crate) const HOST_INTERVAL: Duration = Duration::from_millis(10);
@@ -83,16 +83,14 @@ struct Jumps {
 /// What this node knows about pauses of its machine.
 #[derive(Debug)]
 pub(crate) struct Pauses {
-    timing: Timing,
     /// Taken before `jumps`, and held while a device is read. Commits never take it.
     clocks: Mutex<Clocks>,
     jumps: Mutex<Jumps>,
 }
 
 impl Pauses {
-    pub(crate) fn new(timing: Timing) -> Pauses {
+    pub(crate) fn new() -> Pauses {
         let pauses = Pauses {
-            timing,
             clocks: Mutex::default(),
             jumps: Mutex::default(),
         };
@@ -112,9 +110,7 @@ impl Pauses {
         let now = TypeConfig::now();
         let mut jumps = self.jumps.lock();
         jumps.last = Some(now);
-        jumps
-            .of_host
-            .retain(|(at, _)| now < *at + self.timing.lease);
+        jumps.of_host.retain(|(at, _)| now < *at + MAX_LEASE);
         jumps.of_host.extend(host.map(|length| (now, length)));
         Some(jump)
     }
@@ -126,8 +122,8 @@ impl Pauses {
 
     /// Returns the length, by the monotonic clock, of a lease that began at `sent`.
     pub(crate) fn shorten(&self, sent: RaftInstant, lease: Duration) -> Duration {
-        // One heartbeat may be on its way already, and the next one waits for it.
-        let round = self.timing.heartbeat * 2;
+        // A lease is chosen so that a round trip takes less than two heartbeats.
+        let round = Timing::of_lease(lease).heartbeat * 2;
         let jumps = self.jumps.lock();
         let since = jumps.of_host.iter().filter(|(at, _)| sent <= *at);
         since.fold(lease, |lease, (at, length)| {

@@ -1,124 +1,147 @@
-//! When a follower campaigns after its leader has gone quiet.
+//! When a voter campaigns after its leader has gone quiet, and which voter goes first.
 //!
-//! A silent leader may only be busy, so openraft waits a random time after the promise. A leader
+//! A silent leader may only be busy, so the voters give it a grace after their promises. A leader
 //! whose process has ended is not silent: its machine refuses connections, or its next process
-//! refuses to vote. Followers find that out by one question, and then skip the random wait:
+//! refuses to vote. Voters find that out by one question, and then skip the grace:
 //!
 //! ```text
-//! heard                  ask the leader         promise ends
-//!   ├───────────────────────┼───── 2 heartbeats ────┼─────────┬─────────┬─────────────▶
-//!   │                       ├─ refused ─────────▶ first     second    third voter campaigns
-//!   │                       └─ answered, or silent ─────────────▶ openraft's random timeout
+//! heard          ask the leader          promise ends
+//!   ├───────────────┼─────────────────────────┼─────────┬─────────┬─────────────▶
+//!   │               ├─ refused ───────────▶ first     second    third voter stands
+//!   │               └─ answered, or silent ───┼─ grace ─▶ first   second ...
 //! ```
+//! The leader tells each voter its place. A voter begins its pre-vote one round trip ahead, so that
+//! the responses are there when it may stand.
 //!
 //! INV-LEASE-5: a refusal is a hint, and never shortens a promise. Firewalls and proxies refuse
-//! connections to live leaders too. So the campaign begins after this node's promise, and begins
-//! with a pre-vote, which fails while a majority hears the leader.
+//! connections to live leaders too. So a voter stands after its promise, and after a pre-vote,
+//! which fails while a majority hears the leader.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::network::RaftNetworkFactory;
 use openraft::type_config::TypeConfigExt;
 
+use crate::campaign::random_below;
 use crate::cluster::Cluster;
 use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
+use crate::promise::Made;
 use crate::raft::{RaftInstant, TypeConfig};
 use crate::view::View;
 
-/// openraft keeps a promise up to and including its last instant.
-const JUST_AFTER: Duration = Duration::from_millis(1);
+/// Round trips that differ by less than this do not change the order.
+const SAME_DISTANCE_MS: u128 = 20;
 
-/// The last message of another node that leads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Heard {
-    leader: NodeId,
-    /// When this node should ask the leader whether it is there.
-    ask_at: RaftInstant,
-    /// When this node may vote for another.
-    free_at: RaftInstant,
-}
-
-/// Returns how many voters campaign before this node once `leader` is gone, or `None` if this node
-/// does not vote. The preferred voters go first, then the higher ids, as in `campaign::Turns`.
-fn place(view: &View, leader: NodeId) -> Option<usize> {
-    let rank = |(id, member): (&NodeId, &Member)| Reverse((view.state.preference(member), *id));
-    let own = rank(view.voters.get_key_value(&view.node_id)?);
-    let others = view.voters.iter().filter(|(id, _)| **id != leader);
-    Some(others.filter(|voter| rank(*voter) < own).count())
+/// Returns how many voters campaign before `voter` once `leader` is gone. The preferred voters go
+/// first, then those that reach a majority sooner, then the higher ids, as in `campaign`.
+///
+/// `distance` is `None` for a voter that does not answer. That one goes last.
+fn place(
+    view: &View,
+    voter: NodeId,
+    leader: Option<NodeId>,
+    distance: impl Fn(NodeId) -> Option<Duration>,
+) -> Option<u32> {
+    let rank = |(id, member): (&NodeId, &Member)| {
+        let steps = distance(*id).map(|trip| Reverse(trip.as_millis() / SAME_DISTANCE_MS));
+        (steps.is_some(), view.state.preference(member), steps, *id)
+    };
+    let own = rank(view.voters.get_key_value(&voter)?);
+    let others = view.voters.iter().filter(|(id, _)| Some(**id) != leader);
+    u32::try_from(others.filter(|other| rank(*other) > own).count()).ok()
 }
 
 impl Cluster {
+    /// Returns the place of a voter among this leader's successors.
+    pub(crate) fn place_of(&self, voter: NodeId) -> Option<u32> {
+        let (inner, now) = (&self.inner, TypeConfig::now());
+        let (view, lease) = (inner.view.borrow(), inner.distances.timing().lease);
+        let me = Some(inner.node_id);
+        place(&view, voter, me, |id| {
+            let grant = inner.leases.grant_of(view.epoch, id)?;
+            let to_majority = inner.distances.to_majority(&view, id, me);
+            // A new voter has not reported its round trips yet.
+            (now < grant.sent + lease * 2).then(|| to_majority.unwrap_or(inner.distances.to(id)))
+        })
+    }
+
     /// Campaigns whenever the leader seems to be gone. Runs until Raft stops.
     pub(crate) async fn watch_leader(&self) -> Result<(), Fatal<TypeConfig>> {
-        let mut asked = None;
+        let inner = &self.inner;
+        let (me, mut changes) = (inner.node_id, inner.metrics.clone());
         loop {
-            match self.last_heard().await?.filter(|now| asked != Some(*now)) {
-                None => TypeConfig::sleep(self.inner.timing.suspicion()).await,
-                Some(heard) if TypeConfig::now() < heard.ask_at => {
-                    TypeConfig::sleep_until(heard.ask_at).await;
+            let (state, is_alone, may_stand) = {
+                let metrics = inner.metrics.borrow_watched();
+                // A voter whose removal is not committed may have the only log that can win.
+                let mut voters = (metrics.membership_config.voter_ids())
+                    .chain(metrics.committed_membership_config.voter_ids());
+                let is_alone = metrics.membership_config.voter_ids().eq([me]);
+                (metrics.state, is_alone, voters.any(|id| id == me))
+            };
+            match state {
+                ServerState::Leader | ServerState::Shutdown => {}
+                ServerState::Candidate if is_alone => {}
+                // This node has made no promise to another.
+                _ if is_alone => inner.raft.trigger().elect(false).await?,
+                _ if may_stand => {
+                    self.succeed(inner.promise.latest()).await?;
+                    continue;
                 }
-                Some(heard) => {
-                    asked = Some(heard);
-                    self.succeed_if_gone(heard).await?;
-                }
+                _ => {}
             }
+            changes.changed().await.map_err(|_| Fatal::Stopped)?;
         }
     }
 
-    async fn succeed_if_gone(&self, heard: Heard) -> Result<(), Fatal<TypeConfig>> {
-        let (inner, view) = (&self.inner, self.view());
-        let (Some(place), Some(member)) =
-            (place(&view, heard.leader), view.voters.get(&heard.leader))
-        else {
+    /// Waits for this node's turn after a promise, and campaigns. Returns early once there is a
+    /// newer promise.
+    async fn succeed(&self, made: Made) -> Result<(), Fatal<TypeConfig>> {
+        let (inner, view, timing) = (&self.inner, self.view(), made.timing);
+        let (me, distances) = (inner.node_id, &inner.distances);
+        let is_stale = || inner.promise.latest() != made;
+        let leader = made.to.map(|(_, id)| id);
+        let lead = distances.to_majority(&view, me, leader.filter(|id| *id != me));
+        let lead = lead.unwrap_or_default().min(timing.promise / 4);
+        TypeConfig::sleep_until(self.overdue_at(&made)).await;
+        if is_stale() {
             return Ok(());
+        }
+        // A process that was paused has not read its heartbeats yet.
+        let free_at = made.until.max(TypeConfig::now());
+        let wait = match leader {
+            // Voters that start together have no order.
+            None => random_below(timing.heartbeat),
+            Some(id) if id == me => timing.grace(),
+            Some(id) if !inner.network.peer(id).refuses(free_at - lead).await => timing.grace(),
+            Some(_) if mutated!(HintEndsPromise) => {
+                return self
+                    .campaign(inner.promise.break_off(), TypeConfig::now())
+                    .await;
+            }
+            Some(_) => Duration::ZERO,
         };
-        let leader = inner.network.clone().new_client(heard.leader, member).await;
-        if !leader.refuses(heard.free_at - heard.ask_at).await {
+        let by_rank = || place(&view, me, leader, |_| Some(Duration::ZERO));
+        let place = made.place.or_else(by_rank).unwrap_or_default();
+        let due = free_at + wait + timing.successor_delay(place, distances.far());
+        TypeConfig::sleep_until(due - lead).await;
+        if is_stale() {
             return Ok(());
         }
-        if mutated!(HintEndsPromise) {
-            return inner.raft.trigger().elect(false).await;
+        if leader.is_some_and(|id| id != me) {
+            let refuses = wait.is_zero();
+            tracing::info!(refuses, "the primary is not heard: asking for votes");
         }
-        TypeConfig::sleep_until(heard.free_at + inner.timing.successor_delay(place)).await;
-        // INV-LEASE-5. `elect` keeps the promise too, also one that is made after this check.
-        if self.last_heard().await? == Some(heard) {
-            tracing::info!(
-                url = member.url,
-                "the primary is not heard, and its address refuses requests: asking for votes"
-            );
-            if let Err(error) = self.elect().await {
-                tracing::debug!(%error, "not elected at once");
-            }
-        }
-        Ok(())
+        self.campaign(made, due).await
     }
 
-    /// Waits for the end of this node's promise, if the leader is overdue. Promises end at slightly
-    /// different times, and a candidate that is refused asks again only after a random timeout.
-    pub(crate) async fn outwait_ending_promise(&self) -> Result<(), Fatal<TypeConfig>> {
-        if let Some(heard) = self.last_heard().await?
-            && (heard.ask_at..heard.free_at).contains(&TypeConfig::now())
-        {
-            TypeConfig::sleep_until(heard.free_at).await;
-        }
-        Ok(())
-    }
-
-    async fn last_heard(&self) -> Result<Option<Heard>, Fatal<TypeConfig>> {
-        let (me, timing) = (self.inner.node_id, self.inner.timing);
-        let asking = self.inner.raft.with_raft_state(move |state| {
-            let (vote, at) = (state.vote_ref(), state.vote_last_modified()?);
-            let leader = vote.leader_id.voted_for;
-            (vote.committed && leader != me).then(|| Heard {
-                leader,
-                ask_at: at + timing.suspicion(),
-                free_at: at + timing.election_max + JUST_AFTER,
-            })
-        });
-        asking.await
+    /// Returns from when the leader is overdue. That leaves the time to ask it, and for a pre-vote.
+    pub(crate) fn overdue_at(&self, made: &Made) -> RaftInstant {
+        let ahead = made.timing.heartbeat * 2 + self.inner.distances.far();
+        made.until - ahead.min(made.timing.promise * 3 / 5)
     }
 }
 
@@ -127,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_campaign_by_priority_then_by_id_and_others_never() {
+    fn voters_campaign_by_priority_then_by_distance_then_by_id_and_others_never() {
         let voter = |(id, priority)| {
             let member = Member {
                 priority,
@@ -135,17 +158,19 @@ mod tests {
             };
             (id, member)
         };
-        let place_of = |node_id| {
-            let view = View {
-                node_id,
-                voters: [(1, 5), (2, 0), (3, 0), (4, 9)].map(voter).into(),
-                ..View::default()
-            };
-            place(&view, 4)
+        let voters = [(1, 5), (2, 0), (3, 0), (4, 9), (5, 0), (6, 9)];
+        let view = View {
+            voters: voters.map(voter).into(),
+            ..View::default()
+        };
+        let distance = |id| match id {
+            1 | 5 => Some(Duration::from_millis(200)),
+            6 => None,
+            _ => Some(Duration::from_millis(90 - id)),
         };
         assert_eq!(
-            [1, 3, 2, 7].map(place_of),
-            [Some(0), Some(1), Some(2), None]
+            [1, 3, 2, 5, 6, 7].map(|id| place(&view, id, Some(4), distance)),
+            [Some(0), Some(1), Some(2), Some(3), Some(4), None]
         );
     }
 }

@@ -18,7 +18,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends one request to one peer and returns what it answers.
     ///
     /// The future may be dropped at any time; then the request need not go out, and the answer is not wanted.
-    /// Connections should be kept: a leader calls each peer about ten times a second.
+    /// A request must not wait for the response to another. Connections should be kept for longer
+    /// than [`PROBE_INTERVAL`](crate::PROBE_INTERVAL), so that an election finds them open.
     ///
     /// # Errors
     /// Whatever kept an answer from coming within `timeout`.

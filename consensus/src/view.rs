@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use openraft::ServerState;
+
 use crate::command::ClusterState;
 use crate::lease::Leases;
 use crate::member::{Member, NodeId};
@@ -20,6 +22,8 @@ pub struct View {
     pub leader: Option<(NodeId, Member)>,
     /// Whether that is this node, it has all that was committed before, and has not begun to hand over.
     pub is_leader: bool,
+    /// Whether this node asks for votes in that epoch.
+    pub is_candidate: bool,
     /// Members that vote.
     pub voters: BTreeMap<NodeId, Member>,
     /// Members that do not vote.
@@ -69,16 +73,19 @@ impl View {
             let member = membership.get_node(&id)?;
             Some((id, member.clone()))
         });
+        let is_leader = leases.leading(metrics).is_some();
         View {
             node_id: metrics.id,
             epoch: metrics.current_term,
             leader,
-            is_leader: leases.leading(metrics).is_some(),
+            is_leader,
+            is_candidate: metrics.state == ServerState::Candidate,
             voters: all().filter(|(id, _)| voters.contains(id)).collect(),
             learners: all().filter(|(id, _)| !voters.contains(id)).collect(),
             voter_sets: membership.get_joint_config().clone(),
             state: applied.state.clone(),
-            is_current: metrics.last_applied.as_ref().map(term_of) == Some(metrics.current_term),
+            is_current: is_leader
+                || metrics.last_applied.as_ref().map(term_of) == Some(metrics.current_term),
             trouble,
             stopped: metrics
                 .running_state

@@ -3,6 +3,9 @@
 //! JSON, because openraft's types bring serde, messages are few and small, and fields that a version does not know
 //! are skipped. The version grows only when an older node would misunderstand.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -13,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::member::NodeId;
 use crate::raft::{SnapshotData, SnapshotMeta, TypeConfig, Vote};
 use crate::storage::Identity;
+use crate::timing::millis;
 
 /// Version of the messages of this program.
 const VERSION: u32 = 1;
@@ -26,9 +30,15 @@ pub(crate) struct Request {
     pub(crate) to: NodeId,
     /// Whether the sender takes the receiver for a voter.
     pub(crate) to_voter: bool,
-    /// How long the sender leads, once it does, by an answer that it gets; milliseconds.
+    /// The lease that the sender counts on if the response names none; milliseconds.
     #[serde(default)]
     pub(crate) lease_ms: u64,
+    /// The lease that the sender asks for; milliseconds. Release 0d54981 neither asks nor grants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) asked_ms: Option<u64>,
+    /// How many voters campaign before the receiver once the sender is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) place: Option<u32>,
     pub(crate) rpc: Rpc,
 }
 
@@ -39,11 +49,8 @@ pub(crate) enum Rpc {
     Append(AppendEntriesRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
-    /// A leader is about to hand over, and the voters write down whom they will elect. Older nodes
-    /// refuse it, which does no harm.
-    Prepare {
-        vote: Vote,
-    },
+    /// Asks for the receiver's round trips. Older nodes refuse it, which does no harm.
+    Probe,
     Snapshot {
         vote: Vote,
         meta: SnapshotMeta,
@@ -52,11 +59,28 @@ pub(crate) enum Rpc {
     Transfer(TransferLeaderRequest<TypeConfig>),
 }
 
+impl Rpc {
+    /// Returns the epoch for which the response grants a lease, if it can.
+    pub(crate) fn leased_epoch(&self) -> Option<u64> {
+        match self {
+            Rpc::Append(rpc) => Some(rpc.vote.leader_id.term),
+            Rpc::Vote(rpc) => Some(rpc.vote.leader_id.term),
+            _ => None,
+        }
+    }
+}
+
+/// An answer, and the lease that it grants.
+pub(crate) type Reply = (Answer, Option<Duration>);
+
 /// What is answered.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Response {
     v: u32,
-    pub(crate) result: Result<Answer, Refusal>,
+    result: Result<Answer, Refusal>,
+    /// The lease that the receiver of the request grants; milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    granted_ms: Option<u64>,
 }
 
 /// The answer of a node that took the request.
@@ -65,7 +89,7 @@ pub(crate) struct Response {
 pub(crate) enum Answer {
     Append(AppendEntriesResponse<TypeConfig>),
     Vote(VoteResponse<TypeConfig>),
-    Prepared,
+    RoundTripsMs(BTreeMap<NodeId, u64>),
     Snapshot(SnapshotResponse<TypeConfig>),
     Transfer(TransferLeaderResponse<TypeConfig>),
 }
@@ -87,6 +111,7 @@ pub(crate) enum Refusal {
     WrongNode { ours: NodeId, theirs: NodeId },
     #[error("node {node_id} has just started and must wait until its earlier promises expire")]
     Bound { node_id: NodeId },
+    /// Only release 0d54981 and earlier ones refuse for this.
     #[error(
         "node {node_id} promises its vote for {promise_ms} ms, too short for a lease of {lease_ms} ms: set the same lease.ttl on \
          all nodes; to raise it, on one node after the other"
@@ -143,6 +168,8 @@ impl Request {
             to,
             to_voter,
             lease_ms,
+            asked_ms: None,
+            place: None,
             rpc,
         }
     }
@@ -159,8 +186,13 @@ pub(crate) fn decode_request(bytes: &[u8]) -> Result<Request, Refusal> {
 }
 
 /// Writes a response.
-pub(crate) fn encode_response(result: Result<Answer, Refusal>) -> Bytes {
-    match serde_json::to_vec(&Response { v: VERSION, result }) {
+pub(crate) fn encode_response(reply: Result<Reply, Refusal>) -> Bytes {
+    let response = Response {
+        v: VERSION,
+        granted_ms: reply.as_ref().ok().and_then(|reply| reply.1).map(millis),
+        result: reply.map(|reply| reply.0),
+    };
+    match serde_json::to_vec(&response) {
         Ok(bytes) => bytes.into(),
         // No type of these can fail; and an empty answer is unreadable, that is, no answer.
         Err(error) => {
@@ -171,8 +203,14 @@ pub(crate) fn encode_response(result: Result<Answer, Refusal>) -> Bytes {
 }
 
 /// Reads a response.
-pub(crate) fn decode_response(bytes: &[u8]) -> Result<Answer, Refusal> {
-    decode::<Response>(bytes)?.result
+pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
+    decode::<Response>(bytes)?.into_reply()
+}
+
+impl Response {
+    fn into_reply(self) -> Result<Reply, Refusal> {
+        Ok((self.result?, self.granted_ms.map(Duration::from_millis)))
+    }
 }
 
 /// Reads a request or a response and writes it again, for litefs/fuzz.
@@ -180,7 +218,9 @@ pub(crate) fn decode_response(bytes: &[u8]) -> Result<Answer, Refusal> {
 pub fn reencode(bytes: &[u8]) -> Option<Bytes> {
     match decode_request(bytes) {
         Ok(request) => encode_request(&request).ok(),
-        Err(_) => Some(encode_response(decode::<Response>(bytes).ok()?.result)),
+        Err(_) => Some(encode_response(
+            decode::<Response>(bytes).ok()?.into_reply(),
+        )),
     }
 }
 

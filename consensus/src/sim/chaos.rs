@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::invariants::{self, Invariant};
+use super::net::Region;
 use super::runtime::Clock;
 use super::world::{self, World, member};
 use crate::command::{Command, Durability};
@@ -49,6 +50,8 @@ struct Chaos {
     acknowledged: Arc<Mutex<Vec<String>>>,
     transfers: Arc<Mutex<u64>>,
     proposal_no: u64,
+    /// The machines are in several regions, and everything takes twice as long.
+    is_far: bool,
     /// Machines to start or to continue, and when.
     due: Vec<(Duration, NodeId)>,
     /// The second half of [`Chaos::switch_sides`], and when: leader, and the follower that changes sides.
@@ -65,6 +68,7 @@ pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
             acknowledged: Arc::default(),
             transfers: Arc::default(),
             proposal_no: 0,
+            is_far: seed % 5 >= 3,
             due: Vec::new(),
             switch: None,
         };
@@ -93,12 +97,19 @@ impl Chaos {
                 self.world.net.refuse_for(id);
             }
         }
+        if self.is_far {
+            for id in 1..=n + 1 {
+                let region = Region::ALL[self.rng.random_range(0..Region::ALL.len())];
+                self.world.note(format!("{id} is in {region:?}"));
+                self.world.net.locate(id, region);
+            }
+        }
         self.world.form(n).await;
         self.world.start(n + 1).await.map_err(|e| e.to_string())?;
-        let end = self.world.elapsed() + CHAOS;
+        let end = self.world.elapsed() + self.scaled(CHAOS);
         while self.world.elapsed() < end {
             let wait = self.rng.random_range(10..350);
-            self.pass(Duration::from_millis(wait)).await?;
+            self.pass(self.scaled(Duration::from_millis(wait))).await?;
             self.act().await?;
         }
         self.make_peace().await?;
@@ -111,6 +122,10 @@ impl Chaos {
             epochs: epochs.unwrap_or(0),
             transfers: *self.transfers.lock(),
         })
+    }
+
+    fn scaled(&self, time: Duration) -> Duration {
+        if self.is_far { time * 2 } else { time }
     }
 
     /// Lets time pass under the eyes of the invariants.
@@ -150,7 +165,7 @@ impl Chaos {
         self.world.net.heal();
         self.world.net.part(&[leader], &rest);
         let wait = Duration::from_millis(self.rng.random_range(560..900));
-        self.switch = Some((self.world.elapsed() + wait, leader, id));
+        self.switch = Some((self.world.elapsed() + self.scaled(wait), leader, id));
     }
 
     fn switch_now(&mut self, leader: NodeId, id: NodeId) {
@@ -158,8 +173,7 @@ impl Chaos {
         self.world.net.part(&[leader], &[id]);
         if self.rng.random_range(0..3) == 0 {
             if self.world.node(id).is_some() {
-                self.world
-                    .call(id, |c| async move { c.elect().await.is_ok() });
+                self.world.call(id, world::stand);
             }
         } else {
             self.world.kill(id);
@@ -182,7 +196,12 @@ impl Chaos {
         }
         // A node whose disk killed it counts as crashed now.
         self.world.kill(id);
-        self.world.note(format!("start {id}"));
+        // An operator may have changed the setting, in either direction.
+        let ttls = [None, None, None, Some(1500), Some(2500)];
+        let ttl = ttls[self.rng.random_range(0..ttls.len())].map(Duration::from_millis);
+        let ttl = ttl.filter(|_| self.world.seed.is_multiple_of(4));
+        self.world.set_ttl(id, ttl);
+        self.world.note(format!("start {id} with ttl {ttl:?}"));
         let disk = self.world.disk(id);
         disk.set_full(false);
         disk.set_faults(0, 0);
@@ -208,7 +227,8 @@ impl Chaos {
 
     fn later(&mut self, id: NodeId, from_ms: u64, to_ms: u64) {
         let wait = Duration::from_millis(self.rng.random_range(from_ms..to_ms));
-        self.due.push((self.world.elapsed() + wait, id));
+        self.due
+            .push((self.world.elapsed() + self.scaled(wait), id));
     }
 
     async fn act(&mut self) -> Result<(), String> {
@@ -308,6 +328,12 @@ impl Chaos {
             "network up to {slowest} us, lost {lost}%, doubled {doubled}%"
         ));
         self.world.net.set_faults(100..slowest, lost, doubled);
+        let (id, queue_ms) = (
+            self.victim(),
+            [0, 0, 300, 1000][self.rng.random_range(0..4)],
+        );
+        self.world.note(format!("{id} sends {queue_ms} ms late"));
+        (self.world.net).fill_buffers(id, Duration::from_millis(queue_ms));
     }
 
     fn bad_disk(&mut self) {
@@ -363,8 +389,7 @@ impl Chaos {
         let id = self.any();
         if self.world.node(id).is_some() {
             self.world.note(format!("elect {id}"));
-            self.world
-                .call(id, |c| async move { c.elect().await.is_ok() });
+            self.world.call(id, world::stand);
         }
     }
 
@@ -419,6 +444,7 @@ impl Chaos {
             let disk = self.world.disk(id);
             disk.set_full(false);
             disk.set_faults(0, 0);
+            self.world.net.fill_buffers(id, Duration::ZERO);
             self.revive(id).await?;
         }
         // Disks stay as slow as they are in one run of two.
@@ -434,7 +460,13 @@ impl Chaos {
     async fn check_healed(&mut self) -> Result<(), String> {
         let ids = self.world.ids();
         let is_slow = ids.iter().any(|id| self.world.disk(*id).is_slowed_down());
-        let patience = if is_slow { HEAL_SLOWLY } else { HEAL };
+        // The nodes wait out their promises, which the faults may have made longer.
+        let left = |id: &NodeId| {
+            let (node, cluster) = self.world.node(*id)?;
+            Some(cluster.inner.promise.latest().until - node.enter(super::runtime::now))
+        };
+        let promised = ids.iter().filter_map(left).max().unwrap_or_default();
+        let patience = promised + self.scaled(if is_slow { HEAL_SLOWLY } else { HEAL });
         let end = self.world.elapsed() + patience;
         loop {
             self.pass(Duration::from_millis(20)).await?;

@@ -11,7 +11,7 @@ pub(crate) enum Mutant {
     LogNotSynced,
     /// A voter that starts votes and campaigns at once (INV-LEASE-2).
     NoRestartWait,
-    /// A lease runs from when the answer came, as if each took 60 ms (INV-LEASE-1).
+    /// A lease runs from when the answer came (INV-LEASE-1).
     LeaseFromAnswer,
     /// A lease is as long as the promise and half as much again (INV-LEASE-1).
     LeaseTooLong,
@@ -21,14 +21,26 @@ pub(crate) enum Mutant {
     LeaderRestored,
     /// A node without a log votes (INV-RAFT-2).
     EmptyVotes,
-    /// `elect` does not ask first, and so breaks this node's own promise.
-    ElectWithoutAsking,
+    /// A voter stands although it has promised its vote (INV-LEASE-1).
+    StandsWhileBound,
+    /// A vote grants a lease, and the voter promises nothing (INV-LEASE-1).
+    VoteWithoutPromise,
+    /// A leader counts on the lease that it asked for, whatever was granted (INV-LEASE-1).
+    LeaseAsAsked,
+    /// A voter that starts waits by its setting, not by what it has promised (INV-LEASE-2).
+    RestartForgetsLength,
+    /// A longer promise is made before it is on disk (INV-LEASE-2).
+    PromisesBeforeStoring,
+    /// The disk gets a shorter promise while a longer one still runs (INV-LEASE-2).
+    ShortensAtOnce,
+    /// A winner leads although entries of its predecessor may be committed without it knowing.
+    LeadsBeforeCommit,
     /// A lease is believed after the machine was suspended.
     IgnoresSuspension,
     /// Jumps of the wall clock and of the host's clock are ignored (INV-LEASE-4).
     IgnoresJumps,
-    /// Votes are written only once they are asked for.
-    VotesLate,
+    /// A candidate wins before its own vote is on disk (INV-RAFT-1).
+    OwnVoteNotAwaited,
     /// Raft's loop waits until entries are on disk.
     AppendWaits,
     /// A heartbeat is answered once all entries are on disk.

@@ -1,4 +1,5 @@
-//! A network in memory: delays, loss, doubled messages, and links that are cut one way or both.
+//! A network in memory: regions, jitter, full buffers, loss, doubled messages, and links that are
+//! cut one way or both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,6 +18,41 @@ use crate::cluster::Cluster;
 use crate::member::{Member, NodeId};
 use crate::transport::{BoxFuture, Transport};
 
+/// Where a machine is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Region {
+    Iad,
+    Fra,
+    Sin,
+    Syd,
+    Gru,
+    Nrt,
+}
+
+impl Region {
+    pub(crate) const ALL: [Region; 6] = [
+        Self::Iad,
+        Self::Fra,
+        Self::Sin,
+        Self::Syd,
+        Self::Gru,
+        Self::Nrt,
+    ];
+
+    /// Medians between Azure's regions (MicrosoftDocs/azure-docs, azure-network-latency).
+    fn round_trip(self, other: Region) -> Duration {
+        const MS: [[u64; 6]; 6] = [
+            [0, 95, 236, 201, 120, 172],
+            [95, 0, 168, 266, 198, 235],
+            [236, 168, 0, 96, 338, 73],
+            [201, 266, 96, 0, 298, 104],
+            [120, 198, 338, 298, 0, 264],
+            [172, 235, 73, 104, 264, 0],
+        ];
+        Duration::from_millis(MS[self as usize][other as usize])
+    }
+}
+
 /// The network; each node has its own [`Port`] to it.
 #[derive(Clone)]
 pub(crate) struct Net {
@@ -30,6 +66,10 @@ struct Inner {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Requests to these nodes fail with a refusal where they would fail in silence.
     refusing: BTreeSet<NodeId>,
+    regions: BTreeMap<NodeId, Region>,
+    /// How long a node's messages wait behind other traffic on its narrow link.
+    queues: BTreeMap<NodeId, Duration>,
+    /// The jitter, which adds to distance and queue.
     delay_us: Range<u64>,
     lose_percent: u32,
     double_percent: u32,
@@ -53,6 +93,8 @@ impl Net {
                 nodes: BTreeMap::new(),
                 cut: BTreeSet::new(),
                 refusing: BTreeSet::new(),
+                regions: BTreeMap::new(),
+                queues: BTreeMap::new(),
                 delay_us: 100..1_000,
                 lose_percent: 0,
                 double_percent: 0,
@@ -95,6 +137,15 @@ impl Net {
         self.inner.lock().refusing.insert(id);
     }
 
+    pub(crate) fn locate(&self, id: NodeId, region: Region) {
+        self.inner.lock().regions.insert(id, region);
+    }
+
+    /// Delays all that a node sends, as a large transfer over a narrow link does.
+    pub(crate) fn fill_buffers(&self, id: NodeId, wait: Duration) {
+        self.inner.lock().queues.insert(id, wait);
+    }
+
     pub(crate) fn heal(&self) {
         self.inner.lock().cut.clear();
     }
@@ -117,9 +168,13 @@ impl Net {
     }
 
     /// Decides about one message: after which delays it arrives, none if it is lost.
-    fn fate(&self) -> Vec<Duration> {
+    fn fate(&self, from: NodeId, to: NodeId) -> Vec<Duration> {
         let inner = &mut *self.inner.lock();
-        let mut delay = || Duration::from_micros(inner.rng.random_range(inner.delay_us.clone()));
+        let regions = inner.regions.get(&from).zip(inner.regions.get(&to));
+        let way = regions.map_or(Duration::ZERO, |(a, b)| a.round_trip(*b) / 2)
+            + inner.queues.get(&from).copied().unwrap_or_default();
+        let mut delay =
+            || way + Duration::from_micros(inner.rng.random_range(inner.delay_us.clone()));
         let delays = [delay(), delay()];
         let lost = inner.rng.random_range(0..100) < inner.lose_percent;
         let doubled = inner.rng.random_range(0..100) < inner.double_percent;
@@ -162,17 +217,19 @@ impl Net {
     async fn carry(self, from: NodeId, to: NodeId, request: Bytes, answer: oneshot::Sender<Bytes>) {
         let mut answer = Some(answer);
         let start = tokio::time::Instant::now();
-        let mut delays = self.fate();
+        let mut delays = self.fate(from, to);
         delays.sort_unstable();
         for delay in delays {
             tokio::time::sleep_until(start + delay).await;
             let Some(task) = self.deliver(from, to, &request) else {
+                // A refusal has the way back too.
+                tokio::time::sleep(delay).await;
                 continue;
             };
             let (net, answer) = (self.clone(), answer.take());
             tokio::spawn(async move {
                 let Ok(bytes) = task.await else { return };
-                let Some(delay) = net.fate().into_iter().next() else {
+                let Some(delay) = net.fate(to, from).into_iter().next() else {
                     return;
                 };
                 tokio::time::sleep(delay).await;

@@ -25,6 +25,7 @@ const STEP: Duration = Duration::from_millis(1);
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) net: Net,
+    /// The times in one data centre.
     pub(crate) timing: Timing,
     slots: BTreeMap<NodeId, Slot>,
     start: tokio::time::Instant,
@@ -37,6 +38,7 @@ pub(crate) struct World {
 struct Slot {
     disk: Arc<SimDisk>,
     clock_ppm: u64,
+    ttl: Option<Duration>,
     process: Option<Process>,
 }
 
@@ -53,10 +55,15 @@ struct Process {
 
 impl Process {
     /// Moves the clocks of a machine that stood still.
-    fn resume(&mut self, timing: &Timing) {
+    fn resume(&mut self) {
         let Some((since, shown_by)) = self.suspended.take() else {
             return;
         };
+        let timing = self
+            .cluster
+            .as_ref()
+            .map(Cluster::timing)
+            .unwrap_or_default();
         let time = since.elapsed();
         self.node.stood_still_for(time);
         if let Some(clock) = shown_by {
@@ -70,7 +77,7 @@ impl Process {
             Some(Clock::Host) | None => timing.lease,
         };
         let now = self.node.enter(crate::runtime::now);
-        self.stale_until = Some(now + timing.lease);
+        self.stale_until = self.stale_until.max(Some(now + timing.lease));
         self.unaware_until = self.unaware_until.max(Some(now + unaware));
     }
 }
@@ -132,9 +139,15 @@ impl World {
         let slot = Slot {
             disk: SimDisk::new(self.seed.wrapping_mul(31).wrapping_add(id)),
             clock_ppm,
+            ttl: None,
             process: None,
         };
         self.slots.insert(id, slot);
+    }
+
+    /// Changes a node's setting, which counts from its next start.
+    pub(crate) fn set_ttl(&mut self, id: NodeId, ttl: Option<Duration>) {
+        self.slots.get_mut(&id).expect("a machine").ttl = ttl;
     }
 
     fn slot(&self, id: NodeId) -> &Slot {
@@ -161,7 +174,7 @@ impl World {
             dir: PathBuf::from("/raft"),
             node_id: id,
             me: member(id),
-            timing: self.timing,
+            ttl: slot.ttl,
             transport: self.net.port(id),
         };
         let disk = slot.disk.clone();
@@ -196,7 +209,7 @@ impl World {
     pub(crate) fn set_paused(&mut self, id: NodeId, paused: bool) {
         let slot = self.slots.get_mut(&id).expect("a machine");
         if let Some(process) = &mut slot.process {
-            process.resume(&self.timing);
+            process.resume();
             process.node.set_paused(paused);
         }
     }
@@ -346,6 +359,11 @@ impl World {
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
+}
+
+/// Has a node stand at once, as if a majority had said yes to a pre-vote long ago.
+pub(crate) async fn stand(cluster: Cluster) {
+    let _ = cluster.stand(cluster.inner.promise.latest()).await;
 }
 
 /// Returns what others know of a node.

@@ -1,5 +1,5 @@
-//! What Raft must not forget, on disk: who this node is, its log with its votes, and a snapshot of
-//! the state.
+//! What Raft must not forget, on disk: who this node is, its log with its votes, a snapshot of the
+//! state, and its longest promise.
 //!
 //! INV-RAFT-1: nothing is acknowledged to another node before its bytes are synced. Raft's own loop
 //! does not wait for that ([`store`]).
@@ -32,10 +32,12 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::member::NodeId;
 use crate::raft::{SnapshotData, SnapshotMeta, TypeConfig, term_of};
+use crate::timing::{DEFAULT_LEASE, millis};
 use log::LogImage;
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"litefsrs";
 const IDENTITY_MAGIC: &[u8; 8] = b"litefsri";
+const PROMISE_MAGIC: &[u8; 8] = b"litefsrp";
 /// Kind of the only record of such a file.
 const WHOLE: u32 = 1;
 
@@ -57,6 +59,12 @@ pub(crate) struct StoredSnapshot {
     pub(crate) data: SnapshotData,
 }
 
+/// The longest lease that this node may have granted (`promise`).
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredPromise {
+    lease_ms: u64,
+}
+
 /// The directory of one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Dir {
@@ -73,6 +81,8 @@ pub(crate) struct Found {
     pub(crate) identity: Identity,
     pub(crate) log: LogStore,
     pub(crate) snapshot: Option<StoredSnapshot>,
+    /// The longest lease that this node may have granted.
+    pub(crate) longest_lease: Duration,
 }
 
 impl Dir {
@@ -115,6 +125,13 @@ impl Dir {
     pub(crate) async fn save_snapshot(&self, snapshot: &StoredSnapshot) -> io::Result<()> {
         self.replace("snapshot", SNAPSHOT_MAGIC, serde_json::to_vec(snapshot)?)
             .await
+    }
+
+    /// Writes down the longest lease that this node grants.
+    pub(crate) async fn save_promise(&self, lease: Duration) -> io::Result<()> {
+        let lease_ms = millis(lease);
+        let body = serde_json::to_vec(&StoredPromise { lease_ms })?;
+        self.replace("promise", PROMISE_MAGIC, body).await
     }
 
     async fn replace(&self, name: &'static str, magic: &[u8; 8], body: Vec<u8>) -> io::Result<()> {
@@ -184,6 +201,7 @@ impl Dir {
             .map_err(|e| self.io("make", "", e))?;
         let identity = self.load_identity(node_id)?;
         let snapshot: Option<StoredSnapshot> = self.read_json("snapshot", SNAPSHOT_MAGIC)?;
+        let promise: Option<StoredPromise> = self.read_json("promise", PROMISE_MAGIC)?;
         let (image, file_len) = self.load_log(identity.is_some())?;
         // Files are never removed by this program. One that is gone took promises with it.
         let last_term = image.last_log_id().map_or(0, |last| term_of(&last));
@@ -208,11 +226,12 @@ impl Dir {
             Some(identity) => identity,
             None => self.make_identity(node_id)?,
         };
-        let log = LogStore::new(self.clone(), image, file_len);
+        let log = LogStore::new(self.clone(), node_id, image, file_len);
         Ok(Found {
             identity,
             log,
             snapshot,
+            longest_lease: promise.map_or(DEFAULT_LEASE, |p| Duration::from_millis(p.lease_ms)),
         })
     }
 

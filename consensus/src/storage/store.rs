@@ -6,14 +6,12 @@
 //!
 //! | change | Raft goes on |
 //! |---|---|
-//! | a vote for a candidate | once it is on disk |
+//! | a vote for another candidate | once it is on disk |
+//! | a vote for this node | at once; `network` gives Raft no other vote until it is on disk |
 //! | that this candidate leads, in a term in which this node has voted | at once: a node that forgets it still votes for nobody else in that term |
 //! | entries | at once; they are acknowledged once they are on disk |
 //! | truncation, purge, what is committed | at once: Raft is right with the log as it was before, too |
-//!
-//! A vote can be [prepared](LogStore::prepare_vote): it is on disk before Raft gives it. A prepared vote binds nobody, and the file says so again before the next change by a leader.
 
-use std::cmp::Ordering;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
@@ -27,6 +25,7 @@ use tokio::sync::oneshot;
 
 use super::Dir;
 use super::log::{Change, LogImage};
+use crate::member::NodeId;
 use crate::mutation::mutated;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
 
@@ -34,6 +33,7 @@ use crate::raft::{Entry, LogId, TypeConfig, Vote};
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     dir: Dir,
+    node_id: NodeId,
     memory: Arc<Mutex<Memory>>,
 }
 
@@ -50,8 +50,6 @@ struct Memory {
     is_writing: bool,
     /// Entries from this index on may not be on disk yet.
     unsynced: Option<u64>,
-    /// The last vote in the file, if Raft has not given it.
-    prepared: Option<Vote>,
 }
 
 /// A change on its way to the disk.
@@ -100,9 +98,10 @@ enum Write {
 }
 
 impl LogStore {
-    pub(super) fn new(dir: Dir, image: LogImage, file_len: u64) -> LogStore {
+    pub(super) fn new(dir: Dir, node_id: NodeId, image: LogImage, file_len: u64) -> LogStore {
         LogStore {
             dir,
+            node_id,
             memory: Arc::new(Mutex::new(Memory {
                 image,
                 file_len,
@@ -110,7 +109,6 @@ impl LogStore {
                 queue: Vec::new(),
                 is_writing: false,
                 unsynced: None,
-                prepared: None,
             })),
         }
     }
@@ -133,43 +131,23 @@ impl LogStore {
         has_it && memory.unsynced.is_none_or(|from| index < from)
     }
 
-    /// Writes a vote down that Raft may be asked for next, and returns once it is on disk. Raft
-    /// then gives it without waiting.
-    ///
-    /// Returns whether the vote can still be given.
-    pub(crate) async fn prepare_vote(&self, vote: &Vote) -> io::Result<bool> {
-        let done = {
-            let mut memory = self.memory.lock();
-            if let Some(given) = memory.image.vote
-                && vote.partial_cmp(&given) != Some(Ordering::Greater)
-            {
-                return Ok(given == *vote);
-            }
-            let records = match memory.prepared == Some(*vote) {
-                true => Some(Vec::new()),
-                false => Change::Vote(*vote).encode(memory.file_len)?,
-            };
-            memory.prepared = Some(*vote);
-            self.enqueue_and_wait(&mut memory, records, true)
-        };
-        wait(done).await.map(|()| true)
-    }
-
     /// Returns once everything that was changed before is on disk.
     pub(crate) async fn flush(&self) -> io::Result<()> {
-        let done = self.enqueue_and_wait(&mut self.memory.lock(), Some(Vec::new()), false);
+        let (sender, done) = oneshot::channel();
+        let nothing = Queued {
+            records: Some(Vec::new()),
+            sync: false,
+            first_index: None,
+            done: Done::Waiting(sender),
+        };
+        self.enqueue(&mut self.memory.lock(), nothing);
         wait(done).await
     }
 
     /// Makes a change in memory, and sees to it that it reaches the disk.
     fn change(&self, change: &Change, done: Done) -> io::Result<()> {
         let mut memory = self.memory.lock();
-        let mut records = change.encode(memory.file_len)?;
-        if let (Some(records), Some(vote)) = (&mut records, memory.withdraw_prepared(change)) {
-            let mut both = Change::Vote(vote).encode(0)?.unwrap_or_default();
-            both.append(records);
-            *records = both;
-        }
+        let records = change.encode(memory.file_len)?;
         memory.image.apply(change);
         let first_index = match change {
             Change::Append(entries) => entries.first().map(|entry| entry.log_id.index()),
@@ -189,23 +167,6 @@ impl LogStore {
         let (sender, done) = oneshot::channel();
         self.change(change, Done::Waiting(sender))?;
         wait(done).await
-    }
-
-    fn enqueue_and_wait(
-        &self,
-        memory: &mut Memory,
-        records: Option<Vec<u8>>,
-        sync: bool,
-    ) -> oneshot::Receiver<io::Result<()>> {
-        let (sender, done) = oneshot::channel();
-        let queued = Queued {
-            records,
-            sync,
-            first_index: None,
-            done: Done::Waiting(sender),
-        };
-        self.enqueue(memory, queued);
-        done
     }
 
     fn enqueue(&self, memory: &mut Memory, queued: Queued) {
@@ -268,30 +229,11 @@ async fn wait(done: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
 }
 
 impl Memory {
-    /// Returns the vote that the file has to end with again, if a change shows that the prepared
-    /// one was not given.
-    fn withdraw_prepared(&mut self, change: &Change) -> Option<Vote> {
-        match change {
-            Change::Vote(_) => {
-                self.prepared = None;
-                None
-            }
-            Change::Append(_) if self.prepared.is_some() => {
-                self.prepared = None;
-                self.image.vote
-            }
-            _ => None,
-        }
-    }
-
     fn next_write(&mut self, taken: &mut Vec<Queued>) -> io::Result<(Write, u64)> {
         taken.append(&mut self.queue);
         let was_doubtful = std::mem::replace(&mut self.is_doubtful, true);
         if was_doubtful || taken.iter().any(|queued| queued.records.is_none()) {
-            let mut bytes = self.image.encode()?;
-            if let Some(vote) = self.prepared {
-                bytes.extend(Change::Vote(vote).encode(0)?.unwrap_or_default());
-            }
+            let bytes = self.image.encode()?;
             let len = bytes.len() as u64;
             return Ok((Write::Replace(bytes), len));
         }
@@ -342,21 +284,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (is_prepared, has_voted) = {
-            let mut memory = self.memory.lock();
-            let given = memory.image.vote.map(|given| given.leader_id.term);
-            let is_prepared = memory.prepared == Some(*vote);
-            if is_prepared {
-                memory.prepared = None;
-                memory.image.vote = Some(*vote);
-            }
-            (is_prepared, given == Some(vote.leader_id.term))
+        let given = self.memory.lock().image.vote;
+        let goes_on = match vote.committed {
+            true => given.map(|given| given.leader_id.term) == Some(vote.leader_id.term),
+            false => vote.leader_id.voted_for == self.node_id,
         };
-        if is_prepared {
-            return self.flush().await;
-        }
         let change = Change::Vote(*vote);
-        if vote.committed && has_voted {
+        if goes_on {
             return self.change(&change, Done::Nobody);
         }
         self.change_and_wait(&change).await

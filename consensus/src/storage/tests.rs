@@ -263,7 +263,7 @@ fn a_shutdown_ends_the_wait_for_a_full_disk() {
         let opened = Dir::open(disk.clone(), Path::new("/raft"), 1, closed).await;
         let (_, mut found) = opened.unwrap();
         disk.set_full(true);
-        let task = tokio::spawn(async move { found.log.save_vote(&Vote::new(1, 1)).await });
+        let task = tokio::spawn(async move { found.log.save_vote(&Vote::new(1, 2)).await });
         closing.send_replace(true);
         let ended = tokio::time::timeout(RETRY_AFTER * 2, task).await;
         let error = ended.unwrap().unwrap().unwrap_err();
@@ -272,34 +272,21 @@ fn a_shutdown_ends_the_wait_for_a_full_disk() {
 }
 
 #[test]
-fn a_prepared_vote_is_given_without_waiting_and_withdrawn_by_the_next_entries() {
+fn raft_waits_for_the_disk_only_with_a_vote_for_another_candidate() {
     world::run(3, |_| async {
         let disk = SimDisk::new(7);
         let path = Path::new("/raft");
         let (_, mut found) = open(disk.clone(), path).await.unwrap();
         let log = &mut found.log;
-        log.save_vote(&Vote::new(1, 1)).await.unwrap();
-        append(log, 1, 0..1).await;
         disk.set_sync_ms(200..201);
-        assert!(time_to_vote(log, Vote::new(2, 1)).await >= Duration::from_millis(200));
-        assert!(log.prepare_vote(&Vote::new(3, 2)).await.unwrap());
+        assert!(time_to_vote(log, Vote::new(2, 2)).await >= Duration::from_millis(200));
         let at_once = Duration::from_millis(5);
-        assert!(time_to_vote(log, Vote::new(3, 2)).await < at_once);
-        assert!(time_to_vote(log, Vote::new_committed(3, 2)).await < at_once);
-        let to_another = log.prepare_vote(&Vote::new(3, 3)).await.unwrap();
-        let of_the_past = log.prepare_vote(&Vote::new(2, 9)).await.unwrap();
-        assert!(!to_another && !of_the_past);
-
-        // A power cut after it leaves a node that has voted, which is safe.
-        assert!(log.prepare_vote(&Vote::new(4, 1)).await.unwrap());
-        let (_, mut again) = open(disk.clone(), path).await.unwrap();
-        assert_eq!(again.log.read_vote().await.unwrap(), Some(Vote::new(4, 1)));
-        // The leader goes on after all.
-        append(log, 3, 1..2).await;
+        assert!(time_to_vote(log, Vote::new_committed(2, 2)).await < at_once);
+        assert!(time_to_vote(log, Vote::new(3, 1)).await < at_once);
+        log.flush().await.unwrap();
         disk.crash();
         let (_, mut again) = open(disk, path).await.unwrap();
-        let vote = again.log.read_vote().await.unwrap();
-        assert_eq!(vote, Some(Vote::new_committed(3, 2)));
+        assert_eq!(again.log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
     });
 }
 

@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, Empty, Limited, StreamBody};
 use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, EXPECT, HOST, HeaderValue};
+use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::sync::Notify;
 
@@ -237,6 +238,21 @@ impl Client {
             .await
     }
 
+    /// Sends a POST that turns its connection over to a protocol, and returns the connection.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn upgrade(
+        &self,
+        path: &str,
+        protocol: &'static str,
+    ) -> Result<Upgraded, ClientError> {
+        let mut request = self.request(Method::POST, path, Empty::<Bytes>::new())?;
+        super::upgrade::name(request.headers_mut(), protocol);
+        let upgraded = hyper::upgrade::on(self.send(request).await?).await;
+        upgraded.map_err(|error| self.exchange(Method::POST, path, error))
+    }
+
     /// Passes a POST without a body on for another client; says so in a header, so that it is not
     /// passed on again.
     ///
@@ -287,7 +303,7 @@ impl Client {
             source,
         })?;
         let response = send_once(stream, request).await.map_err(broken)?;
-        if response.status().is_success() {
+        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
         Err(self.refused(method, &path, response).await)

@@ -15,6 +15,7 @@
 //! | `POST /v1/cluster/preferred-region?value=` | where the primary is to be; empty: anywhere |
 //! | `POST /handoff?node=` | give the primary's role to another node |
 //! | `POST /promote` | take the primary's role |
+//! | `POST /v1/cluster/hold` | keep the primary's role here for as long as this connection is open |
 //!
 //! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on
 //! to it, once.
@@ -32,7 +33,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use consensus::Durability;
+use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt as _;
 
 use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
@@ -103,7 +106,8 @@ pub struct Overview {
     /// not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<Vec<NamedPeer>>,
-    /// Whether it keeps the primary's role until the setup commands of its `exec` have ended.
+    /// Whether it keeps the primary's role until a command has ended: a setup command of its
+    /// `exec`, or `litefs run -promote`.
     #[serde(default)]
     pub is_in_setup: bool,
     /// The databases that it has from LiteFS 0.5, until it has met its first primary.
@@ -241,7 +245,16 @@ pub trait ClusterApi: Send + Sync + 'static {
     fn handoff(&self, to: Option<u64>) -> Answering<'_, Peer>;
     /// Takes the primary's role.
     fn promote(&self) -> Answering<'_, Peer>;
+    /// Keeps the primary's role on this node, once it has it, until the result is dropped.
+    fn hold(&self) -> Answering<'_, Box<dyn Send>>;
 }
+
+/// The route by which a command keeps the primary's role on its node.
+pub const HOLD_PATH: &str = "/v1/cluster/hold";
+/// The protocol of that connection, on which nothing is sent.
+pub const HOLD_PROTOCOL: &str = "litefs-hold/1";
+/// Why a handoff is refused meanwhile.
+pub const HELD: &str = "the primary runs a command that needs its role";
 
 type Node = Arc<dyn ClusterApi>;
 
@@ -263,6 +276,7 @@ pub fn router(node: Node, dialer: Dialer) -> Router {
         .route("/v1/cluster/opened", post(opened))
         .route("/v1/cluster/accepted", post(accepted))
         .route("/promote", post(promote))
+        .route(HOLD_PATH, post(hold))
         .merge(for_primary)
         .with_state(node)
 }
@@ -482,6 +496,15 @@ async fn handoff(
     Query(query): Query<NodeQuery>,
 ) -> Result<Json<Peer>, NodeError> {
     node.handoff(query.id()?).await.map(Json)
+}
+
+async fn hold(State(node): State<Node>, request: Request) -> Result<Response, NodeError> {
+    let hold = node.hold().await?;
+    super::upgrade::accept(request, HOLD_PROTOCOL, async move |upgraded| {
+        // However the connection ends, its command has ended or cannot be reached.
+        let _ = TokioIo::new(upgraded).read_u8().await;
+        drop(hold);
+    })
 }
 
 async fn promote(State(node): State<Node>) -> Result<Json<Peer>, NodeError> {

@@ -98,7 +98,7 @@ impl Kind {
             ["import" | "export"] | ["v1", "lost", _, "export"] => Kind::Copy,
             ["metrics"] | ["debug", "vars"] | ["v1", "status" | "lost", ..] => Kind::Report,
             ["halt" | "tx"] => Kind::Loan,
-            ["stream"] => Kind::Stream,
+            ["stream"] | ["v1", "cluster", "standby"] => Kind::Stream,
             ["v1", "raft"]
             | [
                 "v1",

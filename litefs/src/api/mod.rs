@@ -19,8 +19,10 @@ mod limits;
 pub mod loans;
 pub mod metrics;
 pub mod server;
+pub mod standby;
 pub mod status;
 pub mod stream;
+mod upgrade;
 
 pub use error::NodeError;
 pub use events::Event;

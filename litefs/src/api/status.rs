@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
@@ -68,6 +69,36 @@ impl Protection {
 pub const TWO_VOTERS: &str = "this cluster has two voters, so writes stop whenever either is down: \
     add a third candidate, or a witness (lease.witness: true)";
 
+/// The warning of `litefs status` and of the log for candidates that have no vote.
+#[must_use]
+pub fn without_vote(names: &[String], voter_count: usize) -> String {
+    let (names, all) = (names.join(", "), voter_count + names.len());
+    format!(
+        "only {voter_count} of {all} candidates vote; without a vote: {names}. A candidate gets \
+         its vote once it has caught up; if it does not, see its log and that of the primary"
+    )
+}
+
+/// The warning of `litefs status` and of the log for a `lease.ttl` that is too short.
+#[must_use]
+pub fn ttl_too_short(ttl: Duration, needed: Duration) -> String {
+    let (ttl, needed) = (ttl.as_millis(), needed.as_millis());
+    format!(
+        "lease.ttl is {ttl}ms, and the round trips and stalls between the voters need {needed}ms: \
+         remove lease.ttl, so that the lease follows them, or raise it"
+    )
+}
+
+/// The length of a node's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LeaseLength {
+    /// The lease that the node asks for as the primary, in milliseconds.
+    pub ms: u64,
+    /// The lease that it would need, if its `lease.ttl` is too short.
+    pub needed_ms: Option<u64>,
+}
+
 /// Asks a node for its own status only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -91,6 +122,9 @@ pub struct NodeStatus {
     /// Whether it votes without storing databases.
     #[serde(default)]
     pub is_witness: bool,
+    /// Its lease, if it takes part in elections.
+    #[serde(default)]
+    pub lease_length: Option<LeaseLength>,
     /// Newest epoch it knows of.
     pub epoch: u64,
     /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
@@ -215,6 +249,9 @@ pub struct Status {
     /// Databases whose commits should wait for other nodes and do not, until the programs that have
     /// them open open them again.
     pub unheld: Vec<String>,
+    /// Addresses in `lease.peers` that are not those of members, and do not answer.
+    #[serde(default)]
+    pub silent_peers: Vec<String>,
     /// The node that was asked.
     pub asked: String,
     /// The primary, if one answers.
@@ -239,6 +276,15 @@ pub struct NodeRow {
     /// Whether it votes without storing databases.
     #[serde(default)]
     pub is_witness: bool,
+    /// Whether it says that it may be elected.
+    #[serde(default)]
+    pub candidate: bool,
+    /// Its lease, if it takes part in elections and was asked.
+    #[serde(default)]
+    pub lease_length: Option<LeaseLength>,
+    /// The round trip from the node that was asked, in milliseconds.
+    #[serde(default)]
+    pub round_trip_ms: Option<u64>,
     /// Of its program.
     pub version: Option<String>,
     /// How it guards its port, if it was asked.

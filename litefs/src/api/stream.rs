@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use tokio::time::timeout;
 
 use super::error::NodeError;
+use super::upgrade;
 use crate::net::{Dialer, Stream, send_once};
 use crate::replication::conn::Conn;
 use crate::replication::message::PROTOCOL;
@@ -36,41 +37,21 @@ pub(super) fn accept(
     primary: Option<String>,
     request: Request<Body>,
 ) -> Result<Response<Body>, NodeError> {
-    if !asks_for_stream(request.headers()) {
-        return Err(NodeError::UpgradeRequired);
-    }
-    if sender.epoch().is_none() {
+    if upgrade::asks_for(request.headers(), PROTOCOL) && sender.epoch().is_none() {
         return Err(NodeError::NotPrimary { primary });
     }
     let sender = Arc::clone(sender);
-    tokio::spawn(async move {
-        let _place = request.extensions().get::<super::limits::Place>().cloned();
-        let upgraded = match hyper::upgrade::on(request).await {
-            Ok(upgraded) => upgraded,
-            Err(error) => {
-                tracing::warn!(%error, "replica left before its stream began");
-                return;
-            }
-        };
-        if let Err(e) = sender.serve(Conn::from_upgraded(upgraded)).await {
-            let error = crate::base::chain(&e);
-            tracing::info!(%error, "stream to a replica ended");
-        }
-    });
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    set_upgrade(response.headers_mut());
-    Ok(response)
+    upgrade::accept(request, PROTOCOL, |upgraded| {
+        serve(sender, Conn::from_upgraded(upgraded))
+    })
 }
 
-fn asks_for_stream(headers: &HeaderMap) -> bool {
-    let protocol = headers.get(header::UPGRADE);
-    protocol.is_some_and(|p| p.as_bytes().eq_ignore_ascii_case(PROTOCOL.as_bytes()))
-}
-
-fn set_upgrade(headers: &mut HeaderMap) {
-    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+/// Serves a replica until its stream ends.
+pub(super) async fn serve(sender: Arc<Sender>, conn: Conn) {
+    if let Err(e) = sender.serve(conn).await {
+        let error = crate::base::chain(&e);
+        tracing::info!(%error, "stream to a replica ended");
+    }
 }
 
 /// Reaches a primary by an upgrade of HTTP.
@@ -96,12 +77,18 @@ impl Default for HttpDial {
 
 impl Dial for HttpDial {
     fn dial<'a>(&'a self, target: &'a str) -> Dialing<'a> {
-        Box::pin(self.connect(target))
+        Box::pin(self.upgrade(target, "/stream", PROTOCOL))
     }
 }
 
 impl HttpDial {
-    async fn connect(&self, target: &str) -> Result<Conn, DialError> {
+    /// Connects to a node, and has a route turn the connection over to a protocol.
+    pub(super) async fn upgrade(
+        &self,
+        target: &str,
+        path: &'static str,
+        protocol: &'static str,
+    ) -> Result<Conn, DialError> {
         let failed = |source: io::Error| DialError::Connect {
             target: target.to_owned(),
             source,
@@ -110,29 +97,31 @@ impl HttpDial {
         let connector = self.dialer.within(self.step_timeout);
         let stream = connector.connect(target).await.map_err(failed)?;
         stream.tune();
-        timeout(
-            self.step_timeout,
-            upgrade(stream, target, &host, port, self.is_takeover),
-        )
-        .await
-        .unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
+        let mut request = Request::new(Empty::<Bytes>::new());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(path);
+        upgrade::name(request.headers_mut(), protocol);
+        if self.is_takeover {
+            let yes = HeaderValue::from_static("1");
+            request.headers_mut().insert(TAKEOVER, yes);
+        }
+        timeout(self.step_timeout, ask(stream, request, target, &host, port))
+            .await
+            .unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
     }
 }
 
-async fn upgrade(
+async fn ask(
     stream: Stream,
+    mut request: Request<Empty<Bytes>>,
     target: &str,
     host: &str,
     port: u16,
-    is_takeover: bool,
 ) -> Result<Conn, DialError> {
     let failed = |e: hyper::Error| DialError::Connect {
         target: target.to_owned(),
         source: io::Error::other(e),
     };
-    let mut request = Request::new(Empty::<Bytes>::new());
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = Uri::from_static("/stream");
     let address_error = |why: String| DialError::Address {
         target: target.to_owned(),
         why,
@@ -144,11 +133,6 @@ async fn upgrade(
     };
     let host = HeaderValue::try_from(authority).map_err(|e| address_error(e.to_string()))?;
     request.headers_mut().insert(header::HOST, host);
-    set_upgrade(request.headers_mut());
-    if is_takeover {
-        let yes = HeaderValue::from_static("1");
-        request.headers_mut().insert(TAKEOVER, yes);
-    }
     let response = send_once(stream, request).await.map_err(failed)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status().as_u16();

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use consensus::{Cluster, Lease, Member, NodeId, View};
 use ltx::Pos;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::decide::takeover::Takeover;
@@ -26,10 +27,12 @@ use super::decide::witness::may_change_voters;
 use super::decide::{epochs, members};
 use super::fence::read_reply;
 use super::peers::Peers;
+use super::placement::Holds;
 use super::ports::Ports;
 use super::quorum::Quorum;
 use super::quorum_metrics::Measured;
 use super::roles::Roles;
+use super::takeover::EarlyFences;
 use super::witness;
 use crate::api::cluster::{FenceRequest, Peer, show_id};
 use crate::api::{MetricKind, MetricsText};
@@ -61,8 +64,12 @@ pub(crate) struct Election {
     given_up: AtomicU64,
     /// Raft says nothing to this node any more: it was removed, and follows without a vote.
     pub(crate) outsider: AtomicBool,
-    /// The setup commands of `exec` need the role, and have not ended yet (`promotion`).
-    pub(crate) is_in_setup: AtomicBool,
+    /// The commands that need the role on this node.
+    pub(super) holds: Holds,
+    /// Announces the epoch each time that this node opens writes.
+    pub(crate) opened: watch::Sender<u64>,
+    /// The addresses of the voters, as the primary last listed them to this node without a vote.
+    pub(super) listed_voters: Mutex<Vec<String>>,
     /// Allows one change of the voters at a time. Order: first.
     changing_voters: tokio::sync::Mutex<()>,
 }
@@ -83,6 +90,7 @@ impl Election {
         replicas.set_listener(quorum.clone());
         let waits = Measured::new(quorum.clone());
         let _ = ports.node.hooks.gate.set(waits.clone());
+        let listed_voters = Mutex::new(ports.data_dir.voters());
         Arc::new(Election {
             cluster,
             me,
@@ -96,7 +104,9 @@ impl Election {
             target,
             given_up: AtomicU64::new(0),
             outsider: AtomicBool::new(false),
-            is_in_setup: AtomicBool::new(false),
+            holds: Holds::default(),
+            opened: watch::Sender::new(0),
+            listed_voters,
             changing_voters: tokio::sync::Mutex::new(()),
         })
     }
@@ -157,7 +167,7 @@ impl Election {
     /// Runs until the process ends.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut takeover, clock) = (Takeover::default(), Instant::now());
-        let mut views = self.cluster.watch();
+        let (mut views, mut early) = (self.cluster.watch(), EarlyFences::default());
         loop {
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
             let lease = self.lease();
@@ -169,9 +179,11 @@ impl Election {
             match lease {
                 Some(_) if self.is_witness => witness::pass_lead_on(&self).await,
                 Some(lease) if !self.is_primary_in(lease.epoch) => {
-                    takeover = self.take_over(takeover, clock, lease.epoch, view).await;
+                    let (epoch, early) = (lease.epoch, early.take(lease.epoch));
+                    takeover = self.take_over(takeover, clock, epoch, view, early).await;
                 }
                 Some(_) => {}
+                None if view.is_candidate && !self.is_witness => early.send(&self, &view),
                 None => self.follow(&view),
             }
             tokio::select! {
@@ -184,10 +196,11 @@ impl Election {
     /// Tells the primary of each epoch that this node has accepted it. Runs until the process ends.
     pub(crate) async fn tell_accepted(self: Arc<Self>) {
         let mut accepted = self.ports.watch_accepted();
+        let mut views = self.cluster.watch();
         while accepted.changed().await.is_ok() {
             loop {
                 let epoch = *accepted.borrow_and_update();
-                let view = self.peers.with_addresses(self.cluster.view());
+                let view = self.peers.with_addresses(views.borrow_and_update().clone());
                 if view.epoch > epoch || epoch == 0 {
                     break;
                 }
@@ -200,7 +213,10 @@ impl Election {
                 {
                     break;
                 }
-                tokio::time::sleep(RETRY).await;
+                // The stream may be here before Raft knows the leader.
+                if let Ok(Err(_)) = tokio::time::timeout(RETRY, views.changed()).await {
+                    return;
+                }
             }
         }
     }
@@ -235,15 +251,27 @@ impl Election {
         });
     }
 
-    /// Follows a node from the beginning, even if it is followed already: it has just become able
-    /// to serve.
-    pub(crate) fn follow_now(&self, url: &str) {
-        if !self.ports.node.is_primary()
-            && !self.roles.is_changing()
-            && !self.ports.is_connected.load(Ordering::Acquire)
-        {
-            self.target.send_replace(Some(url.to_owned()));
+    /// Returns whether Raft tells this node nothing, because it is no member.
+    fn is_without_raft(&self, view: &View) -> bool {
+        self.is_outsider() || view.voters.is_empty()
+    }
+
+    /// Follows a voter that says that it has become the primary, unless Raft tells this node that.
+    pub(super) fn heard_of_primary(&self, url: &str) {
+        if self.is_without_raft(&self.cluster.view()) {
+            self.follow_url(url);
         }
+    }
+
+    /// Returns the addresses of the other voters. Each of them may be the next primary.
+    pub(crate) fn voter_urls(&self) -> Vec<String> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        let mut urls = match self.is_without_raft(&view) {
+            true => self.listed_voters.lock().clone(),
+            false => view.voters.into_values().map(|voter| voter.url).collect(),
+        };
+        urls.retain(|url| !url.is_empty() && *url != self.me.url);
+        urls
     }
 
     /// Gives the lead away, and the role with it unless that does not even begin.

@@ -16,8 +16,8 @@ use super::membership::Joining;
 use crate::api::NodeError;
 use crate::api::client::{Client, ClientError};
 use crate::api::cluster::{
-    Added, Answering, ClusterApi, FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest,
-    Overview, Peer, parse_id, show_id,
+    Added, Answering, ClusterApi, FenceReply, FenceRequest, HELD, Invitation, JoinReply,
+    JoinRequest, Overview, Peer, parse_id, show_id,
 };
 use crate::config::NodeUrl;
 use crate::replication::Sink;
@@ -177,6 +177,25 @@ impl Cluster {
         cluster.propose(mark).await.map_err(raft_error)
     }
 
+    /// Follows the node that takes an epoch over, so that the stream waits there when writes open.
+    /// If that node loses the election, Raft names another.
+    fn expect_primary(&self, request: &FenceRequest) {
+        let election = &self.election;
+        let view = election.peers.with_addresses(election.cluster.view());
+        let sender = view
+            .voters
+            .iter()
+            .find(|(id, _)| show_id(**id) == request.node);
+        if let Some((id, member)) = sender
+            && request.epoch >= view.epoch.max(election.ports.newest_epoch())
+            && view.leader.as_ref().is_none_or(|(leader, _)| leader == id)
+            && *id != election.node_id()
+            && !election.ports.node.is_primary()
+        {
+            election.follow_url(&member.url);
+        }
+    }
+
     fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
         match Sink::cluster_id(&*self.election.ports) {
             Some(ours) if ours == cluster_id => Ok(()),
@@ -224,7 +243,7 @@ impl ClusterApi for Cluster {
                 false => Vec::new(),
             },
             peers: (!election.cluster.is_initialized()).then(|| self.joining.named()),
-            is_in_setup: is_primary && election.is_in_setup.load(Ordering::Acquire),
+            is_in_setup: is_primary && election.holds.any(),
             adopted: super::bootstrap::adopted(&election.ports),
         }
     }
@@ -242,7 +261,8 @@ impl ClusterApi for Cluster {
             let mut views = self.election.cluster.watch();
             let is_seen = self.election.ports.newest_epoch() >= epoch;
             let known = views.wait_for(|view| view.epoch >= epoch);
-            if !is_seen && tokio::time::timeout(ELECTION_NEWS, known).await.is_err() {
+            let patience = ELECTION_NEWS + election.peers.slack();
+            if !is_seen && tokio::time::timeout(patience, known).await.is_err() {
                 return Err(NodeError::NotReady(format!(
                     "this node has not heard of an election in epoch {epoch}"
                 )));
@@ -252,6 +272,7 @@ impl ClusterApi for Cluster {
                 .map_err(|e| failed("fence")(e.into()))?
                 .map_err(failed("fence"))?;
             tracing::info!(epoch, winner = request.node, "fenced for a new epoch");
+            self.expect_primary(&request);
             let mut reply = write_reply(&report);
             if self.election.is_witness {
                 let note = self.election.ports.data_dir.witnessed();
@@ -393,18 +414,8 @@ impl ClusterApi for Cluster {
     }
 
     fn opened(&self, request: FenceRequest) {
-        let view = self.election.cluster.view();
-        let is_newest = request.epoch >= self.election.ports.newest_epoch();
-        let members = view.voters.iter().chain(&view.learners);
-        let primary = members
-            .into_iter()
-            .find(|(id, _)| show_id(**id) == request.node);
-        if let Some((id, member)) = primary
-            && is_newest
-            && *id != self.election.node_id()
-            && self.check(&request.cluster_id).is_ok()
-        {
-            self.election.follow_now(&member.url);
+        if self.check(&request.cluster_id).is_ok() {
+            self.expect_primary(&request);
         }
     }
 
@@ -475,21 +486,31 @@ impl ClusterApi for Cluster {
                     primary: self.election.ports.lag.primary_hostname(),
                 });
             }
-            if self.election.is_in_setup.load(Ordering::Acquire) {
-                return Err(NodeError::Conflict {
-                    what: "handoff: the primary runs the setup commands of `exec`".to_owned(),
-                    remedy: "try again when they have ended".to_owned(),
-                });
+            match self.election.hand_over_unless_held(to).await {
+                Ok(Some(peer)) => Ok(peer),
+                Ok(None) => Err(NodeError::Conflict {
+                    what: format!(
+                        "handoff: {HELD}: the setup commands of `exec`, or `litefs run -promote`"
+                    ),
+                    remedy: "try again when it has ended".to_owned(),
+                }),
+                Err(error) => Err(NodeError::Conflict {
+                    what: format!("handoff: {error:#}"),
+                    remedy: match self.election.lease() {
+                        Some(_) => "this node stays the primary; see GET /v1/cluster and try again",
+                        None => "see `litefs status` for the current primary, and the log of the node that should have taken over",
+                    }
+                    .to_owned(),
+                }),
             }
-            let handed = self.election.hand_over(to).await;
-            handed.map_err(|error| NodeError::Conflict {
-                what: format!("handoff: {error:#}"),
-                remedy: match self.election.lease() {
-                    Some(_) => "this node stays the primary; see GET /v1/cluster and try again",
-                    None => "see `litefs status` for the current primary, and the log of the node that should have taken over",
-                }
-                .to_owned(),
-            })
+        })
+    }
+
+    fn hold(&self) -> Answering<'_, Box<dyn Send>> {
+        Box::pin(async move {
+            // A handoff that has begun ends first, so the command sees its result.
+            let _no_handoff = self.election.roles.handing_over.lock().await;
+            Ok(Box::new(self.election.holds.take()) as Box<dyn Send>)
         })
     }
 
@@ -529,7 +550,7 @@ impl ClusterApi for Cluster {
                 .await;
             handed.map_err(|error| conflict(format!("{error:#}")))?;
             let deadline = tokio::time::Instant::now() + PROMOTE;
-            while !election.ports.node.is_primary() {
+            while !election.ports.node.is_known_as_primary() {
                 if tokio::time::Instant::now() > deadline {
                     return Err(NodeError::NotReady(
                         "this node did not become the primary".to_owned(),

@@ -14,6 +14,7 @@ use anyhow::Context;
 use consensus::{NodeId, View};
 use ltx::{Checksum, Pos};
 
+use super::decide::placement::{self, Voter};
 use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL};
 use super::election::{Election, POLL, peer};
 use crate::api::cluster::{Peer, show_id};
@@ -27,18 +28,38 @@ impl Election {
     pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
         // The handoff goes on even if the client disconnects, because writers wait until it ends.
         let this = self.clone();
-        tokio::spawn(async move { this.hand_over_now(to).await }).await?
+        let handing = tokio::spawn(async move {
+            let _one = this.roles.handing_over.lock().await;
+            this.hand_over_now(to).await
+        });
+        handing.await?
     }
 
+    /// Like [`hand_over`](Election::hand_over), but returns `None` while a command holds the role.
+    pub(crate) async fn hand_over_unless_held(
+        self: &Arc<Self>,
+        to: Option<NodeId>,
+    ) -> anyhow::Result<Option<Peer>> {
+        let this = self.clone();
+        let handing = tokio::spawn(async move {
+            let _one = this.roles.handing_over.lock().await;
+            match this.holds.any() && this.ports.node.is_primary() {
+                true => Ok(None),
+                false => this.hand_over_now(to).await.map(Some),
+            }
+        });
+        handing.await?
+    }
+
+    /// The caller holds `Roles::handing_over`.
     async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        let _one = self.roles.handing_over.lock().await;
         let view = self.cluster.watch().borrow().clone();
         let node = self.ports.node.clone();
         let turn = self.roles.turn();
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
         let epoch = node.role.epoch.load(Ordering::Acquire);
         // The other node may still be connecting, after a recent change of the primary.
-        let deadline = Instant::now() + FENCE_PATIENCE;
+        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
         let to = loop {
             match self.choose(&view, to) {
                 Ok(to) => break to,
@@ -133,9 +154,32 @@ impl Election {
             return Ok(to);
         }
         let others = view.voters.iter().filter(|(id, _)| connected.contains(id));
-        let best = others.max_by_key(|(id, member)| (view.state.preference(member), **id));
-        best.map(|(id, _)| *id)
-            .context("no other voter follows this node")
+        let best = placement::best(others.map(|(id, member)| Voter {
+            id: *id,
+            preference: view.state.preference(member),
+            to_majority: self.cluster.round_trip_to_majority(*id),
+        }));
+        (best.map(|voter| voter.id)).context("no other voter follows this node")
+    }
+
+    /// Waits until a node has what this one has now, while programs go on writing.
+    ///
+    /// # Errors
+    /// That takes longer than a few round trips and a second.
+    pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
+        let deadline = Instant::now() + HANDOFF_PATIENCE + self.peers.slack();
+        for db in self.ports.store.all() {
+            let pos = db.pos();
+            let has_it = |applied: Applied| applied.pos.txid >= pos.txid;
+            while pos.txid.0 > 0
+                && pos.post_apply_checksum != Checksum::EMPTY
+                && !(self.replicas.acked(db.name()).iter()).any(|a| a.0 == to && has_it(a.1))
+            {
+                anyhow::ensure!(Instant::now() < deadline, "it is behind in {}", db.name());
+                tokio::time::sleep(10 * POLL).await;
+            }
+        }
+        Ok(())
     }
 
     /// Ends writing here, and waits for the other node to have all.

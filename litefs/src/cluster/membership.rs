@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use consensus::{Durability, Member, NodeId, View};
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::decide::witness;
 use super::dns::Resolver;
@@ -32,8 +33,10 @@ use crate::replication::Sink;
 const LOOK: Duration = Duration::from_millis(200);
 /// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);
-/// How long a better candidate must have been there before it gets the role.
-const PREFER_AFTER: Duration = Duration::from_secs(5);
+/// How often a node without a vote asks its primary for the voters.
+const REFRESH: Duration = Duration::from_secs(2);
+/// How long a node waits for its other peers once a primary has answered.
+const OTHERS: Duration = Duration::from_millis(500);
 
 /// A member without a stream asks its peers after this time, even if Raft knows a leader.
 const WITHOUT_STREAM: Duration = Duration::from_secs(3);
@@ -58,14 +61,19 @@ pub(crate) struct Members {
     pub(crate) durability: Durability,
     /// When this node last had a stream, or was the primary.
     pub(crate) followed_at: Instant,
+    /// When this node last asked other nodes.
+    pub(crate) asked_at: Instant,
 }
 
 impl Members {
     /// Runs until the process ends.
     pub(crate) async fn run(mut self) {
         let mut said = String::new();
-        let mut preferred: Option<(NodeId, Instant)> = None;
         loop {
+            let farthest = self.election.cluster.round_trips().into_values().max();
+            self.election
+                .peers
+                .set_farthest(farthest.unwrap_or_default());
             match self.look().await {
                 Ok(()) => said.clear(),
                 Err(error) => {
@@ -76,7 +84,6 @@ impl Members {
                     }
                 }
             }
-            self.prefer(&mut preferred).await;
             tokio::time::sleep(LOOK).await;
         }
     }
@@ -103,18 +110,26 @@ impl Members {
         if is_member && is_content && invitation.is_none() {
             return Ok(());
         }
+        let wants_vote = self.is_candidate || election.is_witness;
+        if is_connected && !wants_vote && invitation.is_none() && self.is_primary_there().await? {
+            return Ok(());
+        }
+        let target = election.target.subscribe();
         let overviews = self.ask_all(&view, invitation.as_ref()).await;
+        if target.has_changed()? {
+            return Ok(()); // a new primary has announced itself since the first response
+        }
         *self.joining.named.lock() = overviews.iter().map(named).collect();
         let ours = Sink::cluster_id(&*election.ports);
         let wanted = ours
             .clone()
             .or(invitation.as_ref().map(|i| i.cluster_id.clone()));
         let is_of_another = |o: &&Overview| ours.is_none() && o.cluster_id != wanted;
-        let others: Vec<&Overview> = overviews
+        let (strangers, others): (Vec<&Overview>, Vec<&Overview>) = overviews
             .iter()
             .filter_map(|(_, o)| o.as_ref().ok())
             .filter(|o| invitation.is_none() || !is_of_another(o))
-            .collect();
+            .partition(|o| o.cluster_id.is_some() && ours.is_some() && o.cluster_id != ours);
         for other in &others {
             let id = parse_id(&other.node.id)?;
             let Some(member) = view.voters.get(&id).or(view.learners.get(&id)) else {
@@ -129,18 +144,9 @@ impl Members {
             };
             election.peers.met(id, member, url);
         }
-        if let Some(other) = others
-            .iter()
-            .find(|o| o.cluster_id.is_some() && ours.is_some() && o.cluster_id != ours)
-        {
-            anyhow::bail!(
-                "{} at {} belongs to cluster {}, this node to {}: remove it from lease.peers, or start one of the two on an empty data directory",
-                other.node.hostname,
-                other.node.url,
-                other.cluster_id.as_deref().unwrap_or_default(),
-                ours.unwrap_or_default()
-            );
-        }
+        // An address that this node remembers may have gone to another cluster. The node follows
+        // its own all the same.
+        let no_strangers = check_no_strangers(&strangers, ours.as_deref());
         if ours.is_none() && invitation.is_none() {
             check_one_cluster(&others)?;
         }
@@ -151,14 +157,44 @@ impl Members {
         if let Some(primary) = newest.and_then(|o| o.primary.as_ref())
             && primary.id != show_id(election.node_id())
         {
-            return self
-                .follow(primary, &others, &view, ours, invitation.is_some())
-                .await;
+            let following = self.follow(primary, &others, &view, ours, invitation.is_some());
+            return following.await.and(no_strangers);
         }
+        no_strangers?;
         if !self.is_candidate || election.cluster.is_initialized() {
             return Ok(());
         }
         self.begin(overviews).await
+    }
+
+    /// Says whether the node that this one follows is still the primary. Asks it now and then.
+    async fn is_primary_there(&mut self) -> anyhow::Result<bool> {
+        if self.asked_at.elapsed() < REFRESH {
+            return Ok(true);
+        }
+        let Some(url) = self.election.target.borrow().clone() else {
+            return Ok(false);
+        };
+        let overview = self.election.peers.overview(&url).await;
+        let Some(primary) = overview.ok().filter(|overview| overview.is_primary) else {
+            return Ok(false);
+        };
+        self.asked_at = Instant::now();
+        self.remember_voters(&primary).await.map(|()| true)
+    }
+
+    /// Keeps the voters that this cluster's primary lists, also across restarts.
+    async fn remember_voters(&self, primary: &Overview) -> anyhow::Result<()> {
+        let election = &self.election;
+        let urls = primary.voters.iter().map(|voter| voter.url.clone());
+        let urls: Vec<String> = urls.filter(|url| !url.is_empty()).collect();
+        let is_ours = primary.cluster_id == Sink::cluster_id(&*election.ports);
+        if !is_ours || *election.listed_voters.lock() == urls {
+            return Ok(());
+        }
+        election.listed_voters.lock().clone_from(&urls);
+        let data_dir = election.ports.data_dir.clone();
+        tokio::task::spawn_blocking(move || data_dir.set_voters(&urls)).await?
     }
 
     /// Follows the primary that the other nodes name, and asks it for a vote. `ours` is the cluster
@@ -178,7 +214,11 @@ impl Members {
         let is_listed = own_word.is_some_and(|o| lists(o, &show_id(election.node_id())));
         let is_removed = own_word.is_some() && !is_listed && has_had_a_vote(view);
         election.outsider.store(is_removed, Ordering::Release);
-        if view.leader.is_none() || is_removed {
+        // A voter in a newer epoch already follows the candidate that has fenced it.
+        let is_news = others
+            .iter()
+            .any(|o| o.primary.is_some() && o.epoch >= view.epoch);
+        if view.leader.is_none() && is_news || is_removed {
             election.follow_url(&primary.url);
         }
         let is_voter = own_word.is_some_and(|o| {
@@ -212,7 +252,10 @@ impl Members {
         if wants_vote {
             self.ask_to_join(&primary.url).await?;
         }
-        Ok(())
+        match own_word.filter(|_| !is_voter) {
+            Some(primary) => self.remember_voters(primary).await,
+            None => Ok(()),
+        }
     }
 
     /// Forgets an invitation that has served its purpose.
@@ -245,8 +288,26 @@ impl Members {
                 urls.push(member.url.clone());
             }
         }
+        for url in election.voter_urls() {
+            if !urls.contains(&url) {
+                urls.push(url);
+            }
+        }
+        let has_primary = CancellationToken::new();
         let asked = urls.into_iter().map(|url| async {
-            let overview = election.peers.overview(&url).await;
+            let enough = async {
+                has_primary.cancelled().await;
+                tokio::time::sleep(OTHERS).await;
+            };
+            let overview = tokio::select! {
+                overview = election.peers.overview(&url) => overview,
+                () = enough => Err(anyhow::anyhow!("{url} answers later than the primary")),
+            };
+            // A new node hears all its peers, because they may belong to two clusters.
+            let is_ours = |o: &Overview| o.cluster_id == Sink::cluster_id(&*election.ports);
+            if overview.as_ref().is_ok_and(|o| o.is_primary && is_ours(o)) {
+                has_primary.cancel();
+            }
             (url, overview)
         });
         let me = show_id(election.node_id());
@@ -381,45 +442,6 @@ impl Members {
         let change = self.election.cluster.add_voter(id, member, replaces);
         self.election.change_voters(goal, change).await
     }
-
-    /// Hands the role to a connected voter with a better region or priority.
-    async fn prefer(&self, preferred: &mut Option<(NodeId, Instant)>) {
-        let election = &self.election;
-        let is_in_setup = election.is_in_setup.load(Ordering::Acquire);
-        let best = if election.ports.node.is_primary() && !is_in_setup {
-            let view = election.cluster.view();
-            let connected = election.replicas.list();
-            let own = view.state.preference(&election.me);
-            view.voters
-                .iter()
-                .filter(|(id, m)| {
-                    view.state.preference(m) > own
-                        && connected
-                            .iter()
-                            .any(|r| r.is_connected && r.node_id == **id)
-                })
-                .max_by_key(|(_, m)| view.state.preference(m))
-                .map(|(id, _)| *id)
-        } else {
-            None
-        };
-        match (best, *preferred) {
-            (Some(id), Some((same, since))) if id == same => {
-                if since.elapsed() >= PREFER_AFTER {
-                    *preferred = None;
-                    if let Err(error) = election.hand_over(Some(id)).await {
-                        tracing::warn!(
-                            to = show_id(id),
-                            error = format!("{error:#}"),
-                            "the preferred node does not take the role"
-                        );
-                    }
-                }
-            }
-            (Some(id), _) => *preferred = Some((id, Instant::now())),
-            (None, _) => *preferred = None,
-        }
-    }
 }
 
 fn named((url, overview): &(String, anyhow::Result<Overview>)) -> NamedPeer {
@@ -433,6 +455,20 @@ fn named((url, overview): &(String, anyhow::Result<Overview>)) -> NamedPeer {
             id: None,
         },
     }
+}
+
+/// Names a peer that belongs to another cluster than this node.
+fn check_no_strangers(strangers: &[&Overview], ours: Option<&str>) -> anyhow::Result<()> {
+    let Some(other) = strangers.first() else {
+        return Ok(());
+    };
+    anyhow::bail!(
+        "{} at {} belongs to cluster {}, this node to {}: remove it from lease.peers, or start one of the two on an empty data directory",
+        other.node.hostname,
+        other.node.url,
+        other.cluster_id.as_deref().unwrap_or_default(),
+        ours.unwrap_or_default()
+    )
 }
 
 /// Refuses to choose for a new node whose peers are members of different clusters.
@@ -500,6 +536,17 @@ impl Joining {
     /// Remembers an invitation to join a cluster.
     pub(crate) fn invited(&self, invitation: Invitation) {
         *self.invitation.lock() = Some(invitation);
+    }
+
+    /// Returns the names of the nodes that keep asking for a vote.
+    pub(super) fn waiting(&self, view: &View) -> Vec<String> {
+        let asked = self.asked.lock();
+        let waiting = asked
+            .iter()
+            .filter(|(id, (_, at))| at.elapsed() < FORGET && !view.voters.contains_key(id));
+        waiting
+            .map(|(_, (member, _))| member.hostname.clone())
+            .collect()
     }
 
     /// Forgets that a node asked.

@@ -16,6 +16,7 @@ mod lease_guard;
 mod lock_holders;
 mod membership;
 pub(crate) mod peers;
+mod placement;
 pub(crate) mod ports;
 pub(crate) mod primary_programs;
 mod promote_at_start;
@@ -24,6 +25,8 @@ mod quorum_metrics;
 pub(crate) mod roles;
 #[cfg(test)]
 mod sim;
+pub(crate) mod standbys;
 mod takeover;
 pub(crate) mod tasks;
+mod warnings;
 mod witness;

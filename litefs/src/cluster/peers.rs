@@ -21,24 +21,16 @@ use crate::api::cluster::{
 use crate::api::status::NodeStatus;
 use crate::net::{Dialer, Pool};
 
-/// How long a node may take to answer a simple request.
+/// How long a node may take to answer a simple request, besides [`Peers::slack`]. That includes a
+/// handshake with a node whose distance is not known yet.
 const ASK: Duration = Duration::from_secs(2);
-/// How long a node may take for its status. A user waits for the answers of all nodes.
-const STATUS: Duration = Duration::from_secs(1);
-/// How long a call of Raft goes on after Raft has given it up, if it may be in a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(1);
-
-/// Calls of Raft's in a row without an answer after which it is found out why.
-const LATE_CALLS: u32 = 20;
-/// How often that is done and said.
-const TELL_LATE: Duration = Duration::from_secs(60);
 
 /// Asks other nodes, over connections that are kept.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
     pool: Pool,
-    has_tls: bool,
-    late: Arc<Mutex<HashMap<NodeId, Late>>>,
+    /// The longest round trip to a member.
+    farthest: Arc<Mutex<Duration>>,
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
 }
 
@@ -51,64 +43,23 @@ struct Moved {
     url: String,
 }
 
-/// The state of a member whose answers come too late.
-#[derive(Debug, Default)]
-struct Late {
-    /// Calls since one was answered.
-    unanswered: u32,
-    told: Option<Instant>,
-}
-
-/// One of Raft's calls. Raft drops it when the answer is too late.
-struct Call {
-    peers: Peers,
-    to: NodeId,
-    url: String,
-    within: Duration,
-    began: Instant,
-    is_answered: bool,
-}
-
-impl Call {
-    fn answered(&mut self) {
-        self.is_answered = true;
-    }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        if self.is_answered {
-            self.peers.late.lock().remove(&self.to);
-            return;
-        }
-        if self.began.elapsed() < self.within * 9 / 10 {
-            return; // it cannot be reached at all
-        }
-        {
-            let mut late = self.peers.late.lock();
-            let late = late.entry(self.to).or_default();
-            late.unanswered += 1;
-            let is_told = late.told.is_some_and(|at| at.elapsed() < TELL_LATE);
-            if late.unanswered < LATE_CALLS || is_told {
-                return;
-            }
-            late.told = Some(Instant::now());
-        }
-        let (peers, url, within) = (self.peers.clone(), self.url.clone(), self.within);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { peers.explain_late(&url, within).await });
-        }
-    }
-}
-
 impl Peers {
     pub(crate) fn new(dialer: &Dialer) -> Peers {
         Peers {
             pool: Pool::new(dialer),
-            has_tls: dialer.security().is_some(),
-            late: Arc::default(),
+            farthest: Arc::default(),
             moved: Arc::default(),
         }
+    }
+
+    /// Sets the longest round trip to a member.
+    pub(crate) fn set_farthest(&self, round_trip: Duration) {
+        *self.farthest.lock() = round_trip;
+    }
+
+    /// Returns what the distance adds to each time limit: TCP, TLS, the request, and one loss.
+    pub(crate) fn slack(&self) -> Duration {
+        *self.farthest.lock() * 4
     }
 
     /// Remembers where a member was met.
@@ -145,25 +96,11 @@ impl Peers {
         view
     }
 
-    /// Finds out whether a node whose answers are late is only far away, and says what helps then.
-    async fn explain_late(&self, url: &str, within: Duration) {
-        // The first connects.
-        for is_connected in [false, true] {
-            let began = Instant::now();
-            if self.overview(url).await.is_err() {
-                return;
-            }
-            let took = began.elapsed();
-            if is_connected && took > within {
-                tracing::warn!(
-                    node = url,
-                    ?took,
-                    ?within,
-                    "this node's answers come too late for elections: if it is far away, set \
-                     lease.ttl on all nodes to more than six round trips"
-                );
-            }
-        }
+    /// Measures the round trip to a node that has just answered, and so has an open connection.
+    pub(crate) async fn round_trip(&self, url: &str) -> anyhow::Result<Duration> {
+        let (head, began) = (Request::get(format!("{}/info", base(url))), Instant::now());
+        self.ask(head, Bytes::new(), ASK).await?;
+        Ok(began.elapsed())
     }
 
     pub(crate) async fn overview(&self, url: &str) -> anyhow::Result<Overview> {
@@ -175,7 +112,7 @@ impl Peers {
     /// Asks a node for its own status only.
     pub(crate) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
         let url = format!("{}/v1/status?only=node", base(url));
-        self.ask_for_json(Request::get(url), Bytes::new(), STATUS)
+        self.ask_for_json(Request::get(url), Bytes::new(), ASK)
             .await
     }
 
@@ -247,7 +184,7 @@ impl Peers {
 
     async fn ask(&self, head: Builder, body: Bytes, patience: Duration) -> anyhow::Result<Bytes> {
         let url = head.uri_ref().cloned().unwrap_or_default();
-        let response = self.pool.ask(head, body, patience).await;
+        let response = self.pool.ask(head, body, patience + self.slack()).await;
         let response = response.with_context(|| format!("ask {url}"))?;
         let status = response.status();
         if !status.is_success() {
@@ -274,29 +211,11 @@ impl Transport for Peers {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, io::Result<Bytes>> {
-        let address = self.address(to, member);
-        let url = format!("{}/v1/raft", base(&address));
-        let mut call = Call {
-            peers: self.clone(),
-            to,
-            url: address,
-            within: timeout,
-            began: Instant::now(),
-            is_answered: false,
-        };
+        let url = format!("{}/v1/raft", base(&self.address(to, member)));
         Box::pin(async move {
-            let head = Request::post(url);
-            let answer = if self.has_tls {
-                // A distant node's handshake outlasts a call. The next call gets its connection.
-                let peers = self.clone();
-                let asking = async move { peers.ask(head, request, timeout + HANDSHAKE).await };
-                tokio::time::timeout(timeout, tokio::spawn(asking)).await??
-            } else {
-                self.ask(head, request, timeout).await
-            };
-            let bytes = answer.map_err(|error| io::Error::other(format!("{error:#}")))?;
-            call.answered();
-            Ok(bytes)
+            let asking = self.ask(Request::post(url), request, timeout);
+            let answer = tokio::time::timeout(timeout, asking).await?;
+            answer.map_err(|error| io::Error::other(format!("{error:#}")))
         })
     }
 }

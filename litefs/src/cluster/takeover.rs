@@ -3,7 +3,9 @@
 //! An attempt runs on a blocking thread, because it waits for the disk and keeps `Roles::changing`
 //! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
 
+use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -11,23 +13,59 @@ use anyhow::Context;
 use consensus::{NodeId, View};
 use ltx::{Checksum, Pos};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::decide::choice::Wanted;
 use super::decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
+use super::decide::timing::FENCE_PATIENCE;
 use super::election::{Election, LOOK};
 use super::fence::read_reply;
 use super::fetch::FetchSink;
 use super::roles::Promotion;
 use super::witness;
 use crate::api::HttpDial;
-use crate::api::cluster::show_id;
+use crate::api::cluster::{FenceReply, show_id};
 use crate::base::{DbName, chain};
 use crate::db::Ended;
 use crate::replication::receive::{ReceiveConfig, Receiver};
 
 /// The queue of one attempt. Each action adds at most one event. `None` cancels the attempt.
 type Events = mpsc::Sender<Option<Event>>;
+
+/// The fences that a candidate has sent together with its requests for votes.
+///
+/// That saves a round trip, and to the winner such a report is only one that was long on its way.
+/// A voter answers once Raft there is in the epoch. It takes nothing older from then on, and nothing
+/// of this epoch unless this node wins. So a candidate that loses has changed nothing either.
+#[derive(Debug, Default)]
+pub(super) struct EarlyFences {
+    epoch: u64,
+    replies: HashMap<NodeId, JoinHandle<anyhow::Result<FenceReply>>>,
+}
+
+impl EarlyFences {
+    /// Fences the other voters, once for each epoch.
+    pub(super) fn send(&mut self, election: &Election, view: &View) {
+        if self.epoch >= view.epoch {
+            return;
+        }
+        let others = view.voters.iter().filter(|(id, _)| **id != view.node_id);
+        let fences = others.map(|(id, member)| {
+            let (peers, url) = (election.peers.clone(), member.url.clone());
+            let request = election.request(view.epoch);
+            let fence = async move { peers.fence(&url, &request, FENCE_PATIENCE).await };
+            (*id, tokio::spawn(fence))
+        });
+        (self.epoch, self.replies) = (view.epoch, fences.collect());
+    }
+
+    /// Returns the fences of an epoch, for its first attempt only.
+    pub(super) fn take(&mut self, epoch: u64) -> EarlyFences {
+        let mut replies = std::mem::take(&mut self.replies);
+        replies.retain(|_, _| self.epoch == epoch);
+        EarlyFences { epoch, replies }
+    }
+}
 
 /// Cancels an attempt when the runtime stops, because its requests never finish then.
 struct CancelOnDrop(Events);
@@ -42,6 +80,7 @@ struct Attempt<'a> {
     election: &'a Arc<Election>,
     epoch: u64,
     view: View,
+    early: EarlyFences,
     began: Instant,
     events: Events,
     requests: JoinSet<()>,
@@ -55,10 +94,18 @@ impl Attempt<'_> {
         clock: Instant,
         queue: &mpsc::Receiver<Option<Event>>,
     ) {
+        let (election, epoch) = (self.election, self.epoch);
+        let farthest = election.cluster.round_trips().into_values().max();
+        let to_majority = election.cluster.round_trip_to_majority(election.node_id());
+        // A leader that never opened its epoch passes the lead on too, and has drained nothing.
+        let has_followed = election.ports.accepted_epoch.load(Ordering::Acquire) + 1 == epoch;
         let won = Won {
-            node: self.election.node_id(),
-            epoch: self.epoch,
+            node: election.node_id(),
+            epoch,
             voter_sets: self.view.voter_sets.clone(),
+            lateness: (farthest.unwrap_or_default())
+                .saturating_sub(to_majority.unwrap_or_default()),
+            is_handed: election.cluster.was_handed(epoch) && has_followed,
         };
         let mut actions = takeover.begin(won, clock.elapsed());
         loop {
@@ -89,12 +136,15 @@ impl Attempt<'_> {
         match action {
             Action::Unfollow => drop(election.target.send_replace(None)),
             Action::Fence { node, patience } => {
-                let url = self.url_of(node);
+                let (url, early) = (self.url_of(node), self.early.replies.remove(&node));
                 self.spawn(async move {
-                    let reply = election
-                        .peers
-                        .fence(&url, &election.request(epoch), patience)
-                        .await;
+                    let reply = match early {
+                        Some(early) => early.await.unwrap_or_else(|error| Err(error.into())),
+                        None => {
+                            let request = election.request(epoch);
+                            election.peers.fence(&url, &request, patience).await
+                        }
+                    };
                     let answer =
                         reply.and_then(|r| Ok((read_reply(node, &r)?, witness::floor_in(&r)?)));
                     let answer = answer.map_err(|error| format!("{error:#}"));
@@ -136,6 +186,7 @@ impl Attempt<'_> {
             Action::Announce => {
                 let elapsed_ms = self.began.elapsed().as_millis();
                 tracing::info!(epoch, elapsed_ms, "writes are open");
+                election.opened.send_replace(epoch);
                 election.ports.warn_of_unheld();
                 election.announce(epoch, &self.view);
             }
@@ -181,6 +232,7 @@ impl Election {
         clock: Instant,
         epoch: u64,
         view: View,
+        early: EarlyFences,
     ) -> Takeover {
         let (events, queue) = mpsc::channel();
         let _cancel = CancelOnDrop(events.clone());
@@ -190,6 +242,7 @@ impl Election {
                 election: &this,
                 epoch,
                 view,
+                early,
                 began: Instant::now(),
                 events,
                 requests: JoinSet::new(),
@@ -270,7 +323,7 @@ impl Election {
         }
     }
 
-    /// Tells all members that writes are open, so that they connect at once.
+    /// Tells all members that writes are open. Those of release 0d54981 connect only then.
     fn announce(&self, epoch: u64, view: &View) {
         let request = self.request(epoch);
         let all = view.voters.iter().chain(&view.learners);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Member, Options, Timing, View};
+use consensus::{Member, Options, View};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::dns::Resolver;
@@ -14,6 +14,7 @@ use super::election::Election;
 use super::endpoints::Cluster;
 use super::membership::{Joining, Members};
 use super::peers::Peers;
+use super::placement::Hold;
 use super::roles::Roles;
 use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
@@ -28,6 +29,8 @@ pub(crate) struct Elected {
     election: Arc<Election>,
     joining: Arc<Joining>,
     config: Resolved,
+    /// Keeps the role here until the setup commands of `exec` have ended.
+    setup: Arc<Mutex<Option<Hold>>>,
 }
 
 /// The thread that ends an epoch with its lease.
@@ -41,21 +44,6 @@ impl Guard {
         drop(self.stop);
         if self.thread.join().is_err() {
             tracing::error!("the guard of the lease panicked");
-        }
-    }
-}
-
-/// Warns each time that the cluster comes to rest with two voters.
-async fn warn_of_two_voters(mut views: watch::Receiver<consensus::View>) {
-    /// A new cluster of three has two voters for a moment.
-    const PASSING: Duration = Duration::from_secs(5);
-    while views.wait_for(|view| view.voters.len() == 2).await.is_ok() {
-        tokio::time::sleep(PASSING).await;
-        if views.borrow().voters.len() == 2 {
-            tracing::warn!("{}", crate::api::status::TWO_VOTERS);
-        }
-        if views.wait_for(|view| view.voters.len() != 2).await.is_err() {
-            return;
         }
     }
 }
@@ -100,7 +88,6 @@ impl Elected {
             region: config.lease.election.region.clone(),
             priority: config.lease.election.priority,
         };
-        let timing = (config.lease.election.ttl).map_or_else(Timing::default, Timing::of_lease);
         let peers = Peers::new(&roles.ports.dialer);
         let ports = roles.ports.clone();
         let is_witness = config.lease.role == Role::Witness;
@@ -111,7 +98,7 @@ impl Elected {
             dir: data_dir.raft(),
             node_id: ports.node.node_id,
             me: me.clone(),
-            timing,
+            ttl: config.lease.election.ttl,
             transport: Arc::new(peers.clone()),
         });
         let cluster = cluster.await.context("open the files of the election")?;
@@ -120,8 +107,8 @@ impl Elected {
         }
         let election = Election::new(cluster, me, is_witness, roles, peers, replicas, target);
         let has_setup = wants_role(config) && config.exec.len() > 1;
-        election.is_in_setup.store(has_setup, Ordering::Release);
         Ok(Elected {
+            setup: Arc::new(Mutex::new(has_setup.then(|| election.holds.take()))),
             election,
             joining: Arc::new(Joining::new(&config.lease.election.peers)),
             config: config.clone(),
@@ -157,8 +144,8 @@ impl Elected {
 
     /// Returns the hook that lets other nodes have the role again.
     pub(crate) fn after_setup(&self) -> impl Fn() + Send + 'static {
-        let election = self.election();
-        move || election.is_in_setup.store(false, Ordering::Release)
+        let setup = self.setup.clone();
+        move || drop(setup.lock().take())
     }
 
     fn is_candidate(&self) -> bool {
@@ -174,7 +161,8 @@ impl Elected {
             .spawn(move || election.guard(&stopped))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
-        tokio::spawn(warn_of_two_voters(self.election.cluster.watch()));
+        tokio::spawn(super::warnings::run(self.election(), self.joining.clone()));
+        tokio::spawn(super::placement::run(self.election()));
         if self.election.is_witness {
             tokio::spawn(super::witness::keep_notes(self.election()));
         }
@@ -186,6 +174,7 @@ impl Elected {
             joining: self.joining.clone(),
             durability: self.config.durability,
             followed_at: std::time::Instant::now(),
+            asked_at: std::time::Instant::now(),
         };
         tokio::spawn(members.run());
         Ok(Guard { stop, thread })

@@ -1,8 +1,8 @@
 //! Runs a program as a child that stands for this process: signals go on to it, and its exit code
 //! is ours.
 //!
-//! `litefs run` becomes its program where it can. With a halt lock it stays: were the program to
-//! hold the lock, so would everything that it leaves behind, which inherits its descriptors.
+//! `litefs run` becomes its program where it can. It stays to keep a halt lock or the primary's
+//! role. Were the program to keep them, so would all processes that inherit its descriptors.
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -6,15 +6,16 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use hyper::StatusCode;
+use hyper::upgrade::Upgraded;
 use sqlite_format::locks::{HALT, OfdLocks};
 
 use super::NodeArgs;
 use crate::api::client::{Client, ClientError};
-use crate::api::cluster::Peer;
+use crate::api::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, Peer};
 use crate::api::info::NodeInfo;
 use crate::base::files::with_suffix;
 use crate::exec::ExecError;
@@ -25,13 +26,14 @@ const PROMOTE: Duration = Duration::from_secs(30);
 
 /// Run a program once the mount is ready.
 ///
-/// The program replaces this process, so its exit code and signals are its own. With a halt lock
-/// this process stays until the program ends, passes signals on to it, and ends with its exit code.
+/// The program replaces this process, so its exit code and signals are its own. With a halt lock or
+/// --promote this process stays until the program ends, passes signals on to it, and ends with its
+/// exit code.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     node: NodeArgs,
-    /// Make this node the primary first.
+    /// Make this node the primary first, and keep the role here until the program ends.
     #[arg(long)]
     promote: bool,
     /// Do nothing unless this node may be the primary.
@@ -60,18 +62,17 @@ enum Decision {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    let decision = super::block_on(decide(args))?;
+    let (decision, hold) = super::block_on(decide(args))?;
     if decision == Decision::Skip {
         eprintln!("litefs: node is not a candidate, program skipped");
         return Ok(0);
     }
-    let Some(db) = &args.with_halt_lock_on else {
+    let halted = args.with_halt_lock_on.as_ref();
+    let lock = halted.map(|db| take_halt_lock(args, db)).transpose()?;
+    if lock.is_none() && hold.is_none() {
         return Err(exec(&args.command).into());
-    };
-    let lock = take_halt_lock(args, db)?;
-    let code = super::child::run(&args.command);
-    drop(lock);
-    Ok(code?)
+    }
+    Ok(super::child::run(&args.command)?)
 }
 
 /// Takes the halt lock of a database. It ends with the descriptor, which no program inherits.
@@ -113,7 +114,8 @@ fn take_halt_lock(args: &Args, db: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
-async fn decide(args: &Args) -> anyhow::Result<Decision> {
+/// Also returns the connection that keeps the primary's role on the node, for `--promote`.
+async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
     if let Some(db) = &args.with_halt_lock_on
         && !args.if_candidate
     {
@@ -124,20 +126,38 @@ async fn decide(args: &Args) -> anyhow::Result<Decision> {
             () = wait_for_lock_file(with_suffix(db, "-lock")) => {}
             ready = wait_until_ready(&client, args.wait) => drop(ready?),
         }
-        return Ok(Decision::Exec);
+        return Ok((Decision::Exec, None));
     }
     args.say("waiting for the node to be ready");
     let client = Client::new(args.node.url.clone());
     let info = wait_until_ready(&client, args.wait).await?;
     if args.if_candidate && !info.candidate {
-        return Ok(Decision::Skip);
+        return Ok((Decision::Skip, None));
     }
-    if args.promote && !info.is_primary {
+    let hold = match args.promote {
+        true => hold_role(&client).await,
+        false => None,
+    };
+    // The role may have left before the hold began.
+    if args.promote && (!info.is_primary || hold.is_some()) {
         args.say("making this node the primary");
-        promote(&client, info.primary.map(|primary| primary.hostname)).await?;
+        promote(&client, info.primary.map(|p| p.hostname), args.wait).await?;
     }
     args.say("node is ready, starting the program");
-    Ok(Decision::Exec)
+    Ok((Decision::Exec, hold))
+}
+
+/// Asks the node to keep the primary's role. A program may run without that, as on a fixed primary.
+async fn hold_role(client: &Client) -> Option<Upgraded> {
+    match client.upgrade(HOLD_PATH, HOLD_PROTOCOL).await {
+        Ok(hold) => Some(hold),
+        Err(ClientError::Status { status, .. }) if status == StatusCode::NOT_FOUND => None,
+        Err(error) => {
+            let why = crate::base::chain(&error);
+            eprintln!("litefs: the primary's role may move while the program runs: {why}");
+            None
+        }
+    }
 }
 
 /// Waits until a halt lock can be opened, which takes a running node that has the database.
@@ -147,9 +167,18 @@ async fn wait_for_lock_file(path: PathBuf) {
     }
 }
 
-/// Makes the node the primary; writes are open then.
-async fn promote(client: &Client, primary: Option<String>) -> anyhow::Result<()> {
-    let promoted = tokio::time::timeout(PROMOTE, client.post_json::<Peer>("/promote")).await;
+/// Makes the node the primary; writes are open then. Waits at most `limit` for a command that holds
+/// the role on another node.
+async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let promoted = loop {
+        match tokio::time::timeout(PROMOTE, client.post_json::<Peer>("/promote")).await {
+            Ok(Err(ClientError::Status { body, .. }))
+                if body.contains(HELD) && began.elapsed() < limit => {}
+            promoted => break promoted,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
     match promoted {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(ClientError::Status { status, .. })) if status == StatusCode::NOT_FOUND => bail!(
@@ -250,7 +279,8 @@ mod tests {
             node: node(info).await,
             ..args(flags)
         };
-        decide(&args).await.map_err(|error| format!("{error:#}"))
+        let decided = decide(&args).await.map(|(decision, _)| decision);
+        decided.map_err(|error| format!("{error:#}"))
     }
 
     fn primary() -> NodeInfo {

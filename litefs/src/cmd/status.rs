@@ -8,12 +8,15 @@ use super::NodeArgs;
 use super::table::table;
 use crate::api::client::{Client, ClientError};
 use crate::api::cluster::Peer;
-use crate::api::status::{DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS};
+use crate::api::status::{
+    DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS, ttl_too_short,
+    without_vote,
+};
 
-const WAITING_WITNESS: &str = "the witness has no vote yet: if that lasts, check that it has the \
-    same lease.ttl as the other nodes, and see the log of the primary";
+const WAITING_WITNESS: &str =
+    "the witness has no vote yet: if that lasts, see its log and that of the primary";
 
-/// The node gives the others a second to answer.
+/// The node gives the others two seconds to answer, and more across regions.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Show the cluster as a node sees it: nodes, primary, databases, lag.
@@ -118,20 +121,15 @@ fn show(status: &Status) -> String {
     let asked = status.nodes.iter().find(|row| row.node.id == status.asked);
     let asked = asked.map_or_else(|| status.asked.clone(), |row| label(&row.node));
     let mut out = format!(
-        "cluster     {}\nprimary     {primary}{fixed}{preferred}\nepoch       {}\ndurability  {}\nasked       {asked}\n\n",
+        "cluster     {}\nprimary     {primary}{fixed}{preferred}\nepoch       {}\ndurability  {}\nasked       {asked}\n{}\n",
         status.cluster_id.as_deref().unwrap_or("none yet"),
         status.epoch,
         status.durability.as_deref().unwrap_or("async"),
+        show_times(status),
     );
     out.push_str(&show_nodes(status));
     // Not in `litefs cluster list`, whose lines with "voter" scripts count.
-    if status.nodes.iter().filter(|row| row.votes).count() == 2 {
-        let is_waiting = status.nodes.iter().any(|row| row.is_witness && !row.votes);
-        let warning = if is_waiting {
-            WAITING_WITNESS
-        } else {
-            TWO_VOTERS
-        };
+    for warning in warnings(status) {
         out.push_str(&format!("warning: {warning}\n"));
     }
     if !status.databases.is_empty() {
@@ -147,6 +145,65 @@ fn show(status: &Status) -> String {
             .filter_map(|kind| open_ports(status, *kind)),
     );
     out
+}
+
+/// Returns the lines of the primary's lease and of the round trips from the node that was asked.
+fn show_times(status: &Status) -> String {
+    let mut out = String::new();
+    if let Some(lease) = primary(status).and_then(|row| row.lease_length) {
+        out.push_str(&format!("lease       {} ms\n", lease.ms));
+    }
+    let trip = |row: &NodeRow| match row.round_trip_ms? {
+        0 => Some(format!("{} <1 ms", row.node.hostname)),
+        ms => Some(format!("{} {ms} ms", row.node.hostname)),
+    };
+    let trips: Vec<String> = status.nodes.iter().filter_map(trip).collect();
+    if !trips.is_empty() {
+        out.push_str(&format!("round trip  {}\n", trips.join(", ")));
+    }
+    out
+}
+
+/// Returns what keeps the cluster from surviving the failure of a node.
+fn warnings(status: &Status) -> Vec<String> {
+    let voter_count = status.nodes.iter().filter(|row| row.votes).count();
+    let is_waiting = |row: &&NodeRow| row.candidate && row.role == NodeRole::Follower;
+    let waiting = status.nodes.iter().filter(is_waiting);
+    let mut waiting: Vec<String> = waiting.map(|row| row.node.hostname.clone()).collect();
+    let has_waiting_witness = status.nodes.iter().any(|row| row.is_witness && !row.votes);
+    let mut warnings = Vec::new();
+    if voter_count == 1 {
+        // With more voters, such an address is more often one that is out of date.
+        waiting.extend(
+            status
+                .silent_peers
+                .iter()
+                .map(|url| format!("{url} (no answer)")),
+        );
+        let mut levels = status
+            .databases
+            .iter()
+            .map(|db| &db.durability)
+            .chain([&status.durability]);
+        if !waiting.is_empty() && levels.any(|level| level.as_deref() == Some("quorum")) {
+            let text = "one node is the whole majority, so a `quorum` commit is only on its disk";
+            warnings.push(text.to_owned());
+        }
+    }
+    match voter_count {
+        1.. if !waiting.is_empty() => warnings.push(without_vote(&waiting, voter_count)),
+        2 if has_waiting_witness => warnings.push(WAITING_WITNESS.to_owned()),
+        2 => warnings.push(TWO_VOTERS.to_owned()),
+        _ => {}
+    }
+    let leases = status.nodes.iter().filter_map(|row| row.lease_length);
+    let too_short = leases
+        .filter_map(|lease| Some((lease.needed_ms?, lease.ms)))
+        .max();
+    warnings.extend(too_short.map(|(needed, ttl)| {
+        ttl_too_short(Duration::from_millis(ttl), Duration::from_millis(needed))
+    }));
+    warnings
 }
 
 /// Names the nodes whose ports are open in this way.

@@ -176,8 +176,8 @@ pub struct Election {
     /// APIs of nodes that may be members of the cluster, this one among them or not. None: a
     /// cluster of this node alone.
     pub peers: Vec<NodeUrl>,
-    /// How long the primary may act by one answer of a quorum; the default of [`consensus::Timing`]
-    /// if not set.
+    /// How long the primary may act by one answer of a quorum; without it, that follows the
+    /// round trips and stalls between the voters.
     pub ttl: Option<Duration>,
     /// Where this node is, for `status` and for the choice of a primary.
     pub region: String,
@@ -386,8 +386,8 @@ impl Lease {
             ttl: match file.ttl.and_then(|ttl| ttl.positive()) {
                 Some(ttl) if !TTL_RANGE.contains(&ttl) => {
                     let problem = "it must be between 200ms and 1m";
-                    let remedy = "write a bit more than five times the round trip between the voters that are farthest apart, \
-                                  say 2s around the world; the same on all nodes";
+                    let remedy =
+                        "remove it, so that the lease follows the round trips between the voters";
                     return Err(ConfigError::setting("lease.ttl", problem, remedy));
                 }
                 ttl => ttl,

@@ -19,8 +19,9 @@ use super::dial::{Connector, Dialer, in_time};
 
 /// How long an idle connection to a node is kept. The node closes it after ten seconds.
 pub const NODE_IDLE: Duration = Duration::from_secs(6);
-/// How long it may take to connect.
-const CONNECT: Duration = Duration::from_secs(1);
+const _: () = assert!(consensus::PROBE_INTERVAL.as_millis() < NODE_IDLE.as_millis());
+/// How long each step of a new connection may take. Linux repeats a lost SYN after a second.
+const CONNECT: Duration = Duration::from_secs(3);
 /// The longest answer: a node's status lists all databases, for itself and for each replica.
 const MAX_ANSWER_LEN: usize = 256 << 20;
 

@@ -9,8 +9,8 @@ use ltx::{Checksum, Pos};
 
 use crate::api::cluster::{Answering, Peer, show_id};
 use crate::api::status::{
-    DbCopy, DbRow, DbStanding, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen, Status,
-    StatusApi,
+    DbCopy, DbRow, DbStanding, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen,
+    Status, StatusApi,
 };
 use crate::cluster::dns::Resolver;
 use crate::cluster::election::{Election, peer};
@@ -61,7 +61,9 @@ impl Desk {
             priority: lease.election.priority,
         };
         Desk {
-            peers: Peers::new(&ports.dialer),
+            // Voters keep their connections open.
+            peers: (election.as_ref())
+                .map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone()),
             ports,
             replicas,
             election,
@@ -97,6 +99,10 @@ impl StatusApi for Desk {
             is_primary,
             candidate: self.is_candidate,
             is_witness: self.election.as_ref().is_some_and(|e| e.is_witness),
+            lease_length: self.election.as_ref().map(|election| LeaseLength {
+                ms: millis(election.cluster.timing().lease),
+                needed_ms: election.cluster.needed_ttl().map(millis),
+            }),
             epoch: match &view {
                 Some(view) => view.epoch.max(self.ports.newest_epoch()),
                 None if is_primary => node.role.epoch.load(Ordering::Acquire),
@@ -154,19 +160,49 @@ impl StatusApi for Desk {
                     .chain(&own.learners)
                     .map(|p| p.url.clone()),
             );
+            urls.extend(self.election.iter().flat_map(|e| e.voter_urls()));
             let urls: BTreeSet<String> = urls
                 .into_iter()
                 .map(|url| url.trim_end_matches('/').to_owned())
                 .filter(|url| !url.is_empty() && *url != own.node.url.trim_end_matches('/'))
                 .collect();
-            let asked = urls.into_iter().map(|url| async {
-                let answer = self.peers.status(&url).await;
-                (url, answer.map_err(|error| format!("{error:#}")))
-            });
-            let answers = futures_util::future::join_all(asked).await;
-            Ok(put_together(own, answers))
+            let asked = futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url)));
+            let (answers, trips): (_, Vec<_>) = asked.await.into_iter().unzip();
+            let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
+            let mut status = put_together(own, answers);
+            for row in &mut status.nodes {
+                row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
+            }
+            Ok(status)
         })
     }
+}
+
+/// An address, and the status of the node there or why there is none.
+type Answer = (String, Result<NodeStatus, String>);
+
+impl Desk {
+    /// Asks a node for its status. Also returns its id, and the round trip to it.
+    async fn ask(&self, url: String) -> (Answer, Option<(String, Duration)>) {
+        let status = match self.peers.status(&url).await {
+            Ok(status) => status,
+            Err(error) => return ((url, Err(format!("{error:#}"))), None),
+        };
+        let known = self.election.iter().flat_map(|e| e.cluster.round_trips());
+        let known = known
+            .into_iter()
+            .find(|(id, _)| show_id(*id) == status.node.id);
+        let trip = match known {
+            Some((_, trip)) => Some(trip),
+            None => self.peers.round_trip(&url).await.ok(),
+        };
+        let trip = trip.map(|trip| (status.node.id.clone(), trip));
+        ((url, Ok(status)), trip)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn seen(replicas: Vec<ReplicaStatus>, now: Instant) -> Vec<ReplicaSeen> {
@@ -201,7 +237,7 @@ struct Found {
 }
 
 /// Combines this node's status with the answers from these addresses.
-fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String>)>) -> Status {
+fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let is_ours = |s: &NodeStatus| {
         own.cluster_id.is_none() || s.cluster_id.is_none() || s.cluster_id == own.cluster_id
     };
@@ -260,7 +296,10 @@ fn put_together(own: NodeStatus, answers: Vec<(String, Result<NodeStatus, String
             nodes.extend(outsider(url, answer, &own, &nodes));
         }
     }
+    let is_listed = |url: &str| (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url);
+    let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !is_listed(url));
     Status {
+        silent_peers: silent.map(|(url, _)| url.clone()).collect(),
         lease: own.lease,
         cluster_id: newest.cluster_id.clone().or_else(|| own.cluster_id.clone()),
         epoch: heard.iter().map(|s| s.epoch).max().unwrap_or(0),
@@ -280,7 +319,7 @@ fn members_of(
     heard: &[&NodeStatus],
     newest: &NodeStatus,
     primary_id: Option<&String>,
-    answers: &[(String, Result<NodeStatus, String>)],
+    answers: &[Answer],
 ) -> BTreeMap<String, Found> {
     let mut found: BTreeMap<String, Found> = BTreeMap::new();
     for status in heard {
@@ -300,6 +339,9 @@ fn members_of(
                 role,
                 votes: is_voter,
                 is_witness: status.is_witness,
+                candidate: status.candidate,
+                lease_length: status.lease_length,
+                round_trip_ms: None,
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
@@ -330,17 +372,9 @@ fn members_of(
     {
         found.entry(member.id.clone()).or_insert_with(|| Found {
             row: NodeRow {
-                node: member.clone(),
-                role: NodeRole::Unreachable,
                 votes,
-                is_witness: false,
-                version: None,
-                protection: None,
-                lag_ms: None,
                 error: Some(error_of(&member.url)),
-                local: Vec::new(),
-                replaced: Vec::new(),
-                unreplicated: BTreeMap::new(),
+                ..bare_row(member.clone(), NodeRole::Unreachable)
             },
             databases: BTreeMap::new(),
         });
@@ -354,30 +388,40 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
         "last heard {} s ago by the primary",
         replica.heard_ms_ago / 1000
     );
-    Found {
-        row: NodeRow {
-            node: Peer {
-                id: replica.id.clone(),
-                hostname: replica.hostname.clone(),
-                url: String::new(),
-                region: String::new(),
-                priority: 0,
-            },
-            role: match replica.is_connected {
-                true => NodeRole::Follower,
-                false => NodeRole::Unreachable,
-            },
-            votes: false,
-            is_witness: false,
-            version: None,
-            protection: None,
-            lag_ms: None,
-            error: (!replica.is_connected).then_some(error),
-            local: Vec::new(),
-            replaced: Vec::new(),
-            unreplicated: BTreeMap::new(),
+    let node = Peer {
+        id: replica.id.clone(),
+        hostname: replica.hostname.clone(),
+        url: String::new(),
+        region: String::new(),
+        priority: 0,
+    };
+    let row = match replica.is_connected {
+        true => bare_row(node, NodeRole::Follower),
+        false => NodeRow {
+            error: Some(error),
+            ..bare_row(node, NodeRole::Unreachable)
         },
-        databases,
+    };
+    Found { row, databases }
+}
+
+/// Returns the row of a node that has not told its own status.
+fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
+    NodeRow {
+        node,
+        role,
+        votes: false,
+        is_witness: false,
+        candidate: false,
+        lease_length: None,
+        round_trip_ms: None,
+        version: None,
+        protection: None,
+        lag_ms: None,
+        error: None,
+        local: Vec::new(),
+        replaced: Vec::new(),
+        unreplicated: BTreeMap::new(),
     }
 }
 
@@ -392,17 +436,9 @@ fn outsider(
         .iter()
         .any(|row| row.node.url.trim_end_matches('/') == url);
     let row = |node: Peer, role, version, error| NodeRow {
-        node,
-        role,
-        votes: false,
-        is_witness: false,
         version,
-        protection: None,
-        lag_ms: None,
         error: Some(error),
-        local: Vec::new(),
-        replaced: Vec::new(),
-        unreplicated: BTreeMap::new(),
+        ..bare_row(node, role)
     };
     match answer {
         Err(_) if is_listed => None,

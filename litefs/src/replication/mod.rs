@@ -119,6 +119,11 @@ pub trait Source: Send + Sync + 'static {
     /// Fencing number of this node's epoch; `None` while it is not the primary. Checked before
     /// every turn: a sender of an ended epoch closes its streams.
     fn epoch(&self) -> Option<u64>;
+    /// Says whether this node may become the primary of an epoch again, because it has only lost
+    /// its lease. Streams wait for that.
+    fn may_resume(&self, _epoch: u64) -> bool {
+        false
+    }
     /// All databases with their newest position.
     fn databases(&self) -> Vec<(DbName, Pos)>;
     /// Subscribes to "this database moved, appeared or was dropped". Subscribe first, list after.

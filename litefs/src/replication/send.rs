@@ -36,6 +36,8 @@ use crate::db::packed::Packing;
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
 /// the socket.
 const INBOX_LEN: usize = 256;
+/// How often a stream looks whether the lease is back.
+const RESUME_POLL: Duration = Duration::from_millis(5);
 /// Most bytes of pages in one frame, whatever a reader hands out.
 const PAGES_LEN: usize = 1 << 20;
 /// How long a replica's messages may wait after everything was sent. A busy writer's next commit
@@ -558,18 +560,27 @@ impl Writer {
         Ok(true)
     }
 
+    /// INV-REPL-2, our half: only the primary of the epoch sends. The stream waits for a lease that
+    /// may come back, for as long as the replica bears silence.
     fn check_epoch(&self) -> Result<(), SendError> {
-        if self.sender.closing.is_cancelled() {
-            return Err(closed("the primary is shutting down"));
+        let (source, mut deadline) = (&self.sender.source, None);
+        loop {
+            if self.sender.closing.is_cancelled() {
+                return Err(closed("the primary is shutting down"));
+            }
+            if self.registration.ended.is_cancelled() {
+                return Err(closed("a newer connection took over"));
+            }
+            if source.epoch() == Some(self.epoch) {
+                return Ok(());
+            }
+            let now = Instant::now();
+            let deadline = *deadline.get_or_insert(now + self.sender.config.silence);
+            if !source.may_resume(self.epoch) || now >= deadline {
+                return Err(closed("this node's epoch as primary has ended"));
+            }
+            std::thread::sleep(RESUME_POLL);
         }
-        if self.registration.ended.is_cancelled() {
-            return Err(closed("a newer connection took over"));
-        }
-        // INV-REPL-2, our half: an epoch that ended sends nothing more.
-        if self.sender.source.epoch() != Some(self.epoch) {
-            return Err(closed("this node's epoch as primary has ended"));
-        }
-        Ok(())
     }
 
     fn take_message(&mut self, stream: u16, message: Message) -> Result<(), FrameError> {

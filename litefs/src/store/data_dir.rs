@@ -394,6 +394,20 @@ impl DataDir {
         self.write_durably(&self.root.join("witnessed"), &serde_json::to_vec(note)?)
     }
 
+    /// Returns the addresses of the voters that a node without a vote has heard of. They are only
+    /// hints, so a file that cannot be read counts as empty.
+    pub(crate) fn voters(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.root.join("voters")).unwrap_or_default();
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    pub(crate) fn set_voters(&self, urls: &[String]) -> anyhow::Result<()> {
+        self.write_durably(
+            &self.root.join("voters"),
+            (urls.join("\n") + "\n").as_bytes(),
+        )
+    }
+
     pub(crate) fn raft(&self) -> PathBuf {
         self.root.join("raft")
     }

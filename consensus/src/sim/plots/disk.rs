@@ -13,7 +13,7 @@ fn set(db: &str) -> Command {
 fn is_durable(world: &World, id: u64) -> bool {
     let cluster = world.cluster(id);
     let last = cluster.inner.applied.borrow().last;
-    cluster.inner.campaign.log.is_on_disk(last.as_ref())
+    cluster.inner.network.log.is_on_disk(last.as_ref())
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::member::NodeId;
 use crate::sim::mutants::Mutant;
 use crate::sim::runtime::Clock;
-use crate::sim::world::World;
+use crate::sim::world::{World, stand};
 
 /// Returns the others of three.
 fn others(id: NodeId) -> Vec<NodeId> {
@@ -180,26 +180,35 @@ fn confirm_asks_a_quorum_and_others_are_told_who_leads() {
 }
 
 #[test]
-fn an_election_can_be_asked_for_but_not_within_a_lease() {
-    with_cluster(3, 6, |mut world| async move {
-        let epoch = world.lease(1).unwrap().epoch;
+fn a_voter_does_not_stand_within_its_promise() {
+    with_cluster(3, 6, |world| async move {
         world.sleep(ms(1000)).await;
-        let error = world
-            .on(2, |c| async move { c.elect().await })
-            .await
-            .unwrap_err();
-        assert!(matches!(error, Error::ElectionRefused { .. }), "{error}");
-        assert_eq!(world.lease(1).unwrap().epoch, epoch);
-        world.kill(1);
-        world.sleep(world.timing.election_max + ms(1)).await;
-        let begin = world.elapsed();
-        world
-            .on(2, |c| async move { c.elect().await })
-            .await
-            .unwrap();
-        assert!(world.elapsed() - begin < ms(30), "without another timeout");
-        assert!(world.view(2).is_leader);
+        world.on(2, stand).await;
+        assert!(!world.until(ms(1000), |w| w.view(2).epoch != 1).await);
     });
+}
+
+/// Cuts a winner off before its first heartbeat. Returns whether the lease that the votes gave it
+/// has ended when another node gets one.
+fn first_lease_ends_first() -> bool {
+    with_cluster(5, 6, |mut world| async move {
+        world.net.set_faults(3_000..3_001, 0, 0);
+        world.kill(1);
+        let winner = world.leader().await;
+        world.net.part(&[winner], &[2, 3, 4, 5]);
+        world.call(2, stand);
+        world.leader_except(&[winner]).await;
+        world.lease(winner).is_none()
+    })
+}
+
+#[test]
+fn a_vote_is_a_promise_on_which_the_first_lease_rests() {
+    assert!(first_lease_ends_first());
+    assert!(!with_mutant(
+        Mutant::VoteWithoutPromise,
+        first_lease_ends_first
+    ));
 }
 
 /// Returns whether another node leads within 2.5 s once the leader is heard, and hears nobody.

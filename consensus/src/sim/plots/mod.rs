@@ -1,8 +1,10 @@
 //! Tests with a plot: who fails, who leads afterwards, and what their leases say meanwhile.
 
 mod disk;
+mod distance;
 mod election;
 mod identity;
+mod lease_length;
 mod membership;
 mod pause;
 mod restart;

@@ -46,7 +46,6 @@ fn after_a_pause_that_no_clock_shows_a_leader_keeps_only_the_rest_of_its_lease()
 fn clocks_that_are_set_do_not_cost_a_leader_its_lease() {
     for seed in 0..10 {
         with_cluster(3, seed, |world| async move {
-            // Round trips take nearly the heartbeat, which is the most that is allowed.
             world.net.set_faults(35_000..45_000, 0, 0);
             let is_lost = |w: &World| !w.is_confirmed(1) && w.lease(1).is_none();
             for clock in [Clock::Wall, Clock::Host].repeat(5) {

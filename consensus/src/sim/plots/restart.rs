@@ -31,7 +31,7 @@ async fn ask_for(
     let answer = world
         .on(3, |c| async move { c.handle(request).await })
         .await;
-    wire::decode_response(&answer)
+    wire::decode_reply(&answer).map(|reply| reply.0)
 }
 
 fn is_granted(answer: &Result<Answer, Refusal>) -> bool {
@@ -51,7 +51,7 @@ fn votes_after_restart() -> bool {
         if let Err(refusal) = &early {
             assert_eq!(*refusal, Refusal::Bound { node_id: 3 });
         }
-        world.sleep(world.timing.election_max - ms(2)).await;
+        world.sleep(world.timing.promise - ms(2)).await;
         let late = ask(&world).await;
         assert_eq!(is_granted(&early), is_granted(&late));
         world.sleep(ms(3)).await;
@@ -72,11 +72,11 @@ fn votes_twice(seed: u64) -> bool {
     with_cluster(3, seed, |mut world| async move {
         world.kill(1);
         world.net.part(&[3], &[2]);
-        world.sleep(world.timing.election_max + ms(5)).await;
+        world.sleep(world.timing.promise + ms(5)).await;
         assert!(is_granted(&ask_for(&world, 2, Rpc::Vote).await));
         world.kill(3);
         world.start(3).await.unwrap();
-        world.sleep(world.timing.election_max + ms(1)).await;
+        world.sleep(world.timing.promise + ms(1)).await;
         let again = ask_for(&world, 2, Rpc::Vote).await;
         assert!(is_granted(&again), "the same one may have it again");
         is_granted(&ask_for(&world, 1, Rpc::Vote).await)
@@ -88,11 +88,11 @@ fn votes_for_another(seed: u64) -> bool {
     with_cluster(3, seed, |mut world| async move {
         world.kill(1);
         world.net.part(&[3], &[2]);
-        world.sleep(world.timing.election_max + ms(5)).await;
+        world.sleep(world.timing.promise + ms(5)).await;
         assert!(is_granted(&ask_for(&world, 2, Rpc::Vote).await));
         world.kill(3);
         world.start(3).await.unwrap();
-        world.sleep(world.timing.election_max + ms(1)).await;
+        world.sleep(world.timing.promise + ms(1)).await;
         is_granted(&ask_for(&world, 1, Rpc::Vote).await)
     })
 }
@@ -111,13 +111,9 @@ fn a_restarted_node_waits_before_it_campaigns() {
         world.kill(1);
         world.start(3).await.unwrap();
         let begin = world.elapsed();
-        let error = world
-            .on(3, |c| async move { c.elect().await })
-            .await
-            .unwrap_err();
-        assert!(error.to_string().contains("just started"), "{error}");
+        world.on(3, crate::sim::world::stand).await;
         world.leader_except(&[1]).await;
-        assert!(world.elapsed() - begin >= world.timing.election_max);
+        assert!(world.elapsed() - begin >= world.timing.promise);
     });
 }
 
@@ -199,4 +195,42 @@ fn snapshots_carry_the_state_to_new_nodes_and_over_restarts() {
         world.leader().await;
         assert_eq!(world.view(1).state, state);
     });
+}
+
+#[test]
+fn the_restart_of_a_voter_that_was_cut_off_does_not_depose_the_leader() {
+    for (seed, heard_ms) in (0..20).zip([0, 1, 50, 4000].into_iter().cycle()) {
+        with_cluster(3, seed, |mut world| async move {
+            world.net.cut(&[1], &[3]);
+            world.sleep(ms(2000 + seed * 31)).await;
+            world.net.heal();
+            world.sleep(ms(heard_ms)).await;
+            world.kill(3);
+            world.start(3).await.unwrap();
+            let is_deposed = |w: &World| w.lease(1).is_none_or(|lease| lease.epoch != 1);
+            assert!(!world.until(ms(3000), is_deposed).await, "seed {seed}");
+        });
+    }
+}
+
+/// Returns whether a node leads an epoch that a power cut then takes from its disk.
+fn forgets_an_epoch_that_it_led(seed: u64) -> bool {
+    with_cluster(3, seed, |mut world| async move {
+        world.disk(3).set_sync_ms(300..301);
+        world.call(1, |c| async move { c.transfer(3).await });
+        assert_eq!(world.leader_except(&[1]).await, 3);
+        let epoch = world.lease(3).unwrap().epoch;
+        world.net.part(&[3], &[1, 2]);
+        world.kill(3);
+        world.start(3).await.unwrap();
+        world.sleep(ms(10)).await;
+        world.view(3).epoch < epoch
+    })
+}
+
+#[test]
+fn a_candidate_wins_only_once_its_own_vote_is_on_disk() {
+    let found = || (0..10).any(forgets_an_epoch_that_it_led);
+    assert!(!found());
+    assert!(with_mutant(Mutant::OwnVoteNotAwaited, found));
 }

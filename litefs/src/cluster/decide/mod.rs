@@ -15,6 +15,7 @@ pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod members;
 mod mutation;
+pub(crate) mod placement;
 pub(crate) mod takeover;
 pub(crate) mod timing;
 pub(crate) mod witness;

@@ -96,6 +96,10 @@ pub(crate) struct Won {
     pub(crate) epoch: u64,
     /// Two sets while the voters change, otherwise one.
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// How much later than a majority the farthest voter answers.
+    pub(crate) lateness: Duration,
+    /// The former primary has handed over, after this node had all of its commits.
+    pub(crate) is_handed: bool,
 }
 
 impl Won {
@@ -186,10 +190,10 @@ impl Fencing {
             && won.is_fenced(round)
         {
             let needs_more = round.is_damaged() || self.check_floors(round).is_err();
-            let patience = if needs_more {
-                FENCE_PATIENCE
-            } else {
-                STRAGGLERS
+            let patience = match (needs_more, won.is_handed) {
+                (true, _) => FENCE_PATIENCE + won.lateness,
+                (false, false) => STRAGGLERS + won.lateness,
+                (false, true) => Duration::ZERO,
             };
             self.stragglers_until = Some(now + patience);
         }

@@ -39,6 +39,10 @@ impl Source for Ports {
         self.primary_epoch()
     }
 
+    fn may_resume(&self, epoch: u64) -> bool {
+        self.newest_epoch() == epoch
+    }
+
     fn databases(&self) -> Vec<(DbName, Pos)> {
         let all = self.store.all();
         let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));

@@ -145,7 +145,7 @@ impl World {
     /// Draws how long a node waits to campaign after its promise to a leader has ended.
     pub(crate) fn election_timeout(&mut self) -> Us {
         let timing = self.net.timing;
-        self.random(us(timing.election_min)..us(timing.election_max))
+        self.random(us(timing.grace())..us(timing.promise))
     }
 
     /// Returns the epoch in which a node holds a lease, by its own clock.
@@ -218,7 +218,11 @@ impl World {
         is_refused.then(|| {
             let before = |voter: &Id| *voter > id && *voter != leader;
             let place = raft.voters().into_iter().filter(before).count();
-            us(self.net.timing.successor_delay(place))
+            let place = u32::try_from(place).unwrap_or(u32::MAX);
+            us(self
+                .net
+                .timing
+                .successor_delay(place, std::time::Duration::ZERO))
         })
     }
 
@@ -237,7 +241,7 @@ impl World {
             if !self.comes_through(id, other) {
                 continue;
             }
-            let promise = self.clock(other) + us(self.net.timing.election_max);
+            let promise = self.clock(other) + us(self.net.timing.promise);
             let raft = &mut self.node(other).raft;
             if raft.term <= term {
                 if raft.term < term || raft.leader != Some(id) {

@@ -40,6 +40,7 @@ impl World {
             node: id,
             epoch,
             voter_sets: self.nodes[&id].raft.sets(),
+            ..Won::default()
         };
         let now = Duration::from_micros(self.clock(id));
         self.process(id).attempt = self.no();

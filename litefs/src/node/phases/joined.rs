@@ -11,6 +11,7 @@ use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
 use crate::cluster::primary_programs::PrimaryPrograms;
 use crate::cluster::roles::Roles;
+use crate::cluster::standbys::Standbys;
 use crate::cluster::tasks::{Elected, Guard};
 use crate::config::{Resolved, Role};
 use crate::node::{api, bare_dir, diverged, upkeep};
@@ -117,12 +118,16 @@ impl Joined {
     pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
         let (ports, role) = (&self.roles.ports, config.lease.role);
         if !matches!(role, Role::Primary | Role::Witness) {
+            let standbys = Standbys::new(HttpDial {
+                dialer: ports.dialer.clone(),
+                ..HttpDial::default()
+            });
+            if let Some(election) = self.election() {
+                tokio::spawn(standbys.clone().run(election));
+            }
             let receiver = Receiver::new(
                 ports.clone(),
-                Arc::new(HttpDial {
-                    dialer: ports.dialer.clone(),
-                    ..HttpDial::default()
-                }),
+                standbys,
                 ReceiveConfig {
                     hostname: ports.node.hostname.clone(),
                     reconnect_delay: match role.is_elected() {

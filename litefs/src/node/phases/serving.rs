@@ -98,6 +98,8 @@ impl Serving {
                 .merge(crate::api::loans::router(lender.clone()))
                 .merge(front.router());
             if let Some(elected) = elected {
+                let opened = elected.election().opened.subscribe();
+                router = router.merge(crate::api::standby::router(sender.clone(), opened));
                 router = router.merge(crate::api::cluster::router(elected.api(), dialer.clone()));
             } else {
                 router = router.merge(crate::api::cluster::static_router(fixed_primary));

@@ -39,6 +39,7 @@ fn won(epoch: u64, voter_count: u64) -> Won {
         node: 1,
         epoch,
         voter_sets: vec![(1..=voter_count).collect()],
+        ..Won::default()
     }
 }
 

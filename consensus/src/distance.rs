@@ -1,0 +1,293 @@
+//! What a node has measured: the round trips between the members, and the stalls of its lease.
+//!
+//! Each response is a sample of a round trip. The least of the recent samples counts, which leaves
+//! out handshakes, disks and busy machines. Voters also probe each other. That tells each voter the
+//! round trips of the others, and keeps the connections open that an election needs.
+//!
+//! No lease rests on these numbers. They decide how long a lease is asked for, and which voter
+//! should lead.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft::type_config::TypeConfigExt;
+use parking_lot::Mutex;
+
+use crate::cluster::Cluster;
+use crate::member::NodeId;
+use crate::raft::{RaftInstant, TypeConfig};
+use crate::timing::{DEFAULT_LEASE, Timing, needed_lease};
+use crate::view::View;
+use crate::wire::{Answer, Rpc};
+
+/// How often voters probe each other. [`Transport`](crate::Transport) keeps connections longer.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How soon a voter is probed again that did not answer.
+const PROBE_RETRY: Duration = Duration::from_secs(1);
+/// A round trip counts for one to two of these periods.
+const ROUND_TRIP_PERIOD: Duration = Duration::from_secs(15);
+/// A stall counts for one to two of these periods.
+const STALL_PERIOD: Duration = Duration::from_secs(120);
+
+/// Round trips from one node to others.
+pub(crate) type RoundTrips = BTreeMap<NodeId, Duration>;
+
+/// The least or the greatest of the recent samples. The last value stays when samples end.
+#[derive(Debug, Clone, Copy)]
+struct Recent {
+    period_began: RaftInstant,
+    of_period: Duration,
+    value: Duration,
+    sampled_at: RaftInstant,
+}
+
+impl Recent {
+    fn with(
+        old: Option<Recent>,
+        sample: Duration,
+        period: Duration,
+        pick: fn(Duration, Duration) -> Duration,
+    ) -> Recent {
+        let now = TypeConfig::now();
+        let (period_began, of_period, value) = match old {
+            Some(old) if now < old.period_began + period => {
+                (old.period_began, pick(old.of_period, sample), old.value)
+            }
+            Some(old) if now < old.period_began + period * 2 => (now, sample, old.of_period),
+            _ => (now, sample, sample),
+        };
+        Recent {
+            period_began,
+            of_period,
+            value: pick(value, sample),
+            sampled_at: now,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Samples {
+    own: BTreeMap<NodeId, Recent>,
+    /// The round trips that other voters have reported.
+    of_others: BTreeMap<NodeId, RoundTrips>,
+    /// The ages that this node's lease had when it was renewed.
+    waits: Option<Recent>,
+}
+
+/// One node's measurements, and the lease that it asks for.
+#[derive(Debug)]
+pub(crate) struct Distances {
+    me: NodeId,
+    ttl: Option<Duration>,
+    samples: Mutex<Samples>,
+}
+
+impl Distances {
+    pub(crate) fn new(me: NodeId, ttl: Option<Duration>) -> Distances {
+        let samples = Mutex::default();
+        Distances { me, ttl, samples }
+    }
+
+    /// Notes how long a member took to answer.
+    pub(crate) fn answered(&self, id: NodeId, took: Duration) {
+        let own = &mut self.samples.lock().own;
+        let old = own.get(&id).copied();
+        own.insert(id, Recent::with(old, took, ROUND_TRIP_PERIOD, Ord::min));
+    }
+
+    /// Notes the age of this node's lease at a renewal.
+    pub(crate) fn renewed(&self, age: Duration) {
+        // A longer wait was an outage. No lease that allows a quick failover would have lasted.
+        if age <= self.timing().lease.max(DEFAULT_LEASE) * 2 {
+            let waits = &mut self.samples.lock().waits;
+            *waits = Some(Recent::with(*waits, age, STALL_PERIOD, Ord::max));
+        }
+    }
+
+    /// Forgets nodes that are not members.
+    pub(crate) fn keep(&self, is_member: impl Fn(&NodeId) -> bool) {
+        let mut samples = self.samples.lock();
+        samples.own.retain(|id, _| is_member(id));
+        samples.of_others.retain(|id, _| is_member(id));
+    }
+
+    /// Returns the last known round trip to a member, or zero.
+    pub(crate) fn to(&self, id: NodeId) -> Duration {
+        let samples = self.samples.lock();
+        samples.own.get(&id).map_or(Duration::ZERO, |r| r.value)
+    }
+
+    /// Returns the round trips to the members that have answered lately.
+    pub(crate) fn current(&self) -> RoundTrips {
+        let (now, samples) = (TypeConfig::now(), self.samples.lock());
+        let own = samples.own.iter();
+        own.filter(|(_, recent)| now < recent.sampled_at + PROBE_INTERVAL * 3)
+            .map(|(id, recent)| (*id, recent.value))
+            .collect()
+    }
+
+    /// Returns the round trip to the farthest member that a majority needs once a nearer one fails.
+    pub(crate) fn far(&self) -> Duration {
+        let mut all: Vec<Duration> = self.samples.lock().own.values().map(|r| r.value).collect();
+        all.sort_unstable();
+        let needed_count = all.len().div_ceil(2) + 1;
+        all.into_iter().take(needed_count).max().unwrap_or_default()
+    }
+
+    /// Returns how soon a voter hears from a majority of the voters, if it does.
+    pub(crate) fn to_majority(
+        &self,
+        view: &View,
+        from: NodeId,
+        without: Option<NodeId>,
+    ) -> Option<Duration> {
+        let mut trips = match from == self.me {
+            true => self.current(),
+            false => self.samples.lock().of_others.get(&from)?.clone(),
+        };
+        trips.insert(from, Duration::ZERO);
+        trips.retain(|id, _| view.voters.contains_key(id) && Some(*id) != without);
+        let mut trips: Vec<Duration> = trips.into_values().collect();
+        trips.sort_unstable();
+        trips.get(view.voters.len() / 2).copied()
+    }
+
+    /// Returns the lease that voters of release 0d54981 grant, if they have the same setting.
+    pub(crate) fn configured(&self) -> Duration {
+        self.ttl.unwrap_or(DEFAULT_LEASE)
+    }
+
+    fn needed(&self) -> Duration {
+        let waits = self.samples.lock().waits;
+        needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value))
+    }
+
+    /// Returns the lease that this node asks for.
+    pub(crate) fn timing(&self) -> Timing {
+        Timing::of_lease(self.ttl.unwrap_or_else(|| self.needed().max(DEFAULT_LEASE)))
+    }
+
+    /// Returns how long a request may take that waits for a disk or opens a connection.
+    pub(crate) fn patience(&self) -> Duration {
+        (self.timing().promise * 2).max(Duration::from_secs(2))
+    }
+}
+
+impl Cluster {
+    /// Returns the lease that this node asks for as the leader, and the times that follow from it.
+    #[must_use]
+    pub fn timing(&self) -> Timing {
+        self.inner.distances.timing()
+    }
+
+    /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is
+    /// too short for the distances and stalls that it has measured.
+    #[must_use]
+    pub fn needed_ttl(&self) -> Option<Duration> {
+        let distances = &self.inner.distances;
+        let needed = distances.needed();
+        (distances.ttl? < needed * 2 / 3).then_some(needed.max(DEFAULT_LEASE))
+    }
+
+    /// Returns the round trips to the other members that have answered lately.
+    #[must_use]
+    pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.inner.distances.current()
+    }
+
+    /// Returns how soon a voter hears from a majority of the voters, if that is known.
+    #[must_use]
+    pub fn round_trip_to_majority(&self, voter: NodeId) -> Option<Duration> {
+        self.inner.distances.to_majority(&self.view(), voter, None)
+    }
+
+    /// Probes the other voters for as long as this node votes, until Raft stops.
+    pub(crate) async fn probe_voters(&self) {
+        let mut views = self.watch();
+        loop {
+            let mut voters = views.borrow_and_update().voters.clone();
+            let known = voters.clone();
+            if voters.remove(&self.inner.node_id).is_none() {
+                voters.clear();
+            }
+            let probes = voters.keys().map(|id| self.probe(*id));
+            let probing = async {
+                futures_util::future::join_all(probes).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                changed = views.wait_for(|view| view.voters != known) => if changed.is_err() { return },
+                () = probing => {}
+            }
+        }
+    }
+
+    /// Probes one voter. Never returns.
+    async fn probe(&self, id: NodeId) {
+        let (peer, distances) = (self.inner.network.peer(id), &self.inner.distances);
+        let mut is_connected = false;
+        loop {
+            // A candidate sends its request for a vote and its fence at the same time. Two probes
+            // keep a connection for each. An older node refuses them, which serves as well.
+            let ask = || peer.exchange(Rpc::Probe, PROBE_INTERVAL);
+            let (answer, _) = tokio::join!(biased; ask(), ask());
+            let was_connected = std::mem::replace(&mut is_connected, answer.is_ok());
+            let reported = match answer {
+                Ok(Ok(Answer::RoundTripsMs(trips))) => trips,
+                _ => BTreeMap::new(),
+            };
+            let trips = (reported.into_iter()).map(|(id, ms)| (id, Duration::from_millis(ms)));
+            (distances.samples.lock().of_others).insert(id, trips.collect());
+            match (was_connected, is_connected) {
+                // That sample includes the handshake.
+                (false, true) => {}
+                (true, true) => TypeConfig::sleep(PROBE_INTERVAL).await,
+                (_, false) => TypeConfig::sleep(PROBE_RETRY).await,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::world;
+
+    const fn ms(n: u64) -> Duration {
+        Duration::from_millis(n)
+    }
+
+    #[test]
+    fn the_lease_follows_the_farthest_voter_that_one_failure_makes_necessary() {
+        world::run(0, |_| async {
+            for (trips, far) in [
+                (&[][..], 0),
+                (&[95], 95),
+                (&[95, 236], 236),
+                (&[21, 22, 236], 236),
+                (&[21, 22, 80, 236], 80),
+                (&[95, 120, 172, 201, 236], 201),
+            ] {
+                let distances = Distances::new(0, None);
+                (1..)
+                    .zip(trips)
+                    .for_each(|(id, trip)| distances.answered(id, ms(*trip)));
+                assert_eq!(distances.far(), ms(far), "{trips:?}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_slow_response_changes_no_round_trip_but_a_longer_route_does() {
+        world::run(0, |world| async move {
+            let distances = Distances::new(0, None);
+            distances.answered(1, ms(50));
+            for second in 1..=31 {
+                world.sleep(ms(1000)).await;
+                distances.answered(1, ms(200));
+                assert_eq!(distances.to(1), ms(if second < 30 { 50 } else { 200 }));
+            }
+        });
+    }
+}

@@ -1,0 +1,171 @@
+//! Voters in several regions, without a setting.
+
+use std::time::Duration;
+
+use super::ms;
+use crate::sim::net::Region::{self, Fra, Gru, Iad, Nrt, Sin, Syd};
+use crate::sim::world::{self, World};
+
+const THREE: &[Region] = &[Iad, Fra, Sin];
+const FARTHEST: &[Region] = &[Fra, Gru, Syd];
+const SIX: &[Region] = &[Iad, Fra, Sin, Syd, Gru, Nrt];
+
+/// Plays a plot with one voter in each region, once all have measured their distances.
+pub(super) fn across<T, F: Future<Output = T>>(
+    regions: &[Region],
+    ttl: Option<Duration>,
+    seed: u64,
+    plot: impl FnOnce(World) -> F,
+) -> T {
+    world::run(seed, |mut world| async move {
+        let count = regions.len() as u64;
+        world.add(1..=count);
+        for (id, region) in (1..).zip(regions) {
+            world.net.locate(id, *region);
+            world.set_ttl(id, ttl);
+        }
+        world.form(count).await;
+        world.sleep(ms(11_000 + seed * 13)).await;
+        plot(world).await
+    })
+}
+
+/// Says whether node 1 keeps its first lease all the time.
+async fn keeps_lease(world: &World, time: Duration) -> bool {
+    let is_lost = |w: &World| w.lease(1).is_none_or(|lease| lease.epoch != 1);
+    !world.until(time, is_lost).await
+}
+
+#[test]
+fn all_regions_vote_and_the_first_leader_stays_through_jitter_and_loss() {
+    for regions in [THREE, FARTHEST, SIX] {
+        for seed in 0..5 {
+            across(regions, None, seed, |world| async move {
+                world.net.set_faults(0..30_000, 2, 0);
+                assert!(keeps_lease(&world, ms(20_000)).await, "{regions:?} {seed}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_failover_takes_one_election_and_one_round_trip_after_the_promise() {
+    for (regions, is_killed, longest) in [
+        (THREE, true, 1700),
+        (THREE, false, 2400),
+        (SIX, true, 1800),
+        (SIX, false, 2400),
+    ] {
+        for seed in 0..20 {
+            let took = across(regions, None, seed, |mut world| async move {
+                world.kill(1);
+                if is_killed {
+                    world.net.refuse_for(1);
+                }
+                let death = world.elapsed();
+                let leader = world.leader().await;
+                assert_eq!(world.view(leader).epoch, 2, "{regions:?} {seed}");
+                world.elapsed() - death
+            });
+            assert!(took < ms(longest), "{regions:?} {seed}: {took:?}");
+        }
+    }
+}
+
+#[test]
+fn the_voter_that_reaches_a_majority_soonest_is_elected() {
+    for seed in 0..10 {
+        across(
+            &[Iad, Nrt, Sin, Syd, Gru],
+            None,
+            seed,
+            |mut world| async move {
+                let known = |id| {
+                    world.node(1).unwrap().0.enter(|| {
+                        let trip = world.cluster(1).round_trip_to_majority(id);
+                        trip.unwrap().as_millis() / 10
+                    })
+                };
+                assert_eq!([1, 2, 3, 4, 5].map(known), [17, 10, 9, 10, 26]);
+                world.kill(1);
+                assert_eq!(world.leader().await, 3);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_transfer_takes_one_way_and_one_round_trip_to_a_majority() {
+    for (to, longest) in [(2, 300), (3, 300), (4, 320), (5, 340), (6, 280)] {
+        across(SIX, None, to, |world| async move {
+            let (begin, transfer) = (world.elapsed(), move |c: crate::Cluster| async move {
+                c.transfer(to).await
+            });
+            let transfer = world.call(1, transfer);
+            assert_eq!(world.leader_except(&[1]).await, to);
+            let took = world.elapsed() - begin;
+            assert!(took < ms(longest), "{to}: {took:?}");
+            transfer.await.unwrap().unwrap();
+            assert!(world.cluster(to).was_handed(2));
+            assert!(!world.until(ms(3000), |w| w.lease(to).is_none()).await);
+        });
+    }
+}
+
+#[test]
+fn a_stall_of_half_a_second_does_not_end_the_lease() {
+    for seed in 0..20 {
+        across(THREE, None, seed, |mut world| async move {
+            world.net.part(&[1], &[2, 3]);
+            assert!(keeps_lease(&world, ms(500)).await);
+            world.net.heal();
+            assert!(keeps_lease(&world, ms(2000)).await, "{seed}");
+            world.set_paused(1, true);
+            assert!(keeps_lease(&world, ms(500)).await);
+            world.set_paused(1, false);
+            assert!(keeps_lease(&world, ms(2000)).await, "{seed}");
+        });
+    }
+}
+
+#[test]
+fn late_responses_count_while_a_deep_buffer_fills() {
+    // The lease grows with the buffer. A configured one is just long enough for it.
+    for ttl in [None, Some(ms(2200))] {
+        across(THREE, ttl, 1, |world| async move {
+            for queue_ms in (100..=1500).step_by(100) {
+                world.net.fill_buffers(1, ms(queue_ms));
+                assert!(keeps_lease(&world, ms(1000)).await, "{ttl:?} {queue_ms}");
+            }
+        });
+    }
+}
+
+#[test]
+fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
+    across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
+        let lease = |w: &World| w.cluster(1).timing().lease;
+        assert_eq!(lease(&world), ms(540));
+        for stall_ms in [400, 550, 750] {
+            world.set_paused(1, true);
+            assert!(keeps_lease(&world, ms(stall_ms)).await, "{stall_ms}");
+            world.set_paused(1, false);
+            assert!(keeps_lease(&world, ms(1000)).await, "{stall_ms}");
+        }
+        world.sleep(ms(245_000)).await;
+        assert_eq!(lease(&world), ms(540));
+    });
+}
+
+#[test]
+fn a_configured_lease_counts_and_the_needed_one_is_named() {
+    for (ttl, needed) in [(600, Some(ms(1200))), (2000, None)] {
+        across(THREE, Some(ms(ttl)), 1, |world| async move {
+            assert_eq!(world.cluster(1).timing().lease, ms(ttl));
+            assert_eq!(world.cluster(1).needed_ttl(), needed);
+        });
+    }
+    across(&[Iad, Iad, Iad], Some(ms(200)), 1, |world| async move {
+        assert_eq!(world.cluster(1).needed_ttl(), None);
+    });
+}
