@@ -132,8 +132,11 @@ impl Cluster {
             return Ok(());
         }
         if leader.is_some_and(|id| id != me) {
-            let refuses = wait.is_zero();
-            tracing::info!(refuses, "the primary is not heard: asking for votes");
+            let how = match wait.is_zero() {
+                true => "its address refuses requests",
+                false => "its grace is over",
+            };
+            tracing::info!("the primary is not heard, and {how}: asking for votes");
         }
         self.campaign(made, due).await
     }

@@ -163,7 +163,7 @@ const REGIONS: [Cell; 30] = [
 ];
 
 /// A few minutes that meet every workload and most faults, first those that have found most: for CI.
-const SLICE: [(&str, &str); 30] = [
+const SLICE: [(&str, &str); 29] = [
     ("set+bank", "none"),
     ("http", "kill-primary"),
     ("register+append", "partition-primary"),
@@ -190,11 +190,13 @@ const SLICE: [(&str, &str); 30] = [
     ("http", "pause-one"),
     ("set+bank", "power-disk-primary"),
     ("bank+unique-ids", "clock-jump"),
-    ("register+long-fork", "slow-links"),
     ("set+bank", "bridge"),
     ("large+vacuum", "disk-stalls"),
     ("append+bank", "shatter"),
 ];
+
+/// The slice's run across regions. It comes first, so that it is never skipped for lack of time.
+const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
 /// What is to be run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -447,6 +449,7 @@ pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
 /// Runs a few within a time, and once more what may have failed for a slow machine: CI's is shared. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, budget: Duration, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
+    let cells = [SLICE_FAR].into_iter().chain(cells);
     run_all(base, (0..).zip(cells).collect(), jobs, budget, true)
 }
 

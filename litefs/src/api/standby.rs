@@ -110,12 +110,9 @@ impl Standby {
     /// Returns the connection, ready for `Hello`.
     #[must_use]
     pub fn into_stream(self) -> Conn {
-        let Conn { read, write } = self.0;
-        let read = Box::new(AfterBegin {
-            read,
-            has_begun: false,
-        });
-        Conn { read, write }
+        let (read, has_begun) = (self.0.read, false);
+        let read = Box::new(AfterBegin { read, has_begun });
+        Conn { read, ..self.0 }
     }
 }
 

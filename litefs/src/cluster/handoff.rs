@@ -20,6 +20,9 @@ use super::election::{Election, POLL, peer};
 use crate::api::cluster::{Peer, show_id};
 use crate::db::range::Applied;
 
+/// How long the stream may take to send `Decided` for the last commit.
+const DECIDED: Duration = Duration::from_millis(20);
+
 impl Election {
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
     ///
@@ -196,7 +199,8 @@ impl Election {
             this.roles.revoke_all(epoch, leased_epoch, REVOKE_ALL)
         });
         revoked.await??;
-        let deadline = Instant::now() + DRAIN;
+        let began = Instant::now();
+        let deadline = began + DRAIN;
         for db in self.ports.store.all() {
             let (pos, end) = (db.pos(), db.logged_pos());
             if end.txid.0 == 0 {
@@ -210,10 +214,15 @@ impl Election {
             };
             loop {
                 let acked = self.replicas.acked(db.name());
-                if acked
+                let applied = acked
                     .iter()
-                    .any(|(id, applied, ..)| *id == to && has_all(applied))
-                {
+                    .find(|acked| acked.0 == to)
+                    .map(|acked| acked.1);
+                if applied.is_some_and(|applied| {
+                    // The node shows its last commit once `Decided` arrives. Its word of that would
+                    // cost a round trip, and without `Decided` it asks a majority itself.
+                    has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
+                }) {
                     break;
                 }
                 anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");

@@ -340,7 +340,7 @@ fn dash(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::status::DbRow;
+    use crate::api::status::{DbRow, LeaseLength};
 
     fn row(n: u64, hostname: &str, role: NodeRole) -> NodeRow {
         NodeRow {
@@ -355,6 +355,9 @@ mod tests {
             votes: role != NodeRole::Follower,
             protection: None,
             is_witness: false,
+            candidate: true,
+            lease_length: None,
+            round_trip_ms: None,
             version: Some("1".to_owned()),
             lag_ms: None,
             error: (role == NodeRole::Unreachable).then(|| "connection refused".to_owned()),
@@ -384,6 +387,7 @@ mod tests {
             preferred_region: String::new(),
             is_changing: false,
             unheld: vec!["a.db".to_owned()],
+            silent_peers: Vec::new(),
             asked: format!("{:016X}", 10),
             primary: Some(format!("{:016X}", 11)),
             nodes: vec![
@@ -415,6 +419,36 @@ mod tests {
         ] {
             assert!(text.contains(want), "{want:?} in\n{text}");
         }
+    }
+
+    #[test]
+    fn the_lease_and_the_round_trips_are_shown_and_a_short_ttl_is_named() {
+        let mut status = status();
+        assert_eq!(warnings(&status), [""; 0]);
+        let (ms, needed_ms) = (600, Some(1200));
+        status.nodes[0].lease_length = Some(LeaseLength { ms, needed_ms });
+        status.nodes[0].round_trip_ms = Some(236);
+        status.nodes[2].round_trip_ms = Some(0);
+        let text = show(&status);
+        let times = "lease       600 ms\nround trip  h11 236 ms, twin <1 ms\n\nNODE";
+        assert!(text.contains(times), "{text}");
+        assert!(text.contains("warning: lease.ttl is 600ms"), "{text}");
+        assert!(text.contains("need 1200ms"), "{text}");
+    }
+
+    #[test]
+    fn a_quorum_of_one_is_a_warning_whenever_other_candidates_may_exist() {
+        let mut status = status();
+        status.nodes.truncate(1);
+        status.nodes.push(row(12, "far", NodeRole::Follower));
+        let found = warnings(&status).join("\n");
+        assert!(found.contains("only on its disk"), "{found}");
+        assert!(found.contains("1 of 2 candidates vote; without a vote: far."));
+        status.nodes[1].candidate = false;
+        assert_eq!(warnings(&status), [""; 0]);
+        status.silent_peers.push("http://sin:20202".to_owned());
+        let found = warnings(&status).join("\n");
+        assert!(found.contains("only on its disk") && found.contains("sin:20202 (no answer)"));
     }
 
     #[test]

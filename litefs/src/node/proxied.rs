@@ -66,18 +66,14 @@ impl ProxyNode for Proxied {
     }
 
     fn voter_urls(&self) -> Vec<String> {
-        let Some(election) = &self.election else {
-            return Vec::new();
-        };
-        let mut voters = election.cluster.view().voters;
-        voters.remove(&election.node_id());
-        voters.into_values().map(|voter| voter.url).collect()
+        self.election.iter().flat_map(|e| e.voter_urls()).collect()
     }
 
     fn is_taking_over(&self) -> bool {
         let is_elected = |election: &Arc<Election>| {
-            let leader = election.cluster.view().leader;
-            leader.is_some_and(|(id, _)| id == election.node_id())
+            // Fenced nodes send their requests to a candidate already.
+            let view = election.cluster.view();
+            view.is_candidate || view.leader.is_some_and(|(id, _)| id == view.node_id)
         };
         !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
     }

@@ -561,6 +561,7 @@ mod tests {
             is_primary: false,
             candidate: true,
             is_witness: false,
+            lease_length: None,
             epoch: 4,
             lag_ms: Some(7),
             durability: Some("quorum".to_owned()),

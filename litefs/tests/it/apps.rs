@@ -8,6 +8,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use crate::harness::{Cluster, Node, Options, PATIENCE, free_ports, wait_for};
+use crate::regions::{self, Regions};
 
 /// A program, and what is said about it elsewhere.
 struct App {
@@ -31,6 +32,51 @@ fn a_chat_over_websockets_survives_its_primary() {
         port: "3000",
         create: "sqlite3 /litefs/chat.db '.read schema.sql'",
     });
+}
+
+#[test]
+fn a_chat_in_six_regions_loses_nothing_and_shows_no_error_when_its_primary_is_killed() {
+    let dir = regions::fixture!();
+    let python = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps/python/bin/python");
+    if !python.exists() {
+        testkit::skip!("no target/tools/apps/python: see what `make tools` says");
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let chat = root.join("examples/apps/chat");
+    // The example's own proxy and program, after the README's settings.
+    let example = fs::read_to_string(chat.join("litefs.yml")).unwrap();
+    let keys = example[example.find("proxy:").unwrap()..].replace("/litefs/", "{mount}/");
+    let options = Options {
+        keys: keys.replace("python3", python.to_str().unwrap()),
+        current_dir: Some(chat.clone()),
+        ..Options::default()
+    };
+    let names = ["iad", "lhr", "sin", "syd", "gru", "nrt"];
+    let mut world = Regions::start(dir.path(), &names, &options);
+    // Neither user is on the node that will be killed.
+    world.move_role_to("iad");
+    let schema = fs::read_to_string(chat.join("schema.sql")).unwrap();
+    world
+        .node("iad")
+        .open("chat.db")
+        .execute_batch(&schema)
+        .unwrap();
+    world.wait_until_caught_up("chat.db");
+    for name in names {
+        let listens = |_: &Node| std::net::TcpStream::connect("localhost:3000").is_ok();
+        wait_for("the chat to listen", || world.inside(name, listens));
+    }
+
+    let mut command = Command::new(python);
+    command.arg(root.join("benches/chat_users.py"));
+    command.args(["sin", "lhr"].map(|name| world.network.host(world.index(name)).path()));
+    let mut users = Clients::spawn(command);
+    users.wait_for("going");
+    assert_eq!(world.primary(), "iad");
+    world.node("iad").kill();
+    users.tell("killed");
+    users.wait_for("{");
+    assert!(users.process.wait().unwrap().success());
 }
 
 #[test]
@@ -192,13 +238,19 @@ struct Clients {
 
 impl Clients {
     fn start(tools: &Path, script: &str, proxies: &[u16]) -> Clients {
-        let mut process = Command::new(tools.join("python/bin/python"))
+        let mut command = Command::new(tools.join("python/bin/python"));
+        command
             .arg(
                 Path::new(env!("CARGO_MANIFEST_DIR"))
                     .join("tests/it/apps")
                     .join(script),
             )
-            .args(proxies.iter().map(u16::to_string))
+            .args(proxies.iter().map(u16::to_string));
+        Clients::spawn(command)
+    }
+
+    fn spawn(mut command: Command) -> Clients {
+        let mut process = command
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

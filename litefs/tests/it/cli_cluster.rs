@@ -634,7 +634,7 @@ fn settings_that_name_something_unknown_get_a_warning() {
 }
 
 #[test]
-fn a_node_with_another_lease_says_that_it_is_refused() {
+fn a_node_with_a_longer_lease_than_the_others_can_be_the_primary() {
     let dir = testkit::fixture!();
     let ports = free_ports(3);
     let start = |i: usize| {
@@ -648,10 +648,14 @@ fn a_node_with_another_lease_says_that_it_is_refused() {
         node
     };
     let nodes: Vec<Node> = (0..3).map(start).collect();
-    wait_for("the node to say why it cannot be the primary", || {
+    wait_for("the voters to grant its lease", || {
         nodes[0].ask("POST", "/promote");
-        nodes[0]
-            .log()
-            .contains("set the same lease.ttl on all nodes")
+        let metrics = nodes[0].ask("GET", "/metrics").unwrap_or_default();
+        let left = |line: &str| {
+            line.strip_prefix("litefs_lease_remaining_seconds ")?
+                .parse()
+                .ok()
+        };
+        metrics.lines().find_map(left) > Some(2.0)
     });
 }

@@ -12,6 +12,7 @@ use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 const HINT: &str = "its address refuses requests";
 const DEMOTED: &str = "no longer the primary";
+const FOLLOWS: &str = "following the primary";
 const FENCED: &str = "fenced for a new epoch";
 
 /// Returns options with a lease that a busy machine does not end.
@@ -159,7 +160,7 @@ fn closed_connections_do_not_depose_a_live_primary() {
 }
 
 #[test]
-fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover() {
+fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover_and_ends_no_stream() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &options("quorum"));
     // On a busy machine the voters may be continued so late that they elect another.
@@ -174,6 +175,7 @@ fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover() {
             }
         };
         let (demoted, fenced) = (count_in_log(node, DEMOTED), count_in_logs(&cluster, FENCED));
+        let streams = count_in_logs(&cluster, FOLLOWS);
         signal_others(libc::SIGSTOP);
         let in_doubt = insert(&db, "in doubt");
         wait_for("the lease to end", || count_in_log(node, DEMOTED) > demoted);
@@ -186,7 +188,10 @@ fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover() {
         cluster.assert_same(&name);
         assert_eq!(rows(&db), ["before", "in doubt", "after"]);
         assert_eq!(count_in_logs(&cluster, FENCED), fenced);
-        return;
+        // A stream bears five seconds of silence.
+        if count_in_logs(&cluster, FOLLOWS) == streams {
+            return;
+        }
     }
-    panic!("the lease never came back in its epoch");
+    panic!("the lease never came back in its epoch with all streams");
 }

@@ -39,6 +39,7 @@ mod nobody;
 mod nodes;
 mod old_kernels;
 mod permissions;
+mod placement;
 mod power;
 mod programs;
 mod proxy;

@@ -160,10 +160,7 @@ impl Drop for Regions {
 #[test]
 fn the_others_take_over_from_a_primary_whose_region_is_cut_off() {
     let dir = self::fixture!();
-    let options = Options {
-        lease_keys: ", ttl: 2s".into(),
-        ..Options::default()
-    };
+    let options = Options::default();
     let mut world = Regions::start(dir.path(), &["iad", "ord", "lhr"], &options);
     world.move_role_to("lhr");
     let db = world.node("lhr").open("a.db");

@@ -507,9 +507,9 @@ fn pass_on(mut from: std::net::TcpStream, mut to: std::net::TcpStream, delay: Du
     });
 }
 
-/// Voters on three continents: an answer takes 160 ms, more than the default lease lets it.
+/// Voters on three continents: an answer takes 160 ms.
 #[test]
-fn voters_far_away_from_each_other_elect_by_a_longer_lease() {
+fn voters_far_away_from_each_other_name_the_ttl_that_they_need_and_elect_without_one() {
     testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(80);
     let dir = tempfile::tempdir().unwrap();
@@ -517,14 +517,14 @@ fn voters_far_away_from_each_other_elect_by_a_longer_lease() {
     for (near, far) in ports[..3].iter().zip(&ports[3..]) {
         far_away(*near, *far, DELAY);
     }
-    let start = |ttl: &str| -> Vec<Node> {
+    let start = |name: &str, lease_keys: &str| -> Vec<Node> {
         let options = Options {
-            lease_keys: format!(", ttl: {ttl}"),
+            lease_keys: lease_keys.to_owned(),
             ..quorum()
         };
         let mut nodes: Vec<Node> = (0..3)
             .map(|i| {
-                let at = dir.path().join(ttl);
+                let at = dir.path().join(name);
                 let mut node = Node::elector(&at, i, &ports[..3], options.clone());
                 node.port = ports[3 + i];
                 node
@@ -535,14 +535,14 @@ fn voters_far_away_from_each_other_elect_by_a_longer_lease() {
         }
         nodes
     };
-    let nodes = start("540ms");
-    wait_for("a node to say why there is no election", || {
+    let nodes = start("short", ", ttl: 200ms");
+    wait_for("a node to say which lease it needs", || {
         let mut logs = nodes.iter().map(Node::log);
-        logs.any(|log| log.contains("set lease.ttl on all nodes"))
+        logs.any(|log| log.contains("lease.ttl is 200ms, and the round trips"))
     });
     drop(nodes);
 
-    let mut nodes = start("2s");
+    let mut nodes = start("default", "");
     for node in &mut nodes {
         node.wait_until_ready();
     }

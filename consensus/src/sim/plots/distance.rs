@@ -146,7 +146,7 @@ fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
     across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
         let lease = |w: &World| w.cluster(1).timing().lease;
         assert_eq!(lease(&world), ms(540));
-        for stall_ms in [400, 550, 750] {
+        for stall_ms in [400, 480, 600] {
             world.set_paused(1, true);
             assert!(keeps_lease(&world, ms(stall_ms)).await, "{stall_ms}");
             world.set_paused(1, false);

@@ -448,7 +448,7 @@ impl World {
         if self.nodes[&id].is_up {
             return;
         }
-        let bound_until = self.clock(id) + us(self.net.timing.election_max);
+        let bound_until = self.clock(id) + us(self.net.timing.promise);
         let node = self.node(id);
         node.is_up = true;
         node.is_paused = false;
