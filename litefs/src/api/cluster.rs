@@ -276,7 +276,7 @@ pub fn router(node: Node, dialer: Dialer) -> Router {
         .route("/v1/cluster/opened", post(opened))
         .route("/v1/cluster/accepted", post(accepted))
         .route("/promote", post(promote))
-        .route(HOLD_PATH, post(hold))
+        .route("/v1/cluster/hold", post(hold))
         .merge(for_primary)
         .with_state(node)
 }

@@ -30,7 +30,6 @@ use crate::replication::conn::Conn;
 use crate::replication::receive::DialError;
 use crate::replication::send::Sender;
 
-const PATH: &str = "/v1/cluster/standby";
 const PROTOCOL: &str = "litefs-standby/1";
 /// The voter has become the primary.
 const ELECTED: u8 = b'E';
@@ -41,7 +40,7 @@ const OPENING: Duration = Duration::from_secs(3);
 
 /// Makes the route. `opened` announces the epoch each time that this node opens writes.
 pub fn router(sender: Arc<Sender>, opened: watch::Receiver<u64>) -> Router {
-    let route = Router::new().route(PATH, post(accept));
+    let route = Router::new().route("/v1/cluster/standby", post(accept));
     route.with_state((sender, opened))
 }
 
@@ -93,7 +92,9 @@ impl Standby {
     /// # Errors
     /// It cannot be reached, or refuses. Release 0d54981 does not know the route.
     pub async fn open(dial: &HttpDial, url: &str) -> Result<Standby, DialError> {
-        dial.upgrade(url, PATH, PROTOCOL).await.map(Standby)
+        dial.upgrade(url, "/v1/cluster/standby", PROTOCOL)
+            .await
+            .map(Standby)
     }
 
     /// Waits until the voter becomes the primary. Safe to cancel.

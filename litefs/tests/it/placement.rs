@@ -79,7 +79,7 @@ fn a_node_without_a_vote_remembers_the_voters_when_its_only_peer_is_gone() {
     let (first, port) = (cluster.primary(), free_ports(1)[0]);
     let mut follower = Node::elector(dir.path(), 3, &[port; 4], Options::default());
     follower.options.lease = Some(format!(
-        "type: raft, candidate: false, peers: ['http://127.0.0.1:{}']",
+        "{{type: raft, candidate: false, peers: ['http://127.0.0.1:{}']}}",
         cluster.nodes[first].port
     ));
     follower.launch();

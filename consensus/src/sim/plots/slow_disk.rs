@@ -45,11 +45,11 @@ fn failovers(slow: &'static [u64], sync_ms: u64) -> (Duration, Duration) {
 fn another_leads_however_slow_the_disks_are() {
     let mut late = Vec::new();
     for (sync_ms, median, worst) in [
-        (10, 1000, 1500),
-        (100, 1300, 2000),
-        (200, 1700, 2500),
-        (500, 2800, 4500),
-        (1000, 4500, 8000),
+        (10, 900, 1000),
+        (100, 1000, 1100),
+        (200, 1100, 1200),
+        (500, 1400, 1500),
+        (1000, 1900, 2000),
     ] {
         for slow in [&[2][..], &[2, 3]] {
             let (took, longest) = failovers(slow, sync_ms);
