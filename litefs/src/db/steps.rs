@@ -7,6 +7,8 @@ crate::base::disk::steps! {
     CAPTURE_WAL = "capture.wal:commit",
     CAPTURE_JOURNAL = "capture.journal:commit",
     CAPTURE_JOURNAL_DONE = "capture.journal:done",
+    SUPER_JOURNAL_MARK = "capture.super_journal:mark",
+    SUPER_JOURNAL_LOGGED = "capture.super_journal:logged",
     CAPTURE_SCAN = "capture.scan:commit",
     APPLY_LOGGED = "apply:logged",
     APPLY_WRITTEN = "apply:written",

@@ -110,14 +110,25 @@ impl LiteVolume {
             return Err(Errno::EROFS);
         }
         let mut begun = Vec::new();
-        let captured = all.iter().try_for_each(|db| {
+        let capture = |db| {
+            let db: &Arc<Db> = db;
             let before = db.pos();
             let captured = db.capture_journal();
             if db.pos() != before || db.forwarded_commit().is_some() || !db.is_writable() {
                 begun.push((db, before));
             }
             captured.map_err(|e| refuse(db, "capture journal", &e))
-        });
+        };
+        let capture_all = || all.iter().try_for_each(capture);
+        // A borrower logs nothing before the primary has accepted it.
+        let captured = match all.iter().all(|db| db.is_borrowed()) {
+            true => capture_all(),
+            false => (self.node.mark_super_journal_during(path, capture_all))
+                .unwrap_or_else(|error| {
+                    tracing::error!(path = %path.display(), %error, "refused a transaction of several databases: cannot write its super-journal; check the disk of data.dir");
+                    Err(Errno::EIO)
+                }),
+        };
         // All are captured before the first wait, so that they replicate together.
         let mut waiting = begun.iter();
         let done = captured

@@ -362,40 +362,62 @@ fn a_hot_journal_with_a_super_journal_is_recovered() {
     );
 }
 
-/// The daemon dies when it has captured one of two databases that a transaction wrote.
+/// Replicas may show a part as soon as one log has it. So no transaction may follow that undoes it.
 #[test]
-fn a_transaction_of_several_databases_is_in_all_or_none_after_a_kill() {
+fn a_transaction_of_several_databases_stays_in_all_once_a_log_has_it() {
+    for (step, row_count) in [
+        ("capture.super_journal:mark", 0),
+        ("capture.journal:done", 1),
+        // A commit waits for its quorum here.
+        ("capture.super_journal:logged", 1),
+    ] {
+        let dir = testkit::fixture!();
+        let armed = dir.path().join("armed");
+        let mut primary = Node::primary_with(dir.path(), dies_at(step, &armed));
+        let replica = Node::replica(dir.path(), "replica", &primary, "");
+        primary.open("b.db").execute_batch(TABLE).unwrap();
+        let db = primary.open("a.db");
+        let other = primary.path("b.db").display().to_string();
+        db.execute_batch(TABLE).unwrap();
+        db.execute("ATTACH ? AS b", [&other]).unwrap();
+        fs::write(&armed, "").unwrap();
+        db.execute_batch("BEGIN; INSERT INTO b.t(v) VALUES(1)")
+            .unwrap();
+        insert(&db).unwrap();
+        assert!(db.execute_batch("COMMIT").is_err());
+        wait_for("the daemon to die", || primary.has_ended());
+        drop(db);
+        again(&mut primary);
+        for name in ["a.db", "b.db"] {
+            assert_eq!(rows(&primary.open(name)), row_count, "{name}, {step}");
+            assert_same(&primary, &replica, name);
+        }
+        let left: Vec<_> = fs::read_dir(primary.data().join("files"))
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .filter(|name| name.contains("-mj") || name.ends_with("-journal"))
+            .collect();
+        assert!(left.is_empty(), "{step}: {left:?}");
+    }
+}
+
+/// A program leaves such files after a commit in doubt, and so does a start that dies.
+#[test]
+fn a_logged_commit_stays_although_its_journal_was_played_back_and_removed() {
     let dir = testkit::fixture!();
     let armed = dir.path().join("armed");
-    let options = dies_at("capture.journal:done", &armed);
-    let mut primary = Node::primary_with(dir.path(), options);
-    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    let mut primary = Node::primary_with(dir.path(), dies_at("capture.journal:done", &armed));
     let db = primary.open("a.db");
-    let other = primary.path("b.db").display().to_string();
-    db.execute("ATTACH ? AS b", [&other]).unwrap();
     db.execute_batch(TABLE).unwrap();
-    db.execute_batch("CREATE TABLE b.u(v)").unwrap();
     fs::write(&armed, "").unwrap();
-    db.execute_batch("BEGIN; INSERT INTO b.u VALUES(1)")
-        .unwrap();
-    insert(&db).unwrap();
-    assert!(db.execute_batch("COMMIT").is_err());
+    insert(&db).unwrap_err();
     wait_for("the daemon to die", || primary.has_ended());
     drop(db);
+    let behind_the_mount = Connection::open(primary.data().join("files/a.db")).unwrap();
+    assert_eq!(rows(&behind_the_mount), 0);
+    drop(behind_the_mount);
     again(&mut primary);
-    let in_b: i64 = (primary.open("b.db"))
-        .query_row("SELECT count(*) FROM u", [], |r| r.get(0))
-        .unwrap();
-    assert_eq!((rows(&primary.open("a.db")), in_b), (0, 0));
-    for name in ["a.db", "b.db"] {
-        assert_same(&primary, &replica, name);
-    }
-    let left: Vec<_> = fs::read_dir(primary.data().join("files"))
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| name.contains("-mj") || name.ends_with("-journal"))
-        .collect();
-    assert!(left.is_empty(), "{left:?}");
+    assert_eq!(rows(&primary.open("a.db")), 1, "{}", primary.log());
 }
 
 /// A database and its WAL were put in place after a clean end, and the start dies.

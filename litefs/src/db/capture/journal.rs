@@ -23,6 +23,7 @@ use super::commit::Range;
 use super::full_scan::MAX_RANGE_LEN;
 use crate::base::disk::crash_point;
 use crate::base::files::read_full;
+use crate::db::files::markers::Marker;
 use crate::db::page_checksums::PageChecksums;
 use crate::db::{Db, DbError, Inner, Stamp, steps};
 
@@ -39,7 +40,8 @@ impl Db {
             // This ends the rollback of the commit in doubt, or another transaction. A program can
             // reuse an existing journal without a request to litefs.
             return match self.files.is_rolled_back()? {
-                true => Ok(()),
+                // With `locking_mode=EXCLUSIVE` no counter would tell a start that the log is right.
+                true => self.files.mark(Marker::Healing),
                 false => self.check_not_in_doubt(&inner),
             };
         }

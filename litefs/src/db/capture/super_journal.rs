@@ -7,6 +7,11 @@
 //! INV-SUPER-1: the removal of the super-journal is the last moment at which such a transaction can
 //! be refused. SQLite ignores errors from removing the journals.
 //!
+//! INV-SUPER-2: once one log has the transaction, a restart keeps it in all databases. Replicas may
+//! show that part already. So the super-journal has a mark while the logs get the transaction, and
+//! recovery finishes a marked commit. Without the mark either no log has it, or each log restores
+//! it after the rollback.
+//!
 //! These files hold paths as the program sees them. The program may see the mount, or a part of it,
 //! at another path than litefs does.
 
@@ -17,7 +22,11 @@ use std::path::{Component, Path, PathBuf};
 
 use sqlite_format::journal;
 
+use crate::base::disk::{OpenMode, crash_point};
 use crate::db::{NodeContext, steps};
+
+/// The end of a marked super-journal: an empty name, which SQLite skips (`pager_delsuper`).
+const MARKED_END: &[u8] = b"\0\0";
 
 /// The state of a super-journal that a journal names.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,6 +61,34 @@ impl NodeContext {
                 .find(names_it)
         });
         found.collect()
+    }
+
+    /// Marks a super-journal while `capture` logs its transaction (INV-SUPER-2). SQLite has written
+    /// and synced all of the databases by now (`vdbeCommit` in vdbeaux.c).
+    ///
+    /// # Errors
+    /// The disk fails. The commit must then be refused.
+    pub fn mark_super_journal_during<T>(
+        &self,
+        path: &Path,
+        capture: impl FnOnce() -> T,
+    ) -> std::io::Result<T> {
+        let (disk, step) = (&self.disk, steps::SUPER_JOURNAL_MARK);
+        let file = disk.open(step, &self.dirs.files.join(path), OpenMode::Write)?;
+        let len = file.metadata()?.len();
+        // If the daemon dies, the program must not roll the files back. SQLite does so only if its
+        // `stat` of the super-journal succeeds (`pager_playback`), which now needs the daemon.
+        self.invalidate(|inv| inv.attributes(path));
+        disk.set_len(step, &file, len + 1)?;
+        let captured = capture();
+        disk.set_len(step, &file, len)?;
+        crash_point(steps::SUPER_JOURNAL_LOGGED);
+        Ok(captured)
+    }
+
+    /// Returns whether the daemon died while it logged the transaction of a super-journal.
+    pub(in crate::db) fn is_super_journal_marked(&self, path: &Path) -> bool {
+        std::fs::read(self.dirs.files.join(path)).is_ok_and(|list| list.ends_with(MARKED_END))
     }
 
     /// Looks for the super-journal that the journal of a database names.

@@ -12,8 +12,9 @@
 //!   that SQLite shows as one transaction.
 //! - The same on a replica: report the state; the primary sends a delta snapshot.
 //! - A marker shows that restoring was interrupted: restore again.
-//! - A hot journal: roll it back, as SQLite would at its next open.
-//! - A hot journal whose super-journal is gone: only remove it: the transaction has committed.
+//! - A hot journal: roll it back, as SQLite would at its next open. If the log has its transaction,
+//!   restore that from the log.
+//! - A hot journal whose super-journal is gone or marked: only remove it: the transaction stays.
 //! - The node died as a replica and is now the primary: restore from the log, which a replica
 //!   writes first.
 //! - The file was changed after a clean stop: capture it as one transaction.
@@ -126,6 +127,7 @@ impl Db {
                     self.unmark_diverged_saved()?;
                 }
             }
+            Step::FinishCommit => self.finish_commit()?,
             Step::RollBack => *journal = self.roll_back_journal()?,
             Step::LeaveToCapture => inner.stamp = None,
             Step::ComparePrimary {

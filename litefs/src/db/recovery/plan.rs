@@ -48,6 +48,8 @@ pub(super) enum Step {
     CleanDiverged {
         keeps_marker: bool,
     },
+    /// Keeps a transaction over several databases that was being logged (INV-SUPER-2).
+    FinishCommit,
     /// Rolls a hot journal back.
     RollBack,
     /// Leaves the files alone, because a program may be in the middle of a transaction.
@@ -96,6 +98,8 @@ pub(super) fn plan(found: &Found) -> Vec<Step> {
         add(true, Step::LeaveToCapture);
     } else if is_primary {
         let is_log_right = is_healing || found.role == Role::NewPrimary;
+        // A power cut may bring the mark of a commit back that was refused, and half undone.
+        add(found.trust != Trust::Nothing, Step::FinishCommit);
         add(true, Step::RollBack);
         add(
             true,
@@ -152,19 +156,21 @@ mod tests {
         let replica = |is_trusted| CompareReplica { is_trusted };
         let log = LogHealth::DamagedByPowerCut;
         let table: &[(Found, &[Step])] = &[
-            (PRIMARY, &[clean, RollBack, newer_wins(PageCache), Publish]),
+            (PRIMARY, &[clean, FinishCommit, RollBack, newer_wins(PageCache), Publish]),
+            (Found { trust: Nothing, ..PRIMARY }, &[clean, RollBack, newer_wins(Nothing), Publish]),
             (Found { has_checksums: false, ..PRIMARY },
-                &[clean, RollBack, newer_wins(Nothing), Publish]),
+                &[clean, FinishCommit, RollBack, newer_wins(Nothing), Publish]),
             (Found { is_replaced: true, is_diverged_saved: true, ..PRIMARY },
-                &[clean, RollBack, newer_wins(Nothing), Publish]),
+                &[clean, FinishCommit, RollBack, newer_wins(Nothing), Publish]),
             (Found { log: LogHealth::EndLost, ..PRIMARY },
-                &[SkipTxids, clean, RollBack, newer_wins(Nothing), Publish]),
+                &[SkipTxids, clean, FinishCommit, RollBack, newer_wins(Nothing), Publish]),
             (Found { is_healing: true, ..PRIMARY },
-                &[clean, RollBack, log_wins(Nothing), EndHealing, Publish]),
+                &[clean, FinishCommit, RollBack, log_wins(Nothing), EndHealing, Publish]),
             (Found { is_lent: true, ..PRIMARY },
-                &[clean, RollBack, log_wins(Nothing), EndHealing, EndLoan, Publish]),
+                &[clean, FinishCommit, RollBack, log_wins(Nothing), EndHealing, EndLoan, Publish]),
             (Found { role: Role::NewPrimary, is_installing: true, ..PRIMARY },
-                &[FinishSnapshot, clean, RollBack, log_wins(PageCache), SyncFiles, Publish]),
+                &[FinishSnapshot, clean, FinishCommit, RollBack, log_wins(PageCache), SyncFiles,
+                    Publish]),
             (Found { trust: Running, has_checksums: false, ..PRIMARY },
                 &[clean, LeaveToCapture, Publish]),
             (REPLICA, &[clean, RollBack, replica(true), Publish]),

@@ -62,14 +62,10 @@ impl Db {
             inner.trouble = Some("a transaction of several databases was under way".into());
             return Ok(());
         }
-        // A primary's files are older than its log only after lost writes or a rollback. The
-        // rollback of a transaction over several databases stands. Perhaps only one log has it, and
-        // it was never acknowledged.
-        let cannot_be_older = match journal {
-            Rollback::OfSeveral => trust != Trust::Nothing,
-            Rollback::Done => false,
-            Rollback::None | Rollback::Left => trust.covers_files(),
-        };
+        // A primary's files are older than its log only after lost writes or a rollback. A logged
+        // commit outlasts its rollback, because replicas may show it.
+        let cannot_be_older =
+            trust.covers_files() && journal == Rollback::None && !self.lacks_last_commit(inner)?;
         let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
             true => Age::Newer,
             false => self.age_of_files(inner)?,
@@ -195,6 +191,17 @@ impl Db {
         }))
     }
 
+    /// Returns whether the last commit of the log was rolled back in the file. Its journal is gone
+    /// if the daemon died right after that rollback.
+    fn lacks_last_commit(&self, inner: &Inner) -> Result<bool, DbError> {
+        match View::open(&self.paths, true)? {
+            Some(view) if !view.header.is_wal() => {
+                Ok(self.commits_ahead(inner, &view.header)? == Some(-1))
+            }
+            _ => Ok(false),
+        }
+    }
+
     fn has_wal_frames(&self) -> Result<bool, DbError> {
         let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
         Ok(end.is_some_and(|(_, end)| end.frame_no > 0))
@@ -221,7 +228,12 @@ impl Db {
             // The change counter tells nothing: few transactions of a WAL touch it.
             _ if view.header.is_wal() => Age::OlderIfInLog,
             (None, Some((_, end))) if end.frame_no > 0 => Age::Newer,
-            _ => self.age_by_counter(inner, &view.header)?,
+            _ => match self.commits_ahead(inner, &view.header)? {
+                None => Age::Same,
+                Some(0) => Age::OlderIfInLog,
+                Some(1..) => Age::Newer,
+                Some(_) => Age::Older,
+            },
         };
         Ok(age)
     }
@@ -234,20 +246,13 @@ impl Db {
             .any(|record| record.meta.pre_apply_checksum == checksum)
     }
 
-    /// Compares the change counter of the file with that of the log's newest page 1.
-    fn age_by_counter(&self, inner: &Inner, header: &DbHeader) -> Result<Age, DbError> {
-        let Some(in_log) = self.newest_in_log(inner, Pgno::ONE)? else {
-            return Ok(Age::Same);
-        };
-        let Some(in_log) = DbHeader::parse(&in_log) else {
-            return Ok(Age::Same);
-        };
-        #[expect(clippy::cast_possible_wrap, reason = "a distance on a circle")]
-        let commits = header.change_counter.wrapping_sub(in_log.change_counter) as i32;
-        Ok(match commits {
-            0 => Age::OlderIfInLog,
-            1.. => Age::Newer,
-            _ => Age::Older,
-        })
+    /// Returns by how much the file's change counter is ahead of that of the log's newest page 1.
+    fn commits_ahead(&self, inner: &Inner, header: &DbHeader) -> Result<Option<i32>, DbError> {
+        let page = self.newest_in_log(inner, Pgno::ONE)?;
+        let in_log = page.and_then(|page| DbHeader::parse(&page));
+        Ok(in_log.map(|in_log| {
+            let distance = header.change_counter.wrapping_sub(in_log.change_counter);
+            distance.cast_signed()
+        }))
     }
 }

@@ -15,13 +15,27 @@ pub(in crate::db) enum Rollback {
     None,
     /// It was played back.
     Done,
-    /// It was played back, and so are those of other databases that the same transaction wrote.
-    OfSeveral,
     /// It is left for SQLite to decide.
     Left,
 }
 
 impl Db {
+    /// Removes the journal of a transaction over several databases that was being logged, so that
+    /// the transaction stays (INV-SUPER-2).
+    pub(super) fn finish_commit(&self) -> Result<(), DbError> {
+        let file = File::open(&self.paths.journal).ok();
+        if let Some(name) = file.and_then(|file| journal::super_journal(&file).ok()?)
+            && let SuperJournal::There(Some(path)) =
+                self.node.find_super_journal(&name, &self.paths.relative)
+            && self.node.is_super_journal_marked(&path)
+        {
+            self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
+            self.node.end_super_journal(&path);
+            tracing::info!(db = %self.name, "finished the commit of a transaction of several databases");
+        }
+        Ok(())
+    }
+
     /// Undoes a transaction that was under way when its program died, as SQLite would.
     pub(in crate::db) fn roll_back_journal(&self) -> Result<Rollback, DbError> {
         let Ok(file) = File::open(&self.paths.journal) else {
@@ -39,7 +53,7 @@ impl Db {
             // A transaction of several databases is committed when the file that they share is
             // gone.
             match self.node.find_super_journal(&name, &self.paths.relative) {
-                SuperJournal::There(path) => super_journal = Some(path),
+                SuperJournal::There(path) => super_journal = path,
                 SuperJournal::Gone => {
                     // SQLite cannot remove the journal while writes are revoked, so every reader
                     // would wait.
@@ -63,13 +77,10 @@ impl Db {
         self.play_back(&file, plan)?;
         self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
         tracing::info!(db = %self.name, "rolled back an interrupted transaction");
-        let Some(super_journal) = super_journal else {
-            return Ok(Rollback::Done);
-        };
         if let Some(path) = super_journal {
             self.node.end_super_journal(&path);
         }
-        Ok(Rollback::OfSeveral)
+        Ok(Rollback::Done)
     }
 
     /// Rolls the file back ahead of the program, which is about to do the same. A reader could
