@@ -226,20 +226,28 @@ impl Cluster {
     /// Probes one voter. Never returns.
     async fn probe(&self, id: NodeId) {
         let (peer, distances) = (self.inner.network.peer(id), &self.inner.distances);
-        let mut is_connected = false;
+        let mut was_connected = false;
         loop {
+            // An election that may be near needs the connections.
+            let made = self.inner.promise.latest();
+            if was_connected && TypeConfig::now() >= self.overdue_at(&made) {
+                TypeConfig::sleep_until(made.until + made.timing.promise).await;
+            }
             // A candidate sends its request for a vote and its fence at the same time. Two probes
             // keep a connection for each. An older node refuses them, which serves as well.
             let ask = || peer.exchange(Rpc::Probe, PROBE_INTERVAL);
             let (answer, _) = tokio::join!(biased; ask(), ask());
-            let was_connected = std::mem::replace(&mut is_connected, answer.is_ok());
+            let is_connected = answer.is_ok();
             let reported = match answer {
                 Ok(Ok(Answer::RoundTripsMs(trips))) => trips,
                 _ => BTreeMap::new(),
             };
             let trips = (reported.into_iter()).map(|(id, ms)| (id, Duration::from_millis(ms)));
             (distances.samples.lock().of_others).insert(id, trips.collect());
-            match (was_connected, is_connected) {
+            match (
+                std::mem::replace(&mut was_connected, is_connected),
+                is_connected,
+            ) {
                 // That sample includes the handshake.
                 (false, true) => {}
                 (true, true) => TypeConfig::sleep(PROBE_INTERVAL).await,

@@ -13,7 +13,6 @@
 //! told (INV-LEASE-3).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
@@ -59,8 +58,6 @@ pub(crate) struct Leases {
     grants: Mutex<(u64, BTreeMap<NodeId, Grant>)>,
     /// The last epoch in which this node has given up its lease.
     surrendered: watch::Sender<u64>,
-    /// How many changes of the members are on their way.
-    changes: AtomicU64,
     /// How long the machine was suspended as far as is known, and when that was noticed last.
     suspended: Mutex<(Duration, Option<RaftInstant>)>,
     pub(crate) pauses: Pauses,
@@ -72,7 +69,6 @@ impl Leases {
             node_id,
             grants: Mutex::default(),
             surrendered: watch::Sender::new(0),
-            changes: AtomicU64::new(0),
             suspended: Mutex::new((runtime::suspended(), None)),
             pauses: Pauses::new(),
         }
@@ -112,16 +108,6 @@ impl Leases {
 
     pub(crate) fn watch_surrendered(&self) -> watch::Receiver<u64> {
         self.surrendered.subscribe()
-    }
-
-    /// Notes that the members are about to change; see [`current`](Leases::current).
-    pub(crate) fn begin_change(&self) {
-        self.changes.fetch_add(1, Ordering::SeqCst);
-    }
-
-    /// Notes that what [`begin_change`](Leases::begin_change) announced is visible in the metrics, or will never be.
-    pub(crate) fn end_change(&self) {
-        self.changes.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Returns the epoch that this node has won, unless it has given that up.
@@ -196,13 +182,10 @@ impl Leases {
 
     /// Returns how long the grants of a majority still last, and whether they are confirmed.
     fn left(&self, metrics: &Metrics) -> Option<(Duration, bool)> {
-        // No other node can be elected while this one is the only voter. Another could as soon as
-        // it is one too, which the metrics tell late.
+        // No other node can be elected while this one is the only voter. The metrics may not show
+        // a second voter yet, but voters are added one at a time, and a second needs this one's vote.
         if self.is_only_voter(metrics) {
-            let is_growing = self.changes.load(Ordering::SeqCst) > 0;
-            if !is_growing || mutated!(AloneWhileGrowing) {
-                return Some((DEFAULT_LEASE, true));
-            }
+            return Some((DEFAULT_LEASE, true));
         }
         let suspension = self.noticed_suspension();
         let until = self.majority(metrics, |grant| {

@@ -154,13 +154,10 @@ impl Cluster {
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move {
             let inner = &cluster.inner;
-            inner.leases.begin_change();
             let result = inner.raft.change_membership(change, false).await;
             let result = result.map(|_| ()).map_err(|e| cluster.write_error(e));
-            // Where this fails, Raft has stopped: then there is no lease to be careful with either.
-            if cluster.metrics_are_current().await.is_ok() {
-                inner.leases.end_change();
-            }
+            // The next change, and the lease, go by the metrics. If this fails, Raft has stopped.
+            let _ = cluster.metrics_are_current().await;
             result
         });
         task.await.map_err(|e| refused(&e))?

@@ -39,15 +39,17 @@ const SAME_DISTANCE_MS: u128 = 20;
 /// Returns how many voters campaign before `voter` once `leader` is gone. The preferred voters go
 /// first, then those that reach a majority sooner, then the higher ids, as in `campaign`.
 ///
-/// `distance` is `None` for a voter that does not answer. That one goes last.
+/// `distance` has the round trips to a majority without the leader and with it, which counts once
+/// that node is back. It is `None` for a voter that does not answer. That one goes last.
 fn place(
     view: &View,
     voter: NodeId,
     leader: Option<NodeId>,
-    distance: impl Fn(NodeId) -> Option<Duration>,
+    distance: impl Fn(NodeId) -> Option<[Duration; 2]>,
 ) -> Option<u32> {
     let rank = |(id, member): (&NodeId, &Member)| {
-        let steps = distance(*id).map(|trip| Reverse(trip.as_millis() / SAME_DISTANCE_MS));
+        let steps =
+            distance(*id).map(|trips| Reverse(trips.map(|t| t.as_millis() / SAME_DISTANCE_MS)));
         (steps.is_some(), view.state.preference(member), steps, *id)
     };
     let own = rank(view.voters.get_key_value(&voter)?);
@@ -63,9 +65,12 @@ impl Cluster {
         let me = Some(inner.node_id);
         place(&view, voter, me, |id| {
             let grant = inner.leases.grant_of(view.epoch, id)?;
-            let to_majority = inner.distances.to_majority(&view, id, me);
             // A new voter has not reported its round trips yet.
-            (now < grant.sent + lease * 2).then(|| to_majority.unwrap_or(inner.distances.to(id)))
+            let to_majority = |without| {
+                let reported = inner.distances.to_majority(&view, id, without);
+                reported.unwrap_or(inner.distances.to(id))
+            };
+            (now < grant.sent + lease * 2).then(|| [me, None].map(to_majority))
         })
     }
 
@@ -124,7 +129,7 @@ impl Cluster {
             }
             Some(_) => Duration::ZERO,
         };
-        let by_rank = || place(&view, me, leader, |_| Some(Duration::ZERO));
+        let by_rank = || place(&view, me, leader, |_| Some([Duration::ZERO; 2]));
         let place = made.place.or_else(by_rank).unwrap_or_default();
         let due = free_at + wait + timing.successor_delay(place, distances.far());
         TypeConfig::sleep_until(due - lead).await;
@@ -167,9 +172,9 @@ mod tests {
             ..View::default()
         };
         let distance = |id| match id {
-            1 | 5 => Some(Duration::from_millis(200)),
+            1 | 5 => Some([Duration::from_millis(200); 2]),
             6 => None,
-            _ => Some(Duration::from_millis(90 - id)),
+            _ => Some([Duration::from_millis(90 - id); 2]),
         };
         assert_eq!(
             [1, 3, 2, 5, 6, 7].map(|id| place(&view, id, Some(4), distance)),

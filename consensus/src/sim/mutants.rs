@@ -45,8 +45,6 @@ pub(crate) enum Mutant {
     AppendWaits,
     /// A heartbeat is answered once all entries are on disk.
     HeartbeatWaits,
-    /// A lone leader counts on being alone while a voter is being added.
-    AloneWhileGrowing,
     /// A follower takes a refused connection for the end of its promise (INV-LEASE-5).
     HintEndsPromise,
     /// A leader stops its heartbeats as soon as it notices the end of its lease.

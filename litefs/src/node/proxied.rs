@@ -55,8 +55,12 @@ impl ProxyNode for Proxied {
             return Primary::Here;
         }
         // During a handoff, the last known address of a primary may be this node's own.
-        match self.target.borrow().clone() {
-            Some(url) if !self.ports.node.is_primary() => Primary::At(url),
+        // A node that takes over still follows the former primary, which would refuse the request.
+        let target = self.target.borrow().clone();
+        match target {
+            Some(url) if !self.ports.node.is_primary() && !self.is_taking_over() => {
+                Primary::At(url)
+            }
             _ => Primary::Unknown,
         }
     }
@@ -72,8 +76,10 @@ impl ProxyNode for Proxied {
     fn is_taking_over(&self) -> bool {
         let is_elected = |election: &Arc<Election>| {
             // Fenced nodes send their requests to a candidate already.
-            let view = election.cluster.view();
-            view.is_candidate || view.leader.is_some_and(|(id, _)| id == view.node_id)
+            let views = election.cluster.watch();
+            let view = views.borrow();
+            let leader = view.leader.as_ref();
+            view.is_candidate || leader.is_some_and(|(id, _)| *id == view.node_id)
         };
         !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
     }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::ms;
+use crate::Cluster;
 use crate::sim::net::Region::{self, Fra, Gru, Iad, Nrt, Sin, Syd};
-use crate::sim::world::{self, World};
+use crate::sim::world::{self, World, member};
 
 const THREE: &[Region] = &[Iad, Fra, Sin];
 const FARTHEST: &[Region] = &[Fra, Gru, Syd];
@@ -45,6 +46,27 @@ fn all_regions_vote_and_the_first_leader_stays_through_jitter_and_loss() {
                 assert!(keeps_lease(&world, ms(20_000)).await, "{regions:?} {seed}");
             });
         }
+    }
+}
+
+#[test]
+fn the_first_leader_keeps_its_lease_while_far_voters_join() {
+    for seed in 0..10 {
+        world::run(seed, |mut world| async move {
+            world.add(1..=4);
+            for (id, region) in (1..).zip([Gru, Sin, Syd, Iad]) {
+                world.net.locate(id, region);
+                world.disk(id).set_sync_ms(5..50);
+            }
+            world.form(1).await;
+            for id in 2..=4 {
+                world.start(id).await.unwrap();
+                let add = async move |c: Cluster| c.add_voter(id, member(id), None).await;
+                let added = world.call(1, add);
+                assert!(keeps_lease(&world, ms(6000)).await, "{seed} {id}");
+                added.await.unwrap().unwrap();
+            }
+        });
     }
 }
 
@@ -98,7 +120,7 @@ fn the_voter_that_reaches_a_majority_soonest_is_elected() {
 fn a_transfer_takes_one_way_and_one_round_trip_to_a_majority() {
     for (to, longest) in [(2, 300), (3, 300), (4, 320), (5, 340), (6, 280)] {
         across(SIX, None, to, |world| async move {
-            let (begin, transfer) = (world.elapsed(), move |c: crate::Cluster| async move {
+            let (begin, transfer) = (world.elapsed(), move |c: Cluster| async move {
                 c.transfer(to).await
             });
             let transfer = world.call(1, transfer);

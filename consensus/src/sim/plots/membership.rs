@@ -176,22 +176,6 @@ fn an_emptied_disk_does_not_outvote_data() {
     );
 }
 
-/// Returns whether a lone leader has a lease long after it began to add a voter it has not heard of yet.
-fn lease_while_growing() -> bool {
-    with_cluster(1, 6, |world| async move {
-        world.sleep(ms(2000)).await;
-        assert!(world.lease(1).is_some());
-        world.cluster(1).inner.leases.begin_change();
-        world.lease(1).is_some()
-    })
-}
-
-#[test]
-fn a_leader_does_not_count_on_being_alone_while_members_change() {
-    assert!(!lease_while_growing());
-    assert!(with_mutant(Mutant::AloneWhileGrowing, lease_while_growing));
-}
-
 #[test]
 fn two_members_can_swap_their_addresses() {
     with_cluster(3, 5, |world| async move {
