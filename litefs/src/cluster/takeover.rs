@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::decide::choice::Wanted;
+use super::decide::epochs;
 use super::decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
 use super::decide::timing::FENCE_PATIENCE;
 use super::election::{Election, LOOK};
@@ -97,15 +98,14 @@ impl Attempt<'_> {
         let (election, epoch) = (self.election, self.epoch);
         let farthest = election.cluster.round_trips().into_values().max();
         let to_majority = election.cluster.round_trip_to_majority(election.node_id());
-        // A leader that never opened its epoch passes the lead on too, and has drained nothing.
-        let has_followed = election.ports.accepted_epoch.load(Ordering::Acquire) + 1 == epoch;
+        let accepted = election.ports.accepted_epoch.load(Ordering::Acquire);
         let won = Won {
             node: election.node_id(),
             epoch,
             voter_sets: self.view.voter_sets.clone(),
             lateness: (farthest.unwrap_or_default())
                 .saturating_sub(to_majority.unwrap_or_default()),
-            is_handed: election.cluster.was_handed(epoch) && has_followed,
+            is_handed: epochs::is_handed(epoch, election.cluster.was_handed(epoch), accepted),
         };
         let mut actions = takeover.begin(won, clock.elapsed());
         loop {

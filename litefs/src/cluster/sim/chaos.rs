@@ -120,6 +120,7 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
 /// Runs one seed.
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
+    chaos.world.net.has_many_leases = seed % 6 == 3;
     // The times of a drill are those of one place.
     if seed % 3 == 2 && seed < FIRST_FAR_SEED {
         chaos.drill(seed / 3);
@@ -270,6 +271,10 @@ impl Chaos {
                 self.world.reset_streams(id);
             }
             _ => {}
+        }
+        if self.world.net.has_many_leases && self.world.one_in(4) {
+            let id = self.victim();
+            self.world.change_lease(id);
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) enum Promise {
     },
 }
 
-/// Writes were opened.
+/// Writes were opened, or the lead is passed on, with these transactions.
 #[derive(Debug, Clone)]
 pub(crate) struct Opened {
     pub(crate) node: Id,
@@ -49,11 +49,25 @@ pub(crate) struct Opened {
     pub(crate) dbs: BTreeMap<DbName, BTreeSet<u64>>,
 }
 
+impl Opened {
+    fn of(node: Id, epoch: u64, disk: &Disk) -> Opened {
+        let ids = |log: &[Tx]| log.iter().map(|tx| tx.id).collect();
+        let dbs = disk.dbs.iter().map(|(db, c)| (db.clone(), ids(&c.log)));
+        let dbs = dbs.collect();
+        Opened { node, epoch, dbs }
+    }
+}
+
 /// An event that the invariants check.
 #[derive(Debug, Clone)]
 pub(crate) enum News {
     Committed(Committed),
     Opened(Opened),
+    PassesOn(Opened),
+    /// The winner of this epoch waits for no stragglers.
+    Hurries {
+        epoch: u64,
+    },
     /// Another history took the place of one.
     Replaced {
         node: Id,
@@ -95,10 +109,12 @@ impl Client {
     }
 
     pub(crate) fn opened(&mut self, node: Id, epoch: u64, disk: &Disk) {
-        let ids = |log: &[Tx]| log.iter().map(|tx| tx.id).collect();
-        let dbs = disk.dbs.iter().map(|(db, c)| (db.clone(), ids(&c.log)));
-        let dbs = dbs.collect();
-        self.news.push(News::Opened(Opened { node, epoch, dbs }));
+        self.news.push(News::Opened(Opened::of(node, epoch, disk)));
+    }
+
+    pub(crate) fn passes_on(&mut self, node: Id, epoch: u64, disk: &Disk) {
+        self.news
+            .push(News::PassesOn(Opened::of(node, epoch, disk)));
     }
 
     pub(crate) fn replaced(&mut self, node: Id, db: &DbName, before: Vec<Tx>) {

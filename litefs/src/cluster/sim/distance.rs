@@ -69,6 +69,16 @@ impl World {
         time * us(self.net.timing.lease) / us(Timing::default().lease)
     }
 
+    /// Lets a leader ask for half as much again after a lapse, as `consensus` does after a stall.
+    /// Streams outlast a lapse, so full buffers would otherwise end the lease again and again.
+    pub(crate) fn lengthen_lease(&mut self, id: Id) {
+        if !self.net.wires.is_empty() {
+            let longest = 2 * self.net.timing.lease;
+            let asked = &mut self.node(id).raft.asked;
+            *asked = Timing::of_lease((asked.lease * 3 / 2).min(longest).max(asked.lease));
+        }
+    }
+
     /// Sends so many bytes. Returns the time that the distance adds to their way.
     pub(crate) fn travel(&mut self, from: Id, to: Id, len: usize) -> Us {
         let way = (from % MACHINE, to % MACHINE);
@@ -84,6 +94,16 @@ impl World {
             return RETRANSMISSION + us(3 * link.delay + queued.unwrap_or_default());
         };
         us(arrival - now)
+    }
+
+    /// Returns how much later than a majority the farthest voter responds to a node.
+    pub(crate) fn lateness(&self, id: Id) -> Duration {
+        let wire = |voter: Id| self.net.wires.get(&(id % MACHINE, voter % MACHINE));
+        let round_trip = |voter| wire(voter).map_or(Duration::ZERO, |wire| 2 * wire.link.delay);
+        let voters = self.nodes[&id].raft.voters();
+        let mut times: Vec<Duration> = voters.into_iter().map(round_trip).collect();
+        times.sort_unstable();
+        (times.last()).map_or(Duration::ZERO, |last| *last - times[times.len() / 2])
     }
 
     /// Sends a request to some nodes. Returns the time until a quorum of them has responded.

@@ -2,7 +2,7 @@
 
 use super::plots::Moment;
 use super::role::Then;
-use super::world::{Id, MS, Message, What, World, us};
+use super::world::{Id, MS, Message, Thread, What, World, us};
 use crate::base::DbName;
 use crate::cluster::decide::choice::{Report, Standing};
 use crate::cluster::decide::epochs;
@@ -95,10 +95,27 @@ impl World {
         }
         if report.is_ok() {
             self.moment(id, Moment::Fenced);
+            self.expect_primary(id, fence);
         }
         let (attempt, answer) = (fence.attempt, report.map(|report| (report, None)));
         let event = Box::new(Event::Answered { node: id, answer });
         self.send(id, fence.winner, Message::Takeover { attempt, event });
+    }
+
+    /// Follows the node that has sent a fence, although it may lose (`endpoints::expect_primary`).
+    fn expect_primary(&mut self, id: Id, fence: Fence) {
+        let node = &self.nodes[&id];
+        // Another task changes the stream, and the old one goes on until that task runs.
+        let is_late = node.delays.stalled.get(&Thread::Loop) > Some(&self.now);
+        if !is_late
+            && fence.epoch >= node.raft.term.max(node.disk.seen)
+            && node.raft.leader.is_none_or(|leader| leader == fence.winner)
+            && node.raft.voters().contains(&fence.winner)
+            && !node.process.is_primary
+            && node.process.demotions.is_empty()
+        {
+            self.follow_node(id, Some(fence.winner));
+        }
     }
 
     /// Takes in that there is an epoch; says whether there is none newer.

@@ -80,10 +80,16 @@ pub(crate) enum Mutant {
     ResumesAnyEpoch,
     /// Voters take a refused connection to the primary for the end of their promises.
     HintEndsPromise,
+    /// A candidate takes the reports of an election that it lost for those of the next.
+    EarlyReportsKept,
+    /// A primary hands over before the other node has its commits.
+    DrainSkipped,
+    /// A node that starts waits as long as its own lease, although it has promised a longer one.
+    RestartForgetsLength,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 33] = [
+pub(crate) const ALL: [Mutant; 36] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -117,6 +123,9 @@ pub(crate) const ALL: [Mutant; 33] = [
     Mutant::LateCommitsUntold,
     Mutant::ResumesAnyEpoch,
     Mutant::HintEndsPromise,
+    Mutant::EarlyReportsKept,
+    Mutant::DrainSkipped,
+    Mutant::RestartForgetsLength,
 ];
 
 thread_local! {

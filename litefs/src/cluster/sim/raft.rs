@@ -3,9 +3,12 @@
 //! An epoch has one leader. Its lease ends before another node is elected, unless its clock stands
 //! still. A node waits after a restart before it votes. Voters change through two sets.
 //! Voters that find their leader's address refusing campaign in turn when their promises end.
-//! Across regions, a lease ends a round trip sooner, and an election counts two round trips later.
+//! Across regions, a lease ends a round trip sooner, and an election counts a round trip later.
+//! Each leader asks for a lease of its own length. A node that stands may lose, or have a rival.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use consensus::Timing;
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
@@ -56,20 +59,28 @@ pub(crate) struct Raft {
     committed: usize,
     applied: usize,
     settings: BTreeMap<DbName, Durability>,
+    /// No promise that it has made lasts longer than this.
+    longest_promise: Us,
     // Volatile.
+    /// The times of the lease that it asks for as a leader.
+    pub(crate) asked: Timing,
+    /// The times of the last lease that it has granted.
+    granted: Timing,
     pub(crate) leader: Option<Id>,
     /// Whether this process has applied all committed entries once.
     knows_settings: bool,
     /// Whether a quorum has the first entry of its term.
     is_ready: bool,
-    /// When the votes and that entry are on the disks of its voters.
+    /// When the votes have arrived, and that entry is on disk if the lease needs it.
     written_at: Us,
     /// Whether the machine stood still since the lease began, and no clock showed it.
     pub(crate) is_lease_stale: bool,
     surrendered: u64,
-    lease_from: Option<Us>,
+    lease_until: Option<Us>,
     /// Until when it refuses to vote, by its clock.
     bound_until: Us,
+    /// The last term for which it stood because the leader handed over.
+    pub(crate) handed_term: u64,
     /// Whether it has campaigned since it last heard a leader.
     has_campaigned: bool,
 }
@@ -86,23 +97,36 @@ impl Raft {
         self.sets().into_iter().flatten().collect()
     }
 
-    /// Forgets what only the process knew. The node refuses to vote until then.
-    pub(crate) fn restart(&mut self, bound_until: Us) {
+    /// Forgets what only the process knew. The node waits for a promise that it may have made.
+    pub(crate) fn restart(&mut self, clock: Us, asked: Timing) {
+        let longest_promise = match is_on(Mutant::RestartForgetsLength) {
+            true => us(asked.promise),
+            false => us(asked.promise).max(self.longest_promise),
+        };
         *self = Raft {
             term: self.term,
             log: std::mem::take(&mut self.log),
             committed: self.applied,
             applied: self.applied,
             settings: std::mem::take(&mut self.settings),
-            bound_until,
+            longest_promise,
+            asked,
+            granted: asked,
+            bound_until: clock + longest_promise,
             ..Raft::default()
         };
+    }
+
+    /// Promises to elect no other node while a lease lasts. An earlier promise may last longer.
+    fn promise(&mut self, clock: Us, timing: Timing) {
+        self.bound_until = self.bound_until.max(clock + us(timing.promise));
+        (self.granted, self.longest_promise) = (timing, self.bound_until - clock);
     }
 
     /// Notes that the machine stops with its monotonic clock.
     pub(crate) fn note_stop(&mut self, is_shown: bool) {
         match is_shown {
-            true => self.lease_from = None,
+            true => self.lease_until = None,
             false => self.is_lease_stale = true,
         }
     }
@@ -143,9 +167,26 @@ impl Raft {
 
 impl World {
     /// Draws how long a node waits to campaign after its promise to a leader has ended.
-    pub(crate) fn election_timeout(&mut self) -> Us {
-        let timing = self.net.timing;
+    pub(crate) fn election_timeout(&mut self, timing: Timing) -> Us {
         self.random(us(timing.grace())..us(timing.promise))
+    }
+
+    /// Draws the lease that a node asks for.
+    pub(crate) fn some_lease(&mut self) -> Timing {
+        let factor = match self.net.has_many_leases {
+            true => self.pick(&[1, 1, 2, 4]),
+            false => 1,
+        };
+        Timing::of_lease(self.net.timing.lease * factor)
+    }
+
+    /// Lets a running node ask for another lease, as after a stall.
+    pub(crate) fn change_lease(&mut self, id: Id) {
+        let asked = self.some_lease();
+        if std::mem::replace(&mut self.node(id).raft.asked, asked) != asked {
+            self.count("changes of the lease");
+            self.note(|| format!("{id} asks for a lease of {:?}", asked.lease));
+        }
     }
 
     /// Returns the epoch in which a node holds a lease, by its own clock.
@@ -153,9 +194,7 @@ impl World {
         let node = &self.nodes[&id];
         let raft = &node.raft;
         let leads = node.is_up && raft.leader == Some(id) && raft.is_ready;
-        let from = raft.lease_from?;
-        let is_current =
-            self.clock(id) < from + us(self.net.timing.lease) && raft.surrendered < raft.term;
+        let is_current = self.clock(id) < raft.lease_until? && raft.surrendered < raft.term;
         (leads && is_current).then_some(raft.term)
     }
 
@@ -178,10 +217,11 @@ impl World {
     /// Sends heartbeats or campaigns. Runs every few milliseconds.
     pub(crate) fn raft_tick(&mut self, id: Id) {
         let clock = self.clock(id);
+        let Raft { asked, granted, .. } = self.nodes[&id].raft;
         if self.nodes[&id].raft.leader == Some(id) {
             if clock >= self.nodes[&id].raft_loop.due {
                 self.heartbeat(id);
-                self.node(id).raft_loop.due = clock + us(self.net.timing.heartbeat);
+                self.node(id).raft_loop.due = clock + us(asked.heartbeat);
             }
             return;
         }
@@ -201,7 +241,7 @@ impl World {
                 });
             }
             self.node(id).raft.has_campaigned = true;
-            self.node(id).raft_loop.patience = self.election_timeout();
+            self.node(id).raft_loop.patience = self.election_timeout(granted);
             self.node(id).raft.bound_until = clock.max(self.nodes[&id].raft.bound_until);
             self.campaign(id, false);
         }
@@ -219,16 +259,13 @@ impl World {
             let before = |voter: &Id| *voter > id && *voter != leader;
             let place = raft.voters().into_iter().filter(before).count();
             let place = u32::try_from(place).unwrap_or(u32::MAX);
-            us(self
-                .net
-                .timing
-                .successor_delay(place, std::time::Duration::ZERO))
+            us((raft.granted).successor_delay(place, std::time::Duration::ZERO))
         })
     }
 
     fn heartbeat(&mut self, id: Id) {
         let sent_at = self.clock(id);
-        let term = self.nodes[&id].raft.term;
+        let Raft { term, asked, .. } = self.nodes[&id].raft;
         let (log, committed) = (
             self.nodes[&id].raft.log.clone(),
             self.nodes[&id].raft.committed,
@@ -241,18 +278,18 @@ impl World {
             if !self.comes_through(id, other) {
                 continue;
             }
-            let promise = self.clock(other) + us(self.net.timing.promise);
+            let clock = self.clock(other);
             let raft = &mut self.node(other).raft;
             if raft.term <= term {
                 if raft.term < term || raft.leader != Some(id) {
                     raft.is_ready = false;
-                    raft.lease_from = None;
+                    raft.lease_until = None;
                 }
                 raft.term = term;
                 raft.leader = Some(id);
                 if !is_silent {
                     raft.has_campaigned = false;
-                    raft.bound_until = raft.bound_until.max(promise);
+                    raft.promise(clock, asked);
                 }
                 raft.log.clone_from(&log);
                 raft.apply(committed);
@@ -274,7 +311,7 @@ impl World {
         if is_quorum(&sets, &acked) && now >= raft.written_at {
             raft.is_lease_stale = false;
             raft.is_ready = true;
-            raft.lease_from = raft.lease_from.max(Some(sent_at));
+            raft.lease_until = raft.lease_until.max(Some(sent_at + us(asked.lease)));
             let committed = raft.log.len();
             raft.apply(committed);
             // All it has is committed: the second half of a change follows.
@@ -297,7 +334,7 @@ impl World {
         raft.term = raft.term.max(term);
         raft.leader = None;
         raft.is_ready = false;
-        raft.lease_from = None;
+        raft.lease_until = None;
         raft.bound_until = raft.bound_until.max(clock);
     }
 
@@ -333,12 +370,25 @@ impl World {
             self.node(id).raft.term = newest;
             return false;
         }
-        // Each voter syncs twice: its vote, and the first entry of the term.
-        let mut written_at = self.now;
-        let round_trips = 2 * self.quorum_round_trip(id, &sets, &votes);
-        for voter in votes {
-            written_at = written_at.max(self.now + self.syncs_take(voter, 2));
+        if is_transfer {
+            self.node(id).raft.handed_term = term;
+        }
+        self.stand(id, term, &mut votes);
+        // The votes carry the first lease. Entries that are still open need a second round.
+        let raft = &self.nodes[&id].raft;
+        let (asked, rounds) = (raft.asked, 1 + u64::from(raft.committed < raft.log.len()));
+        let mut written_at = self.now + self.syncs_take(id, rounds);
+        let round_trips = rounds * self.quorum_round_trip(id, &sets, &votes);
+        for &voter in votes.iter().filter(|voter| **voter != id) {
+            written_at = written_at.max(self.now + self.syncs_take(voter, rounds));
             self.step_down(voter, term);
+            let clock = self.clock(voter);
+            self.node(voter).raft.promise(clock, asked);
+        }
+        if !is_quorum(&sets, &votes) {
+            self.count("a candidate fences, and loses");
+            self.note(|| format!("{id} loses {term}"));
+            return false;
         }
         self.note(|| format!("{id} is elected in {term}"));
         self.moment(id, Moment::Elected);
@@ -353,6 +403,33 @@ impl World {
         });
         node.raft_loop.due = due;
         true
+    }
+
+    /// Lets a node stand that a majority would elect. It may lose some of those `votes`: a rival
+    /// stands in the same term, or a bad network drops the second round of requests.
+    fn stand(&mut self, id: Id, term: u64, votes: &mut BTreeSet<Id>) {
+        let sets = self.nodes[&id].raft.sets();
+        let is_bad = self.net.lose_percent > 0 || !self.net.cut.is_empty();
+        let rival = self.pick(&self.ids());
+        let is_free = self.clock(rival) >= self.nodes[&rival].raft.bound_until;
+        let mut without = votes.clone();
+        if rival != id
+            && without.remove(&rival)
+            && is_free
+            && (is_bad || is_quorum(&sets, &without))
+            && self.one_in(2)
+        {
+            self.count("two candidates fence in one epoch");
+            self.note(|| format!("{rival} stands in {term} too"));
+            *votes = without;
+            self.step_down(rival, term);
+            self.fence_early(rival, term);
+        }
+        if is_bad && self.one_in(6) {
+            votes.retain(|voter| *voter == id || self.one_in(3));
+        }
+        self.step_down(id, term);
+        self.fence_early(id, term);
     }
 
     /// Hands the lead over.

@@ -113,10 +113,17 @@ impl World {
         true
     }
 
-    /// Opens the databases to programs.
+    /// Opens the databases to programs. One with an unconfirmed commit stays closed until a
+    /// majority has that (INV-ROLE-6).
     pub(crate) fn promote_all(&mut self, id: Id) {
-        for copy in self.node(id).disk.dbs.values_mut() {
-            copy.is_primary = true;
+        let node = self.node(id);
+        let commits = &mut node.process.commits;
+        for (db, copy) in &mut node.disk.dbs {
+            copy.is_primary = !copy.hides_last;
+            if copy.hides_last {
+                doubts::note(&mut commits.doubtful, db.clone(), copy.pos(), PartialEq::eq);
+                commits.has_doubts = true;
+            }
         }
     }
 
@@ -186,7 +193,8 @@ impl World {
         let primary = self.primary_epoch(id);
         if epochs::may_reopen(epoch, primary, self.leased_epoch(id)) {
             if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
-                copy.is_primary = true;
+                copy.hides_last &= doubt.is_none();
+                copy.is_primary = !copy.hides_last;
             }
             return;
         }
@@ -255,10 +263,11 @@ impl World {
         }
         let node = &self.nodes[&id];
         let is_caught_up = node.disk.dbs.iter().all(|(db, copy)| {
+            let acked = node.process.commits.replicas.get(&(to, db.clone()));
             copy.log.is_empty()
-                || node.process.commits.replicas.get(&(to, db.clone())) == Some(&copy.pos())
+                || acked.is_some_and(|(shown, durable)| [*shown, *durable].contains(&copy.pos()))
         });
-        if !is_caught_up {
+        if !is_caught_up && !is_on(Mutant::DrainSkipped) {
             let drain_until = handoff.drain_until.unwrap_or(self.now + us(DRAIN));
             self.process(id).handoff = Some(Handoff {
                 drain_until: Some(drain_until),
@@ -282,6 +291,7 @@ impl World {
 
     /// Gives the lead away, and the role with it unless that does not even begin.
     pub(crate) fn give_up(&mut self, id: Id, epoch: u64, to: Id) -> Transfer {
+        self.client.passes_on(id, epoch, &self.nodes[&id].disk);
         let process = self.process(id);
         let before = process.given_up;
         process.given_up = before.max(epoch);

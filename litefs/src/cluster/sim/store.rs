@@ -55,6 +55,8 @@ pub(crate) struct Copy {
     pub(crate) reset_at: usize,
     /// Has a commit that did not get its quorum.
     pub(crate) is_in_doubt: bool,
+    /// Whether the last commit of the log is unconfirmed (adr/0012).
+    pub(crate) hides_last: bool,
 }
 
 /// The state that survives a crash.
@@ -84,6 +86,11 @@ pub(crate) fn end_of(log: &[Tx]) -> Pos {
 impl Copy {
     pub(crate) fn pos(&self) -> Pos {
         end_of(&self.log)
+    }
+
+    /// Returns the position that readers see.
+    pub(crate) fn shown_pos(&self) -> Pos {
+        end_of(&self.log[..self.log.len().saturating_sub(self.hides_last.into())])
     }
 
     /// Returns the position after a transaction.

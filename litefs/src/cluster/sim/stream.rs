@@ -19,6 +19,10 @@ use crate::db::diverged::lineage;
 const BATCH: usize = 3;
 /// How often a replica is told that it has all.
 const BEAT: Us = 100 * MS;
+/// How long a `Hello` on a standby connection waits for writes to open (`api::standby`).
+const OPENING: Us = 3_000 * MS;
+/// How long a stream waits for its sender's lease to come back.
+const SILENCE: Us = 5_000 * MS;
 
 /// A connection.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(crate) struct Conn {
     naks_sent: u64,
     beat_at: Us,
     is_right: bool,
+    /// Until when the server waits to become the primary, if it is waiting or may do so.
+    waits_until: Option<Us>,
     /// Whether the client has caught up.
     pub(crate) is_all: bool,
     to_server: Way,
@@ -123,6 +129,7 @@ impl World {
         wanted: Option<BTreeSet<DbName>>,
     ) -> u64 {
         let no = self.no();
+        let is_standby = wanted.is_none() && !self.one_in(4);
         let conn = Conn {
             client,
             server,
@@ -134,6 +141,7 @@ impl World {
             naks_sent: 0,
             beat_at: 0,
             is_right: false,
+            waits_until: is_standby.then_some(self.now + OPENING),
             is_all: false,
             to_server: Way::default(),
             to_client: Way::default(),
@@ -223,6 +231,12 @@ impl World {
             self.at(at, id, what);
             return;
         }
+        let is_early = conn.epoch.is_none() && !self.nodes[&id].process.is_primary;
+        if is_early && conn.waits_until > Some(self.now) {
+            let (at, id, what) = late(self.now + 4 * MS, frame);
+            self.at(at, id, what);
+            return;
+        }
         conn.way(to_server).taken = seq;
         match to_server {
             true => self.at_server(no, frame),
@@ -260,12 +274,17 @@ impl World {
         if self.leased_epoch(id).is_some() {
             return;
         }
-        let leader = node.raft.leader.filter(|leader| *leader != id);
+        self.follow_node(id, node.raft.leader.filter(|leader| *leader != id));
+    }
+
+    /// Connects to a node, or else to the one that this node has followed so far.
+    pub(crate) fn follow_node(&mut self, id: Id, leader: Option<Id>) {
         if let Some(leader) = leader
-            && process.stream.target != Some(leader)
+            && self.nodes[&id].process.stream.target != Some(leader)
         {
             self.unfollow(id);
-            self.process(id).stream.target = Some(leader);
+            let stream = &mut self.process(id).stream;
+            (stream.target, stream.reconnect_at) = (Some(leader), 0);
         }
         let process = &self.nodes[&id].process;
         if let Some(target) = process.stream.target
@@ -313,7 +332,7 @@ impl World {
                     return;
                 };
                 if let Some(conn) = self.conns.get_mut(&no) {
-                    conn.epoch = Some(epoch);
+                    (conn.epoch, conn.waits_until) = (Some(epoch), None);
                 }
                 self.push(no, false, Frame::Welcome { epoch });
                 self.after(server, 100..MS, What::Pump { conn: no });
@@ -323,7 +342,8 @@ impl World {
                 if let Some(epoch) = epoch.filter(|_| !is_fetch) {
                     let process = self.process(server);
                     process.commits.acks.acked(client, epoch, &db, durable);
-                    process.commits.replicas.insert((client, db), pos);
+                    let replicas = &mut process.commits.replicas;
+                    replicas.insert((client, db), (pos, durable));
                 }
             }
             Frame::Nak { db, have } => {
@@ -342,8 +362,17 @@ impl World {
         let (wanted, epoch) = (conn.wanted.clone(), conn.epoch);
         let was_right = self.conns[&no].is_right;
         let is_right = self.source_epoch(server, is_fetch) == epoch;
-        if let Some(conn) = self.conns.get_mut(&no) {
-            conn.is_right = is_right;
+        let (now, may_resume) = (self.now, Some(self.nodes[&server].disk.seen) == epoch);
+        let conn = self.conns.get_mut(&no).expect("it was there just now");
+        conn.is_right = is_right;
+        if !is_right && !was_right && !is_fetch && may_resume {
+            return match now < *conn.waits_until.get_or_insert(now + SILENCE) {
+                true => self.after(server, 4 * MS..6 * MS, What::Pump { conn: no }),
+                false => self.break_conn(no),
+            };
+        }
+        if is_right && conn.waits_until.take().is_some() {
+            self.count("a stream outlasts a lapse of the lease");
         }
         // It looks whether its epoch goes on, and then reads what to send: the epoch may end in
         // between.
@@ -375,7 +404,6 @@ impl World {
                 self.push(no, false, Frame::Unknown);
             }
         }
-        let now = self.now;
         let Some(conn) = self.conns.get_mut(&no) else {
             return;
         };
@@ -511,6 +539,7 @@ impl World {
                     conn.is_all = true;
                 }
                 if is_follower {
+                    self.show_all(id, no);
                     self.is_caught_up(id);
                 }
             }
@@ -518,9 +547,20 @@ impl World {
         }
     }
 
+    /// Shows the unconfirmed commits. A mark stands for `Decided`, since the model has no readers.
+    fn show_all(&mut self, id: Id, no: u64) {
+        let dbs = self.node(id).disk.dbs.iter_mut();
+        let shown: Vec<DbName> = dbs
+            .filter_map(|(db, copy)| std::mem::take(&mut copy.hides_last).then(|| db.clone()))
+            .collect();
+        for db in shown {
+            self.ack(id, no, &db);
+        }
+    }
+
     pub(crate) fn ack(&mut self, id: Id, no: u64, db: &DbName) {
         let copy = &self.nodes[&id].disk.dbs[db];
-        let (pos, durable) = (copy.pos(), copy.durable);
+        let (pos, durable) = (copy.shown_pos(), copy.durable);
         let db = db.clone();
         self.push(no, true, Frame::Ack { db, pos, durable });
     }
@@ -572,6 +612,7 @@ impl World {
         } else {
             copy.log.extend(&txs[skip.unwrap_or(0)..]);
             copy.label = copy.label.max(label);
+            copy.hides_last = sync;
         }
         if sync {
             self.sync_replica(id, no, &db);

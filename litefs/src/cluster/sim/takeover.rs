@@ -1,15 +1,19 @@
 //! Performs the actions of `decide::takeover` on a simulated node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ltx::Pos;
 
+use super::client::News;
 use super::fence::Fence;
+use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::world::{Id, MS, Message, Us, What, World, us};
 use crate::base::DbName;
 use crate::cluster::decide::epochs;
 use crate::cluster::decide::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome};
+use crate::cluster::decide::timing::FENCE_PATIENCE;
 
 /// The syncs of `Roles::begin_promotion`: the logs, the accepted epoch, and the session. The model
 /// has no database files and no unconfirmed commits, which need more.
@@ -27,7 +31,58 @@ pub(crate) enum Work {
     Open,
 }
 
+/// A process's attempts to take over.
+#[derive(Debug, Default)]
+pub(crate) struct Attempts {
+    /// Tells the events of the current attempt from those of earlier ones.
+    current: u64,
+    early: EarlyFences,
+}
+
+/// The fences that a candidate has sent with its requests for votes (`cluster::takeover`).
+#[derive(Debug, Default)]
+struct EarlyFences {
+    epoch: u64,
+    /// The attempt that takes them, if the candidate wins.
+    attempt: u64,
+    asked: BTreeSet<Id>,
+    answers: Vec<Event>,
+}
+
 impl World {
+    /// Fences the other voters before the votes are counted.
+    pub(crate) fn fence_early(&mut self, id: Id, epoch: u64) {
+        let early = &mut self.process(id).attempts.early;
+        if is_on(Mutant::EarlyReportsKept) && early.epoch > 0 {
+            early.epoch = epoch;
+            return;
+        }
+        let (winner, attempt, mut asked) = (id, self.no(), self.nodes[&id].raft.voters());
+        asked.remove(&id);
+        for &node in &asked {
+            let fence = Fence {
+                winner,
+                attempt,
+                epoch,
+            };
+            self.send_fence(fence, node, us(FENCE_PATIENCE));
+        }
+        self.process(id).attempts.early = EarlyFences {
+            epoch,
+            attempt,
+            asked,
+            answers: Vec::new(),
+        };
+    }
+
+    fn send_fence(&mut self, fence: Fence, node: Id, patience: Us) {
+        self.send(fence.winner, node, Message::Fence(fence));
+        let (attempt, answer) = (fence.attempt, Err(format!("{node} is silent")));
+        let event = Box::new(Event::Answered { node, answer });
+        let silence = What::Message(Message::Takeover { attempt, event });
+        self.after(fence.winner, patience..patience + 200, silence);
+    }
+
     /// Begins an attempt if this node has the lease and is not the primary yet.
     pub(crate) fn take_over(&mut self, id: Id) {
         let Some(epoch) = self.leased_epoch(id) else {
@@ -36,23 +91,44 @@ impl World {
         if self.is_primary_in(id, epoch) || !self.nodes[&id].process.takeover.is_idle() {
             return;
         }
+        let node = &self.nodes[&id];
         let won = Won {
             node: id,
             epoch,
-            voter_sets: self.nodes[&id].raft.sets(),
-            ..Won::default()
+            voter_sets: node.raft.sets(),
+            lateness: self.lateness(id),
+            is_handed: epochs::is_handed(epoch, node.raft.handed_term == epoch, node.disk.accepted),
         };
+        if won.is_handed {
+            self.count("a winner waits for no stragglers");
+            self.client.news.push(News::Hurries { epoch });
+        }
+        let mut early = std::mem::take(&mut self.process(id).attempts.early);
+        if early.epoch != epoch {
+            early = EarlyFences {
+                attempt: self.no(),
+                ..EarlyFences::default()
+            };
+        }
         let now = Duration::from_micros(self.clock(id));
-        self.process(id).attempt = self.no();
+        self.process(id).attempts.current = early.attempt;
         for action in self.process(id).takeover.begin(won, now) {
-            self.perform(id, action);
+            if !matches!(action, Action::Fence { node, .. } if early.asked.contains(&node)) {
+                self.perform(id, action);
+            }
+        }
+        for answer in early.answers {
+            self.takeover_event(id, early.attempt, answer);
         }
     }
 
     pub(crate) fn takeover_event(&mut self, id: Id, attempt: u64, event: Event) {
         let (now, leased) = (Duration::from_micros(self.clock(id)), self.leased_epoch(id));
         let process = self.process(id);
-        if process.attempt != attempt {
+        if process.attempts.early.attempt == attempt {
+            return process.attempts.early.answers.push(event);
+        }
+        if process.attempts.current != attempt {
             return;
         }
         let actions = process.takeover.handle(event, now, leased);
@@ -66,7 +142,7 @@ impl World {
 
     /// Delivers an event as a step of its own, so that any fault can come before it.
     fn event_after(&mut self, id: Id, wait: Us, event: Event) {
-        let (attempt, event) = (self.nodes[&id].process.attempt, Box::new(event));
+        let (attempt, event) = (self.nodes[&id].process.attempts.current, Box::new(event));
         self.after(
             id,
             wait + 10..wait + 200,
@@ -79,18 +155,17 @@ impl World {
         let epoch = process.takeover.epoch();
         let fence = Fence {
             winner: id,
-            attempt: process.attempt,
+            attempt: process.attempts.current,
             epoch,
         };
         match action {
             Action::Unfollow => self.unfollow(id),
-            Action::Fence { node, patience } => {
-                self.send(id, node, Message::Fence(fence));
-                let answer = Err(format!("{node} is silent"));
-                self.event_after(id, us(patience), Event::Answered { node, answer });
-            }
+            Action::Fence { node, patience } => self.send_fence(fence, node, us(patience)),
             Action::FenceHere => self.fence_here(id, fence),
-            Action::Resume => self.count("a lease comes back in its epoch"),
+            Action::Resume => {
+                self.count("a lease comes back in its epoch");
+                self.lengthen_lease(id);
+            }
             Action::Prepare(wanted) => {
                 let dbs = &self.nodes[&id].disk.dbs;
                 let mut names = wanted.iter().map(|w| w.db.clone());

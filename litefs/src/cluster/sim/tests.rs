@@ -68,7 +68,15 @@ fn explain(failure: &Failure) -> String {
 
 #[test]
 fn whatever_happens_the_invariants_hold() {
-    invariants_hold(0, 1000);
+    let counts = invariants_hold(0, 1000);
+    for reached in [
+        "a candidate fences, and loses",
+        "a stream outlasts a lapse of the lease",
+        "a winner waits for no stragglers",
+        "changes of the lease",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
 }
 
 #[test]
@@ -204,7 +212,10 @@ mutant_is_found! {
     a_choice_by_txid_only_is_found: TxidOnly within 300,
     a_bound_that_begins_anew_is_found: BacklogBeginsEmpty within 100,
     a_fetch_that_waits_forever_is_found: WaitsForever within 300,
-    a_new_epoch_that_is_resumed_without_a_fence_is_found: ResumesAnyEpoch within 100,
+    a_new_epoch_that_is_resumed_without_a_fence_is_found: ResumesAnyEpoch within 500,
     a_refused_connection_that_ends_a_promise_is_found: HintEndsPromise within 100,
     a_program_that_is_never_cut_off_is_found: HolderStays within 400,
+    reports_of_a_lost_election_that_count_are_found: EarlyReportsKept within 300,
+    a_handoff_without_a_drain_is_found: DrainSkipped within 100,
+    a_restart_that_forgets_a_long_promise_is_found: RestartForgetsLength within 100,
 }

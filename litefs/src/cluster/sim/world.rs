@@ -18,7 +18,7 @@ use super::raft::Raft;
 use super::role::{Demotion, Handoff};
 use super::store::Disk;
 use super::stream::{Conn, Frame};
-use super::takeover::Work;
+use super::takeover::{Attempts, Work};
 use crate::base::DbName;
 use crate::cluster::decide::acks::Acks;
 use crate::cluster::decide::backlog::Backlog;
@@ -46,8 +46,7 @@ pub(crate) struct Process {
     pub(crate) has_old_writers: bool,
     pub(crate) commits: Commits,
     pub(crate) takeover: Takeover,
-    /// Tells the events of the current attempt from those of earlier ones.
-    pub(crate) attempt: u64,
+    pub(crate) attempts: Attempts,
     pub(crate) demotions: BTreeMap<u64, Demotion>,
     pub(crate) handoff: Option<Handoff>,
     pub(crate) stream: Following,
@@ -63,8 +62,8 @@ pub(crate) struct Commits {
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) doubtful: Vec<(DbName, Pos)>,
     pub(crate) has_doubts: bool,
-    /// Where replicas said they are.
-    pub(crate) replicas: BTreeMap<(Id, DbName), Pos>,
+    /// The positions that replicas said they show, and have on disk.
+    pub(crate) replicas: BTreeMap<(Id, DbName), (Pos, Pos)>,
 }
 
 /// A replica's progress in accepting an epoch, and in reporting that.
@@ -296,8 +295,10 @@ pub(crate) struct Network {
     pub(crate) refusing: BTreeSet<u64>,
     pub(crate) delay: Range<Us>,
     pub(crate) wires: Wires,
-    /// The times of Raft, which follow the distance.
+    /// The times of the shortest lease, which follows the distance.
     pub(crate) timing: Timing,
+    /// Whether nodes ask for longer leases too.
+    pub(crate) has_many_leases: bool,
     pub(crate) lose_percent: u32,
     /// How often a stream may stall before it breaks.
     pub(crate) stalls: u32,
@@ -324,6 +325,7 @@ impl World {
                 delay: 100..1_000,
                 wires: Wires::new(),
                 timing: Timing::default(),
+                has_many_leases: false,
                 lose_percent: 0,
                 stalls: 200,
                 double_percent: 0,
@@ -434,7 +436,7 @@ impl World {
             raft: Raft::default(),
             raft_loop: RaftLoop {
                 due: 0,
-                patience: self.election_timeout(),
+                patience: self.election_timeout(self.net.timing),
                 is_changing_members: false,
             },
             disk: Disk::default(),
@@ -448,7 +450,7 @@ impl World {
         if self.nodes[&id].is_up {
             return;
         }
-        let bound_until = self.clock(id) + us(self.net.timing.promise);
+        let (clock, asked) = (self.clock(id), self.some_lease());
         let node = self.node(id);
         node.is_up = true;
         node.is_paused = false;
@@ -460,7 +462,7 @@ impl World {
             ..Process::default()
         };
         node.disk.recover();
-        node.raft.restart(bound_until);
+        node.raft.restart(clock, asked);
         node.raft_loop.is_changing_members = false;
         self.after(id, 1..20 * MS, What::Tick);
         self.after(id, 1..5 * MS, What::Guard);

@@ -1,6 +1,8 @@
 //! Scripted failovers in which a single rule protects a commit. Random faults set these up only
 //! once in hundreds of seeds. The seed still decides the times, the nodes and the work.
 
+use consensus::Timing;
+
 use super::Chaos;
 use crate::cluster::sim::plots::Moment;
 use crate::cluster::sim::raft::Durability;
@@ -16,7 +18,7 @@ impl Chaos {
             return;
         };
         self.world.count("drills");
-        match no % 5 {
+        match no % 7 {
             // The winner must wait for the only nodes that have the last commits.
             0 => {
                 let ahead = self.fail_over_to_laggard(primary);
@@ -40,7 +42,9 @@ impl Chaos {
                 self.fail_over_to_laggard(primary);
                 self.world.plot_power_cut(Moment::Fenced);
             }
-            _ => self.create_twice(primary),
+            4 => self.create_twice(primary),
+            5 => self.restart_under_long_lease(primary),
+            _ => self.hand_over_to_laggard(primary),
         }
         self.pass(FAILOVER);
     }
@@ -88,6 +92,39 @@ impl Chaos {
         world.note(|| format!("kill {primary}, before it sends {db}"));
         world.kill(primary, false);
         world.net.frozen.clear();
+    }
+
+    /// Cuts a primary with a long lease off, and restarts the other nodes with a short one.
+    fn restart_under_long_lease(&mut self, primary: Id) {
+        let long = Timing::of_lease(4 * self.world.net.timing.lease);
+        self.world.node(primary).raft.asked = long;
+        self.pass(300 * MS);
+        let world = &mut self.world;
+        for id in world.ids().into_iter().filter(|id| *id != primary) {
+            world.net.cut.extend([(primary, id), (id, primary)]);
+            world.kill(id, false);
+            world.start(id);
+        }
+    }
+
+    /// Hands over while only the primary has the last commits, and it is slow to answer a fence.
+    fn hand_over_to_laggard(&mut self, primary: Id) {
+        for db in &self.dbs {
+            self.world.raft_set(primary, db, Durability::Async);
+        }
+        self.pass(400 * MS);
+        let mut others = self.world.ids();
+        others.retain(|id| *id != primary);
+        let to = self.world.pick(&others);
+        let frozen = &mut self.world.net.frozen;
+        frozen.extend(others.iter().map(|id| (primary, *id)));
+        self.pass(100 * MS);
+        self.stall(&[primary], Thread::Roles);
+        self.world.hand_over(primary, to);
+        self.pass(200 * MS);
+        self.world.net.frozen.remove(&(primary, to));
+        self.pass(200 * MS);
+        self.world.net.frozen.clear();
     }
 
     fn stall(&mut self, ids: &[Id], thread: Thread) {

@@ -120,7 +120,7 @@ impl Invariant for Bounded {
                     self.check_loss(world, opened)?;
                     self.opened.push(opened.clone());
                 }
-                News::Replaced { .. } => {}
+                _ => {}
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 mod bounded;
 mod converge;
+mod handoff;
 mod no_commit_lost;
 mod no_silent_fork;
 mod nothing_vanishes;
@@ -28,6 +29,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_primary::OnePrimary::default()),
         Box::new(no_commit_lost::NoCommitLost::default()),
+        Box::new(handoff::Handoff::default()),
         Box::new(bounded::Bounded::default()),
         Box::new(no_silent_fork::NoSilentFork::default()),
         Box::new(nothing_vanishes::NothingVanishes),

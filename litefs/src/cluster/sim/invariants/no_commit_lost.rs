@@ -42,7 +42,7 @@ impl Invariant for NoCommitLost {
                     }
                     self.opened.push(opened.clone());
                 }
-                News::Replaced { .. } => {}
+                _ => {}
             }
         }
         Ok(())

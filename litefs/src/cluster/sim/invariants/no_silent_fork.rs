@@ -47,7 +47,7 @@ impl Invariant for NoSilentFork {
                         return Err(format!("{node} gave up {db} {} and kept nothing", tx.id));
                     }
                 }
-                News::Opened(_) => {}
+                _ => {}
             }
         }
         let nodes: Vec<&Node> = world.nodes.values().filter(|node| node.is_up).collect();
