@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! candidate                            voter
-//!   │ would you elect me? ──────────▶    │ its promise is about to end, and its log is no longer
+//!   │ would you elect me? ──────────▶    │ its promise is about to end, and its log is not ahead
 //!   │ ◀────────────────────────── yes    │ writes nothing
 //!   │ its own promise ends               │
 //!   │ elect me ─────────────────────▶    │ its promise has ended
@@ -111,7 +111,10 @@ impl Cluster {
             let rpc = VoteRequest::new(Vote::new(own.vote.leader_id.term + 1, me), own.last_log_id);
             let voters: BTreeSet<NodeId> = own.voter_sets.iter().flatten().copied().collect();
             let others = voters.into_iter().filter(|id| *id != me);
-            asking.extend(others.map(|id| self.ask_voter(id, rpc.clone())));
+            // A node that cannot write its vote would only bind the others.
+            if inner.view.borrow().trouble.is_none() {
+                asking.extend(others.map(|id| self.ask_voter(id, rpc.clone())));
+            }
             let end = began + far * 2 + timing.heartbeat + random_below(timing.lease);
             let mut willing = BTreeSet::from([me]);
             while let Ok(Some((id, response))) = TypeConfig::timeout_at(end, asking.next()).await {
@@ -180,6 +183,7 @@ impl Cluster {
         // The request for the vote itself comes a round trip later.
         let ahead = inner.distances.to(candidate);
         self.outwait_ending_promise(ahead).await;
+        self.win_back(candidate).await;
         let _order = inner.promise.order.lock().await;
         let (own, now) = (self.standing().await?, TypeConfig::now());
         // Of two candidates, the one with the longer log goes first, and then the higher id.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
 use crate::network::{Members, Network};
 use crate::promise::Promise;
-use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, term_of};
+use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, Vote, term_of};
 use crate::state_machine::{Applied, StateMachine};
 use crate::storage::{Dir, Identity, LogStore};
 use crate::timing::millis;
@@ -91,6 +91,8 @@ pub(crate) struct Inner {
     pub(crate) view: watch::Receiver<View>,
     pub(crate) promise: Arc<Promise>,
     pub(crate) turns: Turns,
+    /// The last epoch that a drained leader has handed to its successor.
+    handed_epoch: AtomicU64,
     pub(crate) network: Network,
     #[cfg(test)]
     pub(crate) applied: watch::Receiver<Applied>,
@@ -135,7 +137,7 @@ impl Cluster {
             leases: leases.clone(),
             promise: promise.clone(),
             log: found.log.clone(),
-            handed_epoch: Arc::default(),
+            is_drained: Arc::default(),
             told: Arc::default(),
         };
         let snapshot = found.snapshot;
@@ -174,6 +176,7 @@ impl Cluster {
                 view,
                 promise,
                 turns: Turns::default(),
+                handed_epoch: AtomicU64::new(0),
                 network,
                 #[cfg(test)]
                 applied,
@@ -329,10 +332,11 @@ impl Cluster {
         }
     }
 
-    /// Says whether the leader of the epoch before has handed this one over to this node.
+    /// Says whether the epoch before this one ended in a
+    /// [`transfer_drained`](Cluster::transfer_drained) to this node.
     #[must_use]
     pub fn was_handed(&self, epoch: u64) -> bool {
-        self.inner.network.handed_epoch.load(Ordering::Relaxed) == epoch
+        self.inner.handed_epoch.load(Ordering::Relaxed) == epoch
     }
 
     /// Waits until Raft takes entries: a new leader has its lease before its first entry is
@@ -395,18 +399,14 @@ impl Cluster {
             why: error.to_string(),
         };
         let asked = request.asked_ms.map(Duration::from_millis);
-        let answer = match request.rpc {
-            Rpc::Append(rpc) => {
-                // An older leader counts on its lease whatever the response says.
-                let fixed = Duration::from_millis(request.lease_ms);
-                let granted = self.hear(&rpc, asked.unwrap_or(fixed), request.place).await;
-                if asked.is_none() && granted.is_some_and(|granted| granted < fixed) {
-                    let node_id = inner.node_id;
-                    return Err(Refusal::Busy { node_id });
-                }
-                let answer = self.append(rpc).await.map_err(|e| stopped(&e))?;
-                return Ok((Answer::Append(answer), granted));
+        let granted = match &request.rpc {
+            Rpc::Append(AppendEntriesRequest { vote, .. }) | Rpc::Snapshot { vote, .. } => {
+                self.hear(vote, &request).await?
             }
+            _ => None,
+        };
+        let answer = match request.rpc {
+            Rpc::Append(rpc) => Answer::Append(self.append(rpc).await.map_err(|e| stopped(&e))?),
             Rpc::Vote(rpc) => {
                 let (answer, granted) = self.vote(rpc, asked).await.map_err(|e| stopped(&e))?;
                 return Ok((Answer::Vote(answer), granted));
@@ -427,25 +427,36 @@ impl Cluster {
                 Answer::Snapshot(answer.map_err(|e| stopped(&e))?)
             }
             Rpc::Transfer(rpc) => {
+                if request.is_drained && *rpc.to_node_id() == inner.node_id {
+                    let next = rpc.from_leader().leader_id.term.saturating_add(1);
+                    inner.handed_epoch.store(next, Ordering::Relaxed);
+                }
                 let answer = inner.raft.handle_transfer_leader(rpc).await;
                 Answer::Transfer(answer.map_err(|e| stopped(&e))?)
             }
         };
-        Ok((answer, None))
+        Ok((answer, granted))
     }
 
     /// Makes a promise to a leader, and returns the lease that it covers. Raft refuses a leader
     /// that gets none, because its term is over.
     async fn hear(
         &self,
-        rpc: &AppendEntriesRequest<TypeConfig>,
-        asked: Duration,
-        place: Option<u32>,
-    ) -> Option<Duration> {
-        let inner = &self.inner;
+        leader: &Vote,
+        request: &wire::Request,
+    ) -> Result<Option<Duration>, Refusal> {
+        let (inner, node_id) = (&self.inner, self.inner.node_id);
         let _order = inner.promise.order.lock().await;
-        let term = inner.metrics.borrow_watched().current_term;
-        (rpc.vote.leader_id.term >= term).then(|| inner.promise.make(&rpc.vote, asked, place))
+        if leader.leader_id.term < inner.metrics.borrow_watched().current_term {
+            return Ok(None);
+        }
+        let asked = Duration::from_millis(request.asked_ms.unwrap_or(request.lease_ms));
+        let granted = inner.promise.make(leader, asked, request.place);
+        // A leader of release 0d54981 counts on its whole lease, whatever the response says.
+        match request.asked_ms.is_none() && granted < asked {
+            true => Err(Refusal::Busy { node_id }),
+            false => Ok(Some(granted)),
+        }
     }
 
     /// Passes entries of a leader on to Raft.

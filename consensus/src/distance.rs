@@ -158,7 +158,9 @@ impl Distances {
     }
 
     fn needed(&self) -> Duration {
-        let waits = self.samples.lock().waits;
+        // Only a leader takes these samples.
+        let is_recent = |waits: &Recent| TypeConfig::now() < waits.sampled_at + STALL_PERIOD;
+        let waits = self.samples.lock().waits.filter(is_recent);
         needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value))
     }
 

@@ -32,7 +32,7 @@ use crate::wire::{Answer, Rpc};
 /// The heartbeats that a leader sends after it has noticed the end of its lease. Followers that
 /// hear none of them are electing another leader by then.
 const GRACE: u32 = 3;
-/// A heartbeat that is asked for must be younger than the question, also by a coarse clock.
+/// Delays a heartbeat that is asked for, so that even a coarse clock shows that it was sent later.
 const JUST_AFTER: Duration = Duration::from_millis(1);
 
 /// Says whether a leader is silent that has lacked a majority for so long.
@@ -73,7 +73,7 @@ impl Cluster {
         while self.won() == Some(epoch) {
             tokio::select! {
                 biased;
-                Some(()) = calls.next() => self.note_renewal(&mut renewed_at),
+                Some(()) = calls.next() => self.note_renewal(&mut renewed_at, interval),
                 () = TypeConfig::sleep_until(due) => {
                     unanswered = match inner.leases.is_backed(&inner.metrics.borrow_watched()) {
                         true => Duration::ZERO,
@@ -101,16 +101,18 @@ impl Cluster {
         let view = inner.view.borrow();
         let others = view.voters.keys().filter(|id| **id != inner.node_id);
         let grants = others.map(|id| inner.leases.grant_of(epoch, *id));
-        let shortest = grants.map(|g| g.map_or(DEFAULT_LEASE, |g| g.lease)).min();
+        let shortest = grants.flatten().map(|grant| grant.lease).min();
         Timing::of_lease(asked.lease.min(shortest.unwrap_or(DEFAULT_LEASE))).heartbeat
     }
 
     /// Measures how long the lease had to last, if a majority has renewed it.
-    fn note_renewal(&self, last: &mut Option<RaftInstant>) {
+    fn note_renewal(&self, last: &mut Option<RaftInstant>, interval: Duration) {
         let inner = &self.inner;
         let renewed_at = inner.leases.renewed_at(&inner.metrics.borrow_watched());
         if let Some(before) = last.filter(|_| renewed_at > *last) {
-            inner.distances.renewed(TypeConfig::now() - before);
+            // A long lease has a long interval, which must not count as a stall that prolongs it.
+            let extra = interval.saturating_sub(Timing::default().heartbeat);
+            (inner.distances).renewed((TypeConfig::now() - before).saturating_sub(extra));
         }
         *last = renewed_at;
     }
@@ -133,6 +135,22 @@ impl Cluster {
                 (*id, Rpc::Append(rpc))
             })
             .collect()
+    }
+
+    /// Sends a heartbeat to a voter that asks for votes, if this node leads and lacks only that
+    /// voter for a majority. The voter may have restarted while this node was silent.
+    pub(crate) async fn win_back(&self, voter: NodeId) {
+        let (inner, view) = (&self.inner, self.view());
+        let is_enough = view.is_quorum(&[inner.node_id, voter].into());
+        if !is_enough || inner.leases.is_backed(&inner.metrics.borrow_watched()) {
+            return;
+        }
+        let mut heartbeats = self.heartbeats(view.epoch).into_iter();
+        if let Some((_, rpc)) = heartbeats.find(|(id, _)| *id == voter) {
+            // Without a response this node answers as any other voter.
+            let patience = inner.distances.timing().lease;
+            let _ = TypeConfig::timeout(patience, self.send_heartbeat(voter, rpc)).await;
+        }
     }
 
     async fn send_heartbeat(&self, to: NodeId, rpc: Rpc) {

@@ -1,6 +1,7 @@
 //! Changing who is a member, and who leads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
@@ -241,6 +242,19 @@ impl Cluster {
     /// # Errors
     /// `NotLeader`; `NotMember`; `NotCaughtUp`, which changes nothing; `TransferFailed`.
     pub async fn transfer(&self, to: NodeId) -> Result<(), Error> {
+        self.transfer_as(to, false).await
+    }
+
+    /// Like [`transfer`](Cluster::transfer), for a leader that has stopped writing, and has sent the
+    /// other voter everything. That voter learns so by [`was_handed`](Cluster::was_handed).
+    ///
+    /// # Errors
+    /// As [`transfer`](Cluster::transfer).
+    pub async fn transfer_drained(&self, to: NodeId) -> Result<(), Error> {
+        self.transfer_as(to, true).await
+    }
+
+    async fn transfer_as(&self, to: NodeId, is_drained: bool) -> Result<(), Error> {
         let epoch = self.leading()?;
         let view = self.view();
         let Some(member) = view.voters.get(&to) else {
@@ -265,6 +279,7 @@ impl Cluster {
                 });
             }
         }
+        (self.inner.network.is_drained).store(is_drained, Ordering::Relaxed);
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move { cluster.hand_over(epoch, to).await });
         task.await.map_err(|e| refused(&e))?

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::OptionalSend;
@@ -45,8 +45,8 @@ pub(crate) struct Network {
     pub(crate) leases: Arc<Leases>,
     pub(crate) promise: Arc<Promise>,
     pub(crate) log: LogStore,
-    /// The last epoch for which this node stood because the leader handed over.
-    pub(crate) handed_epoch: Arc<AtomicU64>,
+    /// Whether the transfer that this node has begun last is a drained one.
+    pub(crate) is_drained: Arc<AtomicBool>,
     /// Refusals that stay until somebody changes a configuration, by who refused: each is logged once.
     pub(crate) told: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
@@ -149,6 +149,8 @@ impl Peer {
         let identity = self.network.identity.read().clone();
         let mut request = Request::new(&identity, self.to, is_voter, millis(configured), rpc);
         (request.asked_ms, request.place) = (epoch.map(|_| millis(asked)), self.place);
+        request.is_drained = matches!(request.rpc, Rpc::Transfer(_))
+            && self.network.is_drained.load(Ordering::Relaxed);
         let request = wire::encode_request(&request)?;
         let sent = TypeConfig::now();
         let bytes = transport.call(self.to, &member, request, timeout).await?;
@@ -227,9 +229,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = rpc.vote;
-        if rpc.leadership_transfer {
-            (self.network.handed_epoch).fetch_max(vote.leader_id.term, Ordering::Relaxed);
-        }
         let asking = self.call(Rpc::Vote(rpc), self.patience() * 4);
         let (answer, kept) = tokio::join!(biased; asking, self.keep_own_vote(&vote));
         kept.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;

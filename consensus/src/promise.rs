@@ -61,7 +61,7 @@ impl Promise {
         let wait = match () {
             () if mutated!(NoRestartWait) => Duration::ZERO,
             () if mutated!(RestartForgetsLength) => timing.promise,
-            // Release 0d54981 promised by its setting, and wrote no file.
+            // Release 0d54981 promised by its setting, whatever the file says.
             () => Timing::of_lease(stored.max(configured)).promise,
         };
         let until = TypeConfig::now() + wait;

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | nothing | 540 ms |
 //! | voters that are 10 ms away or more | 700 ms and two round trips |
-//! | a stall in the last minutes | half as much again as the lease that would just have lasted |
+//! | a stall in the last minutes | 1.5 times the longest wait for a renewal |
 //!
 //! The round trip is the one to the farthest voter that a majority needs once a nearer one fails.
 

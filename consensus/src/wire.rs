@@ -39,6 +39,9 @@ pub(crate) struct Request {
     /// How many voters campaign before the receiver once the sender is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<u32>,
+    /// Of a transfer: the next leader has everything that the sender has written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_drained: bool,
     pub(crate) rpc: Rpc,
 }
 
@@ -64,6 +67,7 @@ impl Rpc {
     pub(crate) fn leased_epoch(&self) -> Option<u64> {
         match self {
             Rpc::Append(rpc) => Some(rpc.vote.leader_id.term),
+            Rpc::Snapshot { vote, .. } => Some(vote.leader_id.term),
             Rpc::Vote(rpc) => Some(rpc.vote.leader_id.term),
             _ => None,
         }
@@ -170,6 +174,7 @@ impl Request {
             lease_ms,
             asked_ms: None,
             place: None,
+            is_drained: false,
             rpc,
         }
     }

@@ -62,7 +62,7 @@ impl Process {
         let timing = self
             .cluster
             .as_ref()
-            .map(Cluster::timing)
+            .map(|cluster| self.node.enter(|| cluster.timing()))
             .unwrap_or_default();
         let time = since.elapsed();
         self.node.stood_still_for(time);
@@ -240,6 +240,12 @@ impl World {
 
     pub(crate) fn cluster(&self, id: NodeId) -> Cluster {
         self.node(id).expect("a running node").1.clone()
+    }
+
+    /// Returns the lease that a node asks for, by its own clock.
+    pub(crate) fn timing_of(&self, id: NodeId) -> Timing {
+        let (node, cluster) = self.node(id).expect("a running node");
+        node.enter(|| cluster.timing())
     }
 
     pub(crate) fn view(&self, id: NodeId) -> View {

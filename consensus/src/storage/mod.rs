@@ -41,6 +41,10 @@ const PROMISE_MAGIC: &[u8; 8] = b"litefsrp";
 /// Kind of the only record of such a file.
 const WHOLE: u32 = 1;
 
+/// The longest lease of a directory without the file `promise`. Release 0d54981 wrote none, and its
+/// manual advised a `lease.ttl` of up to this.
+const UNWRITTEN_LEASE: Duration = Duration::from_secs(2);
+
 /// How long to wait before a refused write is tried again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -222,16 +226,21 @@ impl Dir {
         {
             return Err(self.corrupt("snapshot", 0, Fault::Missing));
         }
-        let identity = match identity {
-            Some(identity) => identity,
-            None => self.make_identity(node_id)?,
+        let stored = promise.map(|promise| Duration::from_millis(promise.lease_ms));
+        let (identity, longest_lease) = match identity {
+            Some(identity) => (identity, stored.unwrap_or(UNWRITTEN_LEASE)),
+            None => {
+                let lease_ms = millis(DEFAULT_LEASE);
+                self.make_json("promise", PROMISE_MAGIC, &StoredPromise { lease_ms })?;
+                (self.make_identity(node_id)?, DEFAULT_LEASE)
+            }
         };
         let log = LogStore::new(self.clone(), node_id, image, file_len);
         Ok(Found {
             identity,
             log,
             snapshot,
-            longest_lease: promise.map_or(DEFAULT_LEASE, |p| Duration::from_millis(p.lease_ms)),
+            longest_lease,
         })
     }
 
@@ -253,13 +262,17 @@ impl Dir {
             node_id,
             cluster_id: String::new(),
         };
-        let body = serde_json::to_vec(&identity).map_err(io::Error::other);
-        body.and_then(|body| {
-            let bytes = frame::encode_file(IDENTITY_MAGIC, WHOLE, &body);
-            self.disk.replace(&self.path.join("identity"), &bytes)
-        })
-        .map_err(|e| self.io("write", "identity", e))?;
+        self.make_json("identity", IDENTITY_MAGIC, &identity)?;
         Ok(identity)
+    }
+
+    fn make_json(&self, name: &str, magic: &[u8; 8], value: &impl Serialize) -> Result<(), Error> {
+        let body = serde_json::to_vec(value).map_err(io::Error::other);
+        body.and_then(|body| {
+            let bytes = frame::encode_file(magic, WHOLE, &body);
+            self.disk.replace(&self.path.join(name), &bytes)
+        })
+        .map_err(|e| self.io("write", name, e))
     }
 
     fn load_log(&self, must_exist: bool) -> Result<(LogImage, u64), Error> {

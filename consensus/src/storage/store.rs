@@ -1,8 +1,8 @@
 //! openraft's view of the log and the vote, and the order in which changes reach the disk.
 //!
 //! A change is made in memory at once and put in a queue. One task at a time writes what is queued,
-//! with one sync for all of it. Raft's own loop sends the heartbeats, so it waits for the disk only
-//! where its safety rests on it:
+//! with one sync for all of it. Heartbeats pass through Raft's own loop, so it waits for the disk
+//! only where its safety rests on it:
 //!
 //! | change | Raft goes on |
 //! |---|---|

@@ -326,3 +326,21 @@ fn entries_are_acknowledged_in_order_once_they_are_on_disk() {
         assert_eq!(indexes(&mut again.log).await, [0, 1, 2, 3, 4]);
     });
 }
+
+#[test]
+fn a_directory_of_an_earlier_release_may_have_promised_two_seconds() {
+    world::run(5, |_| async {
+        let (new, old, path) = (SimDisk::new(7), SimDisk::new(7), Path::new("/raft"));
+        let (_, found) = open(new.clone(), path).await.unwrap();
+        assert_eq!(found.longest_lease, Duration::from_millis(540));
+        for name in ["log", "identity"] {
+            let bytes = new.file(name).unwrap();
+            old.replace(&path.join(name), &bytes).unwrap();
+        }
+        let (dir, found) = open(old.clone(), path).await.unwrap();
+        assert_eq!(found.longest_lease, Duration::from_secs(2));
+        dir.save_promise(Duration::from_secs(9)).await.unwrap();
+        let (_, found) = open(old, path).await.unwrap();
+        assert_eq!(found.longest_lease, Duration::from_secs(9));
+    });
+}

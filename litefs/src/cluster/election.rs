@@ -69,7 +69,7 @@ pub(crate) struct Election {
     /// Announces the epoch each time that this node opens writes.
     pub(crate) opened: watch::Sender<u64>,
     /// The addresses of the voters, as the primary last listed them to this node without a vote.
-    pub(super) listed_voters: Mutex<Vec<String>>,
+    listed_voters: Mutex<Vec<String>>,
     /// Allows one change of the voters at a time. Order: first.
     changing_voters: tokio::sync::Mutex<()>,
 }
@@ -263,6 +263,18 @@ impl Election {
         }
     }
 
+    /// Keeps the voters that the primary lists, also across restarts.
+    ///
+    /// # Errors
+    /// The disk fails. The addresses count all the same until the node stops.
+    pub(super) async fn remember_voters(&self, urls: Vec<String>) -> anyhow::Result<()> {
+        if std::mem::replace(&mut *self.listed_voters.lock(), urls.clone()) == urls {
+            return Ok(());
+        }
+        let data_dir = self.ports.data_dir.clone();
+        tokio::task::spawn_blocking(move || data_dir.set_voters(&urls)).await?
+    }
+
     /// Returns the addresses of the other voters. Each of them may be the next primary.
     pub(crate) fn voter_urls(&self) -> Vec<String> {
         let view = self.peers.with_addresses(self.cluster.view());
@@ -328,7 +340,7 @@ impl Election {
     ) -> anyhow::Result<()> {
         let floor: BTreeMap<DbName, Pos> = self.ports.positions().into_iter().collect();
         let request = self.request(epoch);
-        let deadline = Instant::now() + CATCH_UP;
+        let deadline = Instant::now() + CATCH_UP + self.peers.slack() * 2;
         loop {
             anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
             // This node counts, because its disk has all commits.

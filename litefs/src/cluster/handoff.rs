@@ -81,7 +81,7 @@ impl Election {
         let drained = self.drain(epoch, to).await;
         let handed = match drained {
             Ok(()) => {
-                let transfer = self.cluster.transfer(to);
+                let transfer = self.cluster.transfer_drained(to);
                 let transferred = self.give_up(epoch, transfer).await;
                 transferred.context("transfer the lead")
             }
@@ -171,8 +171,9 @@ impl Election {
     /// That takes longer than a few round trips and a second.
     pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
         let deadline = Instant::now() + HANDOFF_PATIENCE + self.peers.slack();
-        for db in self.ports.store.all() {
-            let pos = db.pos();
+        let all = self.ports.store.all();
+        let positions: Vec<Pos> = all.iter().map(|db| db.pos()).collect();
+        for (db, pos) in all.iter().zip(positions) {
             let has_it = |applied: Applied| applied.pos.txid >= pos.txid;
             while pos.txid.0 > 0
                 && pos.post_apply_checksum != Checksum::EMPTY
@@ -192,7 +193,7 @@ impl Election {
             if let Some(loans) = this.roles.loans.get() {
                 // No loan begins from now on. Wait for one that is beginning, to ask it back too.
                 drop(this.roles.changing.lock());
-                loans.ask_back(HANDOFF_PATIENCE);
+                loans.ask_back(HANDOFF_PATIENCE + this.peers.slack());
                 loans.recall();
             }
             let leased_epoch = || this.lease().map(|lease| lease.epoch);
@@ -219,8 +220,8 @@ impl Election {
                     .find(|acked| acked.0 == to)
                     .map(|acked| acked.1);
                 if applied.is_some_and(|applied| {
-                    // The node shows its last commit once `Decided` arrives. Its word of that would
-                    // cost a round trip, and without `Decided` it asks a majority itself.
+                    // The node shows the last commit once `Decided` arrives. This does not wait a
+                    // round trip to hear so: without `Decided`, the node asks a majority itself.
                     has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
                 }) {
                     break;

@@ -183,18 +183,14 @@ impl Members {
         self.remember_voters(&primary).await.map(|()| true)
     }
 
-    /// Keeps the voters that this cluster's primary lists, also across restarts.
+    /// Keeps the voters of a primary, if it is that of this node's cluster.
     async fn remember_voters(&self, primary: &Overview) -> anyhow::Result<()> {
-        let election = &self.election;
-        let urls = primary.voters.iter().map(|voter| voter.url.clone());
-        let urls: Vec<String> = urls.filter(|url| !url.is_empty()).collect();
-        let is_ours = primary.cluster_id == Sink::cluster_id(&*election.ports);
-        if !is_ours || *election.listed_voters.lock() == urls {
+        if primary.cluster_id != Sink::cluster_id(&*self.election.ports) {
             return Ok(());
         }
-        election.listed_voters.lock().clone_from(&urls);
-        let data_dir = election.ports.data_dir.clone();
-        tokio::task::spawn_blocking(move || data_dir.set_voters(&urls)).await?
+        let urls = primary.voters.iter().map(|voter| voter.url.clone());
+        let urls = urls.filter(|url| !url.is_empty()).collect();
+        self.election.remember_voters(urls).await
     }
 
     /// Follows the primary that the other nodes name, and asks it for a vote. `ours` is the cluster

@@ -1,5 +1,6 @@
 //! Moves the primary's role to a better voter, unless a command holds it here.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -42,26 +43,45 @@ impl Drop for Hold {
 /// Hands the role to a voter that has been the better one for a while. Runs until the process ends.
 pub(super) async fn run(election: Arc<Election>) {
     let mut planned: Option<(Move, u64, Instant)> = None;
+    // Voters that are no candidates, with the turn in which they said so.
+    let mut unfit: HashMap<NodeId, u64> = HashMap::new();
     loop {
         tokio::time::sleep(LOOK).await;
         let turn = election.roles.turn();
-        planned = match (better_voter(&election), planned) {
+        // A voter that has connected again may have another setting.
+        let connected = connected(&election);
+        unfit.retain(|id, of| *of == turn && connected.contains(id));
+        let fit = connected.into_iter().filter(|id| !unfit.contains_key(id));
+        planned = match (better_voter(&election, fit), planned) {
             (Some(now), Some((before, of, since))) if (now, turn) == (before, of) => {
                 Some((now, turn, since))
             }
             (now, _) => now.map(|now| (now, turn, Instant::now())),
         };
         let is_due = |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= to.delay();
-        if let Some((to, ..)) = planned.take_if(is_due)
-            && let Err(error) = carry_out(&election, to).await
-        {
-            let (to, error) = (show_id(to.voter()), format!("{error:#}"));
-            tracing::warn!(to, error, "the preferred node does not take the role");
+        let Some((to, ..)) = planned.take_if(is_due) else {
+            continue;
+        };
+        match carry_out(&election, to).await {
+            Ok(true) => {}
+            Ok(false) => drop(unfit.insert(to.voter(), turn)),
+            Err(error) => {
+                let (to, error) = (show_id(to.voter()), format!("{error:#}"));
+                tracing::warn!(to, error, "the preferred node does not take the role");
+            }
         }
     }
 }
 
-fn better_voter(election: &Election) -> Option<Move> {
+fn connected(election: &Election) -> Vec<NodeId> {
+    let replicas = election.replicas.list().into_iter();
+    replicas
+        .filter(|r| r.is_connected)
+        .map(|r| r.node_id)
+        .collect()
+}
+
+fn better_voter(election: &Election, others: impl Iterator<Item = NodeId>) -> Option<Move> {
     if !election.ports.node.is_primary() || election.holds.any() {
         return None;
     }
@@ -73,20 +93,17 @@ fn better_voter(election: &Election) -> Option<Move> {
             to_majority: election.cluster.round_trip_to_majority(id),
         })
     };
-    let replicas = election.replicas.list();
-    let connected = replicas.iter().filter(|replica| replica.is_connected);
-    let others = connected.filter_map(|replica| voter(replica.node_id));
-    choose(&voter(election.node_id())?, others)
+    choose(&voter(election.node_id())?, others.filter_map(voter))
 }
 
-async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<()> {
+/// Returns whether the voter is a candidate. It may have been restarted with another setting.
+async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
     let view = election.peers.with_addresses(election.cluster.view());
     let Some(member) = view.voters.get(&to.voter()) else {
-        return Ok(());
+        return Ok(false);
     };
-    // A voter may have been started again with `lease.candidate: false`.
     if !election.peers.overview(&member.url).await?.candidate {
-        return Ok(());
+        return Ok(false);
     }
     // Programs cannot write while a handoff waits for a voter that is far behind.
     election.until_close_behind(to.voter()).await?;
@@ -96,5 +113,5 @@ async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<()> {
     };
     tracing::info!(to = member.hostname, why, "moving the primary's role");
     election.hand_over_unless_held(Some(to.voter())).await?;
-    Ok(())
+    Ok(true)
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use consensus::{NodeId, View};
+use futures_util::future::OptionFuture;
 use ltx::{Checksum, Pos};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -35,9 +36,9 @@ type Events = mpsc::Sender<Option<Event>>;
 
 /// The fences that a candidate has sent together with its requests for votes.
 ///
-/// That saves a round trip, and to the winner such a report is only one that was long on its way.
-/// A voter answers once Raft there is in the epoch. It takes nothing older from then on, and nothing
-/// of this epoch unless this node wins. So a candidate that loses has changed nothing either.
+/// That saves a round trip, and the reports stay true. A voter answers once its Raft is in the
+/// epoch. From then on it takes nothing older, and nothing of this epoch unless this node wins.
+/// A candidate that loses has done no harm, because those voters had left the old epoch anyway.
 #[derive(Debug, Default)]
 pub(super) struct EarlyFences {
     epoch: u64,
@@ -66,6 +67,10 @@ impl EarlyFences {
         replies.retain(|_, _| self.epoch == epoch);
         EarlyFences { epoch, replies }
     }
+}
+
+fn is_unanswered(error: &anyhow::Error) -> bool {
+    error.is::<std::io::Error>()
 }
 
 /// Cancels an attempt when the runtime stops, because its requests never finish then.
@@ -138,9 +143,11 @@ impl Attempt<'_> {
             Action::Fence { node, patience } => {
                 let (url, early) = (self.url_of(node), self.early.replies.remove(&node));
                 self.spawn(async move {
+                    let early = OptionFuture::from(early).await.and_then(Result::ok);
                     let reply = match early {
-                        Some(early) => early.await.unwrap_or_else(|error| Err(error.into())),
-                        None => {
+                        // A refusal may only mean that the voter was still writing its vote.
+                        Some(reply) if reply.as_ref().err().is_none_or(is_unanswered) => reply,
+                        _ => {
                             let request = election.request(epoch);
                             election.peers.fence(&url, &request, patience).await
                         }

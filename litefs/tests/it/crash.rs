@@ -777,6 +777,10 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
         "files:quarantine",
         "at times: needs a file that was never captured",
     ),
+    (
+        "capture.super_journal:",
+        "needs two databases in one transaction; it::recovery cuts there",
+    ),
     ("apply", "a replica applies"),
     ("copy:", "a replica receives page copies"),
     (

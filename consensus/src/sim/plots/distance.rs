@@ -121,7 +121,7 @@ fn a_transfer_takes_one_way_and_one_round_trip_to_a_majority() {
     for (to, longest) in [(2, 300), (3, 300), (4, 320), (5, 340), (6, 280)] {
         across(SIX, None, to, |world| async move {
             let (begin, transfer) = (world.elapsed(), move |c: Cluster| async move {
-                c.transfer(to).await
+                c.transfer_drained(to).await
             });
             let transfer = world.call(1, transfer);
             assert_eq!(world.leader_except(&[1]).await, to);
@@ -166,7 +166,7 @@ fn late_responses_count_while_a_deep_buffer_fills() {
 #[test]
 fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
     across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
-        let lease = |w: &World| w.cluster(1).timing().lease;
+        let lease = |w: &World| w.timing_of(1).lease;
         assert_eq!(lease(&world), ms(540));
         for stall_ms in [400, 480, 600] {
             world.set_paused(1, true);
@@ -183,7 +183,7 @@ fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
 fn a_configured_lease_counts_and_the_needed_one_is_named() {
     for (ttl, needed) in [(600, Some(ms(1200))), (2000, None)] {
         across(THREE, Some(ms(ttl)), 1, |world| async move {
-            assert_eq!(world.cluster(1).timing().lease, ms(ttl));
+            assert_eq!(world.timing_of(1).lease, ms(ttl));
             assert_eq!(world.cluster(1).needed_ttl(), needed);
         });
     }

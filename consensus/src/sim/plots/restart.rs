@@ -234,3 +234,16 @@ fn a_candidate_wins_only_once_its_own_vote_is_on_disk() {
     assert!(!found());
     assert!(with_mutant(Mutant::OwnVoteNotAwaited, found));
 }
+
+#[test]
+fn the_restart_of_the_only_other_voter_does_not_depose_the_leader() {
+    for away_ms in (0..3500).step_by(100) {
+        with_cluster(2, away_ms, |mut world| async move {
+            world.kill(2);
+            world.sleep(ms(away_ms)).await;
+            world.start(2).await.unwrap();
+            world.sleep(ms(3000)).await;
+            assert_eq!(world.lease(1).unwrap().epoch, 1, "{away_ms}");
+        });
+    }
+}

@@ -18,6 +18,7 @@ fn a_transfer_takes_a_few_milliseconds() {
             assert!(took < ms(25), "seed {seed}: {took:?}");
             assert!(world.lease(3).unwrap().epoch > epoch);
             assert_eq!(world.lease(1), None);
+            assert!(!world.cluster(3).was_handed(epoch + 1), "not drained");
         });
     }
 }
