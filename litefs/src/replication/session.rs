@@ -387,6 +387,11 @@ impl SendSession {
 
     /// Tells a replica the outcome of its unconfirmed commit.
     pub fn decided(&mut self, stream: u16, unconfirmed: Pos, took_place: bool) {
+        // A replica that discards the commit resets its log. If earlier commits have diverged too,
+        // it needs that log to find and to count them. The snapshot then replaces them all.
+        if !took_place && !self.at(stream).is_settled {
+            return;
+        }
         let decided = Message::Decided {
             generation: self.at(stream).generation,
             sender_epoch: self.epoch,

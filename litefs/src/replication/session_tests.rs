@@ -698,3 +698,17 @@ fn packed_pages_take_only_their_compressed_bytes_of_the_window() {
     };
     assert_eq!(packed.unpack().unwrap().pages, pages);
 }
+
+#[test]
+fn a_replica_is_not_told_to_discard_a_commit_while_earlier_ones_may_have_diverged() {
+    let mut s = session(&["a", "b"]);
+    let why = "another history".to_owned();
+    fetch_of(&mut s);
+    s.fetched(1, Fetch::NeedSnapshot { why }, Wants::default());
+    fetch_of(&mut s);
+    s.fetched(2, Fetch::UpToDate, Wants::default());
+    s.take_frames();
+    s.decided(1, pos(2), false);
+    s.decided(2, pos(2), false);
+    assert_eq!(kinds(&mut s), [(2, Kind::Decided)]);
+}
