@@ -27,7 +27,7 @@ use crate::base::files::with_suffix;
 use crate::base::{DbName, chain};
 use crate::cluster::roles::{Forwarding, Roles};
 use crate::db::{Db, DbError, Loans};
-use crate::net::Pool;
+use crate::net::{NODE_IDLE, Pool};
 use crate::write_forwarding::terms;
 
 /// How long the primary may take for a request: it may wait for its programs first.
@@ -157,6 +157,27 @@ impl Borrower {
             locks: lender.locks.clone(),
             lender,
         })
+    }
+
+    /// Keeps a connection to the primary open, so that a program's first transaction after a quiet
+    /// time does not wait for a new one.
+    pub(crate) fn keep_connected(&self) {
+        let (pool, mut target) = (self.pool.clone(), self.target.subscribe());
+        let asking = async move {
+            loop {
+                let url = target.borrow_and_update().clone();
+                if let Some(url) = url {
+                    let head = Request::get(format!("{}/info", url.trim_end_matches('/')));
+                    // The stream reports a primary that cannot be reached.
+                    let _ = pool.ask(head, Bytes::new(), ANSWER).await;
+                }
+                let changed = tokio::time::timeout(NODE_IDLE * 2 / 3, target.changed());
+                if let Ok(Err(_)) = changed.await {
+                    return;
+                }
+            }
+        };
+        (self.runtime).spawn(self.stopped.clone().run_until_cancelled_owned(asking));
     }
 
     /// Gives everything back. Blocks.

@@ -92,6 +92,9 @@ impl Joined {
         };
         let lender = Lender::new(roles.clone(), leased_epoch.clone());
         let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
+        if node.role.forwards_writes {
+            borrower.keep_connected();
+        }
         let _ = roles.loans.set(borrower.clone());
         let _ = node.hooks.loans.set(borrower.clone());
         Ok(Joined {
