@@ -188,6 +188,8 @@ impl Source for Ports {
 /// How long the end of a snapshot waits for a majority. The replica shows a snapshot at once, but
 /// the majority may need that very replica.
 const DECIDED_WAIT: Duration = Duration::from_millis(100);
+/// The same in a cluster with far nodes, where a majority may be half the world away.
+const FAR_DECIDED_WAIT: Duration = Duration::from_millis(500);
 
 struct Reader {
     name: DbName,
@@ -236,7 +238,10 @@ impl SnapshotReader for Reader {
 
     fn finish(&mut self) -> Result<Pos, SourceError> {
         let end = (self.reader.end()).map_err(|e| source_error(&self.name, e))?;
-        let until = Instant::now() + DECIDED_WAIT;
+        let until = match self.node.packed.is_wanted() {
+            true => Instant::now() + FAR_DECIDED_WAIT,
+            false => Instant::now() + DECIDED_WAIT,
+        };
         let is_undecided = || {
             let gate = self.node.gate_of(&self.name);
             let gate = gate.filter(|gate| self.node.is_primary() && gate.hides(&self.name));
