@@ -13,6 +13,7 @@ pub mod lag;
 pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;
+pub(crate) mod shared_bytes;
 
 pub use changes::{ChangeHub, Changes};
 pub use db_filter::{DatabaseFilter, DbPattern};

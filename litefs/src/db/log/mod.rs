@@ -178,6 +178,8 @@ pub struct Log {
     writer: Mutex<Writer>,
     /// Held during a sync. Threads that arrive meanwhile share the next sync.
     syncer: Mutex<Syncer>,
+    /// The large records that readers hold. Held while one is read. Before `state`.
+    large: Mutex<crate::base::shared_bytes::SharedBytes<read::LargeRecord>>,
     /// Each record or two is synced.
     is_synced_often: std::sync::atomic::AtomicBool,
     /// Full segments that upkeep leaves as they are.
@@ -212,6 +214,7 @@ impl Log {
             upkeep: Mutex::new(()),
             writer: Mutex::new(Writer::default()),
             syncer: Mutex::default(),
+            large: Mutex::default(),
             is_synced_often: std::sync::atomic::AtomicBool::new(false),
             segments_left: std::sync::atomic::AtomicUsize::new(0),
             state: Mutex::new(state),

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use ltx::{Pos, Txid};
@@ -40,6 +42,17 @@ pub struct Milestone {
 /// Sealed files that are read for milestones at most; each is read whole.
 const MAX_SEALED: usize = 16;
 
+/// Readers share a record of more bytes, so that many replicas take no more memory than one.
+const LARGE_LEN: u64 = 1 << 20;
+
+/// Identifies a large record. Its TXIDs do not, because another history may have replaced it.
+#[derive(Debug)]
+pub(super) struct LargeRecord {
+    meta: RecordMeta,
+    /// The name, the inode and the modification time of its sealed file, if it has one.
+    file: Option<(String, u64, SystemTime)>,
+}
+
 /// The location of the requested records.
 enum Plan {
     Done(ReadAfter),
@@ -69,17 +82,61 @@ impl Log {
             let plan = self.state.lock().plan_after(after, max_bytes);
             match plan {
                 Plan::Done(done) => return Ok(done),
-                Plan::Segment(part) => match self.read_part(&part) {
+                Plan::Segment(part) => match self.share_part(&part) {
                     Err(error) if self.is_gone(&part, &error) => {}
                     records => return records.map(ReadAfter::Records),
                 },
                 Plan::Sealed(file) => {
-                    if let Some(record) = self.read_sealed(&file)? {
+                    if let Some(record) = self.share_sealed(&file)? {
                         return Ok(ReadAfter::Records(vec![record]));
                     }
                 }
             }
         }
+    }
+
+    /// Like `read_part`, but takes a large record from another reader that holds it.
+    fn share_part(&self, part: &SegmentPart) -> Result<Vec<Record>, Error> {
+        // `read_part` reports a header that cannot be read.
+        let meta = match &part.entries[..] {
+            [entry] if entry.len > LARGE_LEN => self.read_meta(part, entry).ok(),
+            _ => None,
+        };
+        let Some(meta) = meta else {
+            return self.read_part(part);
+        };
+        let read = || Ok(self.read_part(part)?.pop());
+        let record = self.share(|large| large.meta == meta, None, read)?;
+        Ok(record.into_iter().collect())
+    }
+
+    /// Like `read_sealed`, but takes a large record from another reader that holds it.
+    fn share_sealed(&self, sealed: &Sealed) -> Result<Option<Record>, Error> {
+        let identify = || {
+            let found = self.paths.sealed(sealed).metadata().ok()?;
+            Some((sealed.name(), found.ino(), found.modified().ok()?))
+        };
+        let read = || self.read_sealed(sealed);
+        match (sealed.len > LARGE_LEN).then(identify).flatten() {
+            None => read(),
+            file => self.share(|large| large.file == file, file.clone(), read),
+        }
+    }
+
+    fn share(
+        &self,
+        is_wanted: impl Fn(&LargeRecord) -> bool,
+        file: Option<(String, u64, SystemTime)>,
+        read: impl FnOnce() -> Result<Option<Record>, Error>,
+    ) -> Result<Option<Record>, Error> {
+        let mut large = self.large.lock();
+        if let Some((&LargeRecord { meta, .. }, ltx)) = large.find(is_wanted) {
+            return Ok(Some(Record { meta, ltx }));
+        }
+        Ok(read()?.map(|Record { meta, ltx }| Record {
+            meta,
+            ltx: large.add(LargeRecord { meta, file }, ltx),
+        }))
     }
 
     /// Returns the records from the newest to the oldest that can be read.

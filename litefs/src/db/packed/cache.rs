@@ -8,6 +8,7 @@ use ltx::{Decoder, Pos};
 use parking_lot::Mutex;
 
 use super::format::{self, LARGE_LEN};
+use crate::base::shared_bytes::SharedBytes;
 use crate::base::{DbName, clock};
 use crate::db::range::{LtxRange, RangeMeta};
 
@@ -22,7 +23,7 @@ const WANTED_MS: i64 = 10 * 60 * 1000;
 const MAX_RAW_LEN: usize = 80 << 20;
 
 /// Whether a packed range may refer to old pages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Packing {
     /// It needs nothing else.
     Alone,
@@ -30,17 +31,22 @@ pub enum Packing {
     Delta,
 }
 
-type Key = (DbName, Pos, Pos, Packing);
+type Key = (DbName, Pos, Pos);
 
-/// Packed ranges, within [`MAX_LEN`].
+fn key_of(db: &DbName, meta: &RangeMeta) -> Key {
+    (db.clone(), meta.pre_pos(), meta.post_pos())
+}
+
+/// The newest deltas, within [`MAX_LEN`].
 #[derive(Debug, Default)]
 pub struct PackedRanges {
     /// Milliseconds since 1970.
     wanted_until_ms: AtomicI64,
     /// A leaf lock.
     entries: Mutex<Entries>,
-    /// Held while a large range is packed, so that the next sender finds it. Before `entries`.
-    packing_large: Mutex<()>,
+    /// The large ranges that senders hold. Held while one is packed, so that the next sender finds
+    /// it. A leaf lock.
+    large: Mutex<SharedBytes<Key>>,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +73,8 @@ impl PackedRanges {
     /// Returns the shortest form of a range that is at hand or can be made now.
     #[must_use]
     pub fn shortest(&self, db: &DbName, range: &LtxRange, packing: Packing) -> Bytes {
-        let packed = (self.get(db, &range.meta, packing)).or_else(|| self.pack_alone(db, range));
+        let delta = (packing == Packing::Delta).then(|| self.get(db, &range.meta));
+        let packed = delta.flatten().or_else(|| self.pack_alone(db, range));
         packed.unwrap_or_else(|| range.ltx.clone())
     }
 
@@ -80,21 +87,20 @@ impl PackedRanges {
         if raw_len > MAX_RAW_LEN || format::is_smaller(range.ltx.len(), raw_len) {
             return None;
         }
-        let _alone = self.packing_large.lock();
-        self.get(db, &range.meta, Packing::Alone).or_else(|| {
-            let packed = pack()?;
-            self.put(db, &range.meta, Packing::Alone, packed.clone());
-            Some(packed)
-        })
+        let key = key_of(db, &range.meta);
+        let mut large = self.large.lock();
+        match large.find(|known| *known == key) {
+            Some((_, packed)) => Some(packed),
+            None => Some(large.add(key, pack()?)),
+        }
     }
 
-    fn get(&self, db: &DbName, meta: &RangeMeta, packing: Packing) -> Option<Bytes> {
-        let key = (db.clone(), meta.pre_pos(), meta.post_pos(), packing);
-        self.entries.lock().by_key.get(&key).cloned()
+    fn get(&self, db: &DbName, meta: &RangeMeta) -> Option<Bytes> {
+        self.entries.lock().by_key.get(&key_of(db, meta)).cloned()
     }
 
-    pub(super) fn put(&self, db: &DbName, meta: &RangeMeta, packing: Packing, packed: Bytes) {
-        let key = (db.clone(), meta.pre_pos(), meta.post_pos(), packing);
+    pub(super) fn put(&self, db: &DbName, meta: &RangeMeta, packed: Bytes) {
+        let key = key_of(db, meta);
         let entries = &mut *self.entries.lock();
         if packed.len() + ENTRY_LEN > MAX_LEN || entries.by_key.contains_key(&key) {
             return;
@@ -131,13 +137,12 @@ mod tests {
     fn the_cache_stays_within_its_bound_and_keeps_the_newest_ranges() {
         let (cache, db) = (PackedRanges::default(), "a.db".parse().unwrap());
         let bytes = Bytes::from(vec![0; MAX_LEN]);
-        let has = |txid| cache.get(&db, &meta(txid, 512), Packing::Delta).is_some();
+        let has = |txid| cache.get(&db, &meta(txid, 512)).is_some();
         for txid in 2..100 {
             let packed = bytes.slice(..1 << 20);
-            cache.put(&db, &meta(txid, 512), Packing::Delta, packed);
+            cache.put(&db, &meta(txid, 512), packed);
         }
-        cache.put(&db, &meta(100, 512), Packing::Delta, bytes);
+        cache.put(&db, &meta(100, 512), bytes);
         assert!((2..=100).filter(|txid| has(*txid)).eq(93..100));
-        assert!(cache.get(&db, &meta(99, 512), Packing::Alone).is_none());
     }
 }

@@ -46,7 +46,7 @@ impl Db {
         }
         let mut old = OldPages::new(self, inner);
         if let Some(packed) = format::pack(meta, ltx, &mut |pgno, page| old.read(pgno, page)) {
-            cache.put(&self.name, meta, Packing::Delta, cache::exact(packed));
+            cache.put(&self.name, meta, cache::exact(packed));
         }
     }
 

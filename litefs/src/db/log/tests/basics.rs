@@ -349,3 +349,17 @@ fn a_killed_process_loses_nothing_that_was_appended() {
         assert_eq!(follow(&log, Txid::ZERO).unwrap().len() as u64, end);
     }
 }
+
+#[test]
+fn readers_share_a_large_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, _) = Log::open(Arc::new(RealDisk), dir.path(), LogOptions::new(toy_meta)).unwrap();
+    let part = part_after(Pos::ZERO, 1, 2 << 20);
+    log.append(&part.meta, &part.body).unwrap();
+    let read = || match log.read_after(Txid::ZERO, 1).unwrap() {
+        ReadAfter::Records(mut records) => records.remove(0).ltx,
+        other => panic!("{other:?}"),
+    };
+    let (first, second) = (read(), read());
+    assert!(first == part.body && first.as_ptr() == second.as_ptr());
+}
