@@ -8,8 +8,8 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `detour` has the other reasons for which a request goes to another node, and `relay` sends it
-//! there. `issue` makes the token.
+//! `current` has the waits of a read. `detour` and `home` have the other reasons for which a request
+//! goes to another node, and `relay` sends it there. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
@@ -21,7 +21,9 @@
 //! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
 //!   it. This holds for any order of arrival.
 
+mod current;
 mod detour;
+mod home;
 mod issue;
 mod relay;
 
@@ -33,6 +35,7 @@ use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode};
 
+use self::current::Current;
 use super::answer::{
     Answer, Refusal, Relayed, as_last, bad_body, bad_request, body_lost, no_primary,
     outcome_unknown, say,
@@ -49,8 +52,6 @@ use super::positions::Positions;
 use super::rules::{self, Class};
 use super::token::Token;
 use super::{cookies, cors, grpc, sessions, upgrade};
-use crate::base::DbName;
-use crate::base::mutants::{self, Mutant};
 use crate::config::{self, Consistency, PathPattern, Redirect};
 
 /// How long a program that does not listen yet is waited for, and how often it is tried, as in
@@ -59,19 +60,15 @@ const TARGET_PATIENCE: Duration = Duration::from_secs(30);
 const TARGET_PACE: Duration = Duration::from_millis(100);
 /// Tries of a request that breaks off, where it is safe to repeat.
 const SAFE_TRIES: u32 = 3;
-/// Pause before the primary is tried again, unless another is known sooner.
+/// The shortest and the longest pause before the primary is tried again, unless another is known.
 const RETRY: Duration = Duration::from_millis(25);
 const LONGEST_RETRY: Duration = Duration::from_millis(500);
 /// How often is looked whether there is one, beside being told.
 const UNKNOWN: Duration = Duration::from_millis(200);
-/// A read that has waited so long has the primary asked whether it waits in vain.
-const DOUBT: Duration = Duration::from_millis(100);
 /// How long a node that was elected holds a forwarded request until it takes writes, and how often
 /// it looks. A refusal would cost the request another round trip.
 const TAKEOVER: Duration = Duration::from_secs(2);
 const TAKEOVER_PACE: Duration = Duration::from_millis(5);
-/// A node that is further behind than this, and than half of `proxy.wait-timeout`, does not wait.
-const FAR_BEHIND: Duration = Duration::from_secs(2);
 
 /// The proxy of a node.
 pub(super) struct Proxy {
@@ -122,14 +119,6 @@ enum Kind {
         /// The client is to find on any node what it saw here.
         is_followed: bool,
     },
-}
-
-/// Whether this node may answer a read.
-enum Current {
-    Yes,
-    /// As long as it was primary in this epoch until the program answered.
-    InEpoch(u64),
-    No,
 }
 
 impl Proxy {
@@ -379,199 +368,6 @@ impl Proxy {
             Some(answer) => answer,
             None => self.forward(inbound, token, class, level).await,
         }
-    }
-
-    /// Returns whether this node is a replica on which the session of a request began.
-    fn is_home(&self, inbound: &Inbound) -> bool {
-        self.home(inbound) == Some(self.me.id) && self.node.leased_epoch().is_none()
-    }
-
-    /// Has this replica's program answer a request of its own session. Returns nothing if the node
-    /// is too far behind, or cannot write.
-    async fn answer_at_home(
-        &self,
-        inbound: &mut Inbound,
-        token: &Token,
-        class: Class,
-        level: Consistency,
-    ) -> Option<Answer> {
-        let is_write = class == Class::Write;
-        if is_write && !self.me.forwards_writes
-            || !matches!(
-                self.make_current(inbound.started, token, level).await,
-                Current::Yes
-            )
-        {
-            return None;
-        }
-        let kind = match is_write {
-            true => Kind::Write { is_at_home: true },
-            false => self.kind(class, level, token),
-        };
-        let mut answer = match self.to_target(inbound, Reason::Home).await {
-            Local::Answered(answer) => answer,
-            Local::Failed(answer) => return Some(answer),
-            Local::NotPrimary => return None,
-        };
-        if is_write || self.sets_session(answer.headers()) {
-            sessions::set_home(answer.headers_mut(), Some(self.me.id));
-        }
-        Some(self.finish(inbound, answer, token, kind).await)
-    }
-
-    /// Brings this node to where a read may be answered by it.
-    async fn make_current(&self, started: Instant, token: &Token, level: Consistency) -> Current {
-        let deadline = started + self.config.timeouts.wait;
-        let wait = async {
-            match level {
-                Consistency::Eventual => Current::Yes,
-                _ if mutants::is_on(Mutant::PositionIgnored) => Current::Yes,
-                Consistency::Session => {
-                    if !self.reach_rest(started, token).await {
-                        return Current::No;
-                    }
-                    let current = self.wait_for(token).await;
-                    self.positions.show(&self.must_show(token, level)).await;
-                    current
-                }
-                Consistency::Bounded(_) | Consistency::Strong
-                    if self.node.primary() == Primary::Here =>
-                {
-                    self.lead(token, level)
-                        .await
-                        .map_or(Current::No, Current::InEpoch)
-                }
-                Consistency::Bounded(bound) => {
-                    if self.confirm.is_within(bound, Instant::now()) {
-                        return Current::Yes;
-                    }
-                    match self.confirm.ask(started).await {
-                        _ if self.confirm.is_within(bound, Instant::now()) => Current::Yes,
-                        Some(evidence) => {
-                            let reached = async {
-                                self.positions.reach(&evidence.token).await;
-                                self.positions.show(&evidence.token).await;
-                            };
-                            match tokio::time::timeout(bound, reached).await {
-                                Ok(()) => Current::Yes,
-                                Err(_) => Current::No,
-                            }
-                        }
-                        None => Current::No,
-                    }
-                }
-                Consistency::Strong => match self.confirm.ask(started).await {
-                    Some(evidence) => {
-                        self.positions.reach(&evidence.token).await;
-                        self.positions.show(&evidence.token).await;
-                        Current::Yes
-                    }
-                    None => Current::No,
-                },
-            }
-        };
-        tokio::select! {
-            biased;
-            current = tokio::time::timeout_at(deadline.into(), wait) => current.unwrap_or(Current::No),
-            () = self.far_behind() => Current::No,
-        }
-    }
-
-    /// Ends once the replication lag shows that the primary would answer sooner than this node.
-    async fn far_behind(&self) {
-        let limit = FAR_BEHIND.max(self.config.timeouts.wait / 2);
-        let limit = self.config.max_lag.map_or(limit, |max| max.min(limit));
-        let lag = || Duration::from_millis(self.node.lag_ms().unwrap_or(0).unsigned_abs());
-        while lag() <= limit || self.confirm.is_primary_silent() {
-            tokio::time::sleep(DOUBT).await;
-        }
-    }
-
-    /// Waits for the databases that a token leaves out (INV-PROXY-6). Returns false if no primary
-    /// says where they are.
-    async fn reach_rest(&self, started: Instant, token: &Token) -> bool {
-        let Some(rest) = token.rest else {
-            return true;
-        };
-        if self.node.leased_epoch() >= Some(rest.epoch) || self.confirm.covers(rest) {
-            return true;
-        }
-        let Some(evidence) = self.confirm.ask(started).await else {
-            return false;
-        };
-        self.positions.reach(&evidence.token).await;
-        true
-    }
-
-    /// Makes sure that this node may answer a read as the primary: in the epoch that is returned,
-    /// and no other.
-    async fn lead(&self, token: &Token, level: Consistency) -> Option<u64> {
-        let leased_epoch = self.node.leased_epoch()?;
-        let lacks_rest = token.rest.is_some_and(|rest| rest.epoch > leased_epoch);
-        if lacks_rest || token.is_newer_than(leased_epoch) && !self.positions.has(token) {
-            return None;
-        }
-        self.positions.show(&self.must_show(token, level)).await;
-        Some(leased_epoch)
-    }
-
-    /// Returns the positions that programs here must see before a read: those that this client, or
-    /// any client, may have seen. A commit in doubt from the last epoch stays unconfirmed for
-    /// longer than any bound.
-    fn must_show(&self, token: &Token, level: Consistency) -> Token {
-        match level {
-            Consistency::Strong | Consistency::Bounded(_) => self.here(token),
-            Consistency::Session if token.rest.is_some() => self.here(token),
-            Consistency::Session => token.clone(),
-            Consistency::Eventual => Token::default(),
-        }
-    }
-
-    /// Waits until this node has all of a token, or it is plain that it will not have it soon.
-    async fn wait_for(&self, token: &Token) -> Current {
-        if self.positions.has(token) {
-            return Current::Yes;
-        }
-        let doubt = async {
-            let mut pause = DOUBT;
-            loop {
-                tokio::time::sleep(pause).await;
-                pause *= 2;
-                // What the primary does not have either comes to nobody.
-                let Some(evidence) = self.confirm.ask(Instant::now()).await else {
-                    continue;
-                };
-                let is_lost = token.iter().any(|(db, seen)| match evidence.token.get(db) {
-                    Some(there) => seen.is_lost(there),
-                    None => seen.txid.0 > 0,
-                });
-                if is_lost {
-                    return;
-                }
-            }
-        };
-        let mut doubt = std::pin::pin!(doubt);
-        loop {
-            if self.is_primary_for(token).await {
-                return Current::Yes;
-            }
-            let changed = self.node.primary_changed();
-            tokio::select! {
-                () = self.positions.reach(token) => return Current::Yes,
-                () = &mut doubt => return Current::No,
-                () = changed => {}
-            }
-        }
-    }
-
-    /// Whether this node is the primary, and so is right about a token that it does not have.
-    async fn is_primary_for(&self, token: &Token) -> bool {
-        let Some(leased_epoch) = self.node.leased_epoch() else {
-            return false;
-        };
-        let names: Vec<DbName> = token.iter().map(|(db, _)| db.clone()).collect();
-        self.positions.capture(&names).await;
-        !token.is_newer_than(leased_epoch) && self.node.leased_epoch() == Some(leased_epoch)
     }
 
     fn is_over(&self, inbound: &Inbound) -> bool {

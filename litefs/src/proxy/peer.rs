@@ -118,7 +118,7 @@ impl Peer {
         let mut state = self.state.lock();
         let recent = 2 * state.round_trip?;
         match body_len.unwrap_or(0) {
-            ..=WIDE_FROM => state.trunks.next(recent),
+            len if len <= WIDE_FROM => state.trunks.next(recent),
             ..=WIDE_UP_TO => {
                 // Only a program that gets such bodies pays for the padding.
                 if !state.trunks.open.is_empty() && state.wide.adjust(1) > 0 {

@@ -61,18 +61,12 @@ fn page(inbound: &Inbound) -> impl Hash {
 }
 
 impl Proxy {
-    fn has_session(&self, inbound: &Inbound) -> bool {
+    pub(super) fn has_session(&self, inbound: &Inbound) -> bool {
         sessions::has_cookie(&inbound.headers, &self.config.routing.session_cookies)
     }
 
     pub(super) fn sets_session(&self, answer: &HeaderMap) -> bool {
         sessions::sets_cookie(answer, &self.config.routing.session_cookies)
-    }
-
-    /// Returns the replica on which the session of a request began.
-    pub(super) fn home(&self, inbound: &Inbound) -> Option<u64> {
-        let is_used = self.config.redirect == Redirect::Forward && !self.config.is_primary_only;
-        sessions::home(&inbound.headers).filter(|_| is_used && self.has_session(inbound))
     }
 
     /// Has another node answer a read, if that is known to be the right one.
@@ -128,7 +122,7 @@ impl Proxy {
             return None;
         }
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
-        let second = second.await.ok()??;
+        let mut second = second.await.ok()??;
         if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
             self.note_writing(inbound, status);
         }
@@ -140,6 +134,10 @@ impl Proxy {
             true => is_trouble(status) || !(is_trouble(second.status()) || replaces_session),
             false => second.status() == status,
         };
+        if status.is_server_error() && self.home(inbound).is_some() && !self.me.forwards_writes {
+            // The request may have to write, so it would fail at home every time.
+            sessions::set_home(second.headers_mut(), None);
+        }
         is_better.then_some(second)
     }
 
@@ -191,18 +189,6 @@ impl Proxy {
         let is_safe = inbound.is_safe() || detour == Detour::Primary;
         let answer = self.to_node(inbound, url, Some(detour)).await.ok()?;
         (!is_safe || answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
-    }
-
-    /// Takes the cookie of a home away once the session has moved to the primary: it got a write,
-    /// or began anew there.
-    pub(super) fn forget_home(&self, inbound: &Inbound, is_write: bool, answer: &mut Answer) {
-        let has_moved = is_write && !answer.status().is_server_error();
-        if sessions::home(&inbound.headers).is_some()
-            && (has_moved || self.sets_session(answer.headers()))
-            && !sessions::sets_home(answer.headers())
-        {
-            sessions::set_home(answer.headers_mut(), None);
-        }
     }
 
     /// Warns once if the primary's program seems not to know a session that began here.

@@ -232,6 +232,9 @@ async fn route(
             state.insert("failure".into()).await?;
             Ok(text(StatusCode::UNAUTHORIZED, name))
         }
+        "/fails-on-replicas" if state.mount.join(".primary").exists() => {
+            Ok(text(StatusCode::INTERNAL_SERVER_ERROR, name))
+        }
         "/limited" if name == "primary" => Ok(text(StatusCode::TOO_MANY_REQUESTS, name)),
         "/public" => {
             let mut response = text(StatusCode::OK, name);

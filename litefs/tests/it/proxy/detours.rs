@@ -97,6 +97,10 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
     let written = ask(sites.proxies[home], "POST", "/add", &session, "x");
     assert_eq!(written.body, format!("node{primary} added"));
     assert!(written.head.contains("__litefs_node=; "), "{written:?}");
+    for node in [primary, home] {
+        let failed = get(sites.proxies[node], "/fails-on-replicas", &session);
+        assert!(failed.head.contains("__litefs_node=; "), "{failed:?}");
+    }
     let next_visitor = get(sites.proxies[home], "/login?next=b", "");
     assert_eq!(next_visitor.body, format!("node{primary}"));
     assert!(!next_visitor.head.contains("__litefs_node"));
