@@ -237,7 +237,8 @@ fn one_way_partitions_do_not_keep_a_leader_without_a_lease() {
 fn comebacks(fault_ms: u64, set_fault: fn(&mut World, bool)) -> usize {
     let comes_back = |seed: &u64| {
         let phase = Duration::from_micros(seed * 2_613);
-        with_cluster(3, *seed, |mut world| async move {
+        // Of three, a leader would also win a voter back that asks for votes.
+        with_cluster(5, *seed, |mut world| async move {
             let epoch = world.lease(1).unwrap().epoch;
             world.sleep(ms(300) + phase).await;
             set_fault(&mut world, true);
@@ -255,7 +256,7 @@ fn comebacks(fault_ms: u64, set_fault: fn(&mut World, bool)) -> usize {
 fn a_lease_comes_back_in_its_epoch_after_a_short_stall_or_outage() {
     let stall: fn(&mut World, bool) = |world, is_on| world.set_paused(1, is_on);
     let outage: fn(&mut World, bool) = |world, is_on| match is_on {
-        true => world.net.part(&[1, 2, 3], &[1, 2, 3]),
+        true => world.net.part(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]),
         false => world.net.heal(),
     };
     let (stalls, outages) = (comebacks(600, stall), comebacks(700, outage));
