@@ -194,6 +194,9 @@ pub struct ReplicaSeen {
     pub is_connected: bool,
     /// How long ago it was last heard.
     pub heard_ms_ago: u64,
+    /// The shortest round trip of its stream, in milliseconds.
+    #[serde(default)]
+    pub round_trip_ms: Option<u64>,
     /// What it has acknowledged.
     pub databases: Vec<DbStanding>,
 }
@@ -285,6 +288,9 @@ pub struct NodeRow {
     /// The round trip from the node that was asked, in milliseconds.
     #[serde(default)]
     pub round_trip_ms: Option<u64>,
+    /// The same from the primary, for a node that only the primary knows.
+    #[serde(default)]
+    pub primary_round_trip_ms: Option<u64>,
     /// Of its program.
     pub version: Option<String>,
     /// How it guards its port, if it was asked.

@@ -527,18 +527,18 @@ impl ClusterApi for Cluster {
                     remedy: "promote a candidate".to_owned(),
                 });
             }
-            let conflict = |what: String| NodeError::Conflict {
+            let conflict = |what: String, remedy: &str| NodeError::Conflict {
                 what,
-                remedy:
-                    "see GET /v1/cluster; a node becomes a voter once it has caught up with the \
-                     primary"
-                        .to_owned(),
+                remedy: remedy.to_owned(),
             };
             let view = election.cluster.view();
             if !view.voters.contains_key(&election.node_id()) {
-                return Err(conflict(
-                    "this node does not vote in its cluster".to_owned(),
-                ));
+                let remedy = match self.is_candidate {
+                    true => "a node becomes a voter once it has caught up; see `litefs status`",
+                    false => "it has `lease.candidate: false`; promote a candidate",
+                };
+                let what = "this node does not vote in its cluster".to_owned();
+                return Err(conflict(what, remedy));
             }
             let Some((_, leader)) = view.leader else {
                 return Err(NodeError::NotReady("no primary is known".to_owned()));
@@ -548,7 +548,13 @@ impl ClusterApi for Cluster {
                 .peers
                 .handoff(&leader.url, election.node_id(), patience)
                 .await;
-            handed.map_err(|error| conflict(format!("{error:#}")))?;
+            handed.map_err(|error| match format!("{error:#}") {
+                why if why.contains(HELD) => conflict(
+                    format!("{HELD}, on {}", leader.hostname),
+                    "try again when it has ended",
+                ),
+                why => conflict(why, "see `litefs status`, and try again"),
+            })?;
             let deadline = tokio::time::Instant::now() + PROMOTE;
             while !election.ports.node.is_known_as_primary() {
                 if tokio::time::Instant::now() > deadline {

@@ -28,6 +28,20 @@ impl Election {
             };
             let has_old_writers = self.roles.has_old_writers.load(Ordering::Acquire);
             if epochs::must_step_down(self.ports.primary_epoch(), is_over, has_old_writers) {
+                let view = self.cluster.view();
+                if node.is_primary()
+                    && view.is_leader
+                    && view.epoch == epoch
+                    && self.lease().is_none()
+                    && !node.role.is_draining.load(Ordering::Acquire)
+                {
+                    tracing::warn!(
+                        epoch,
+                        lease_ms = self.cluster.timing().lease.as_millis(),
+                        "no majority has renewed the lease in time, so writes stop: this node has \
+                         stalled, or the other voters are silent"
+                    );
+                }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left, &self.roles.data_dir);
                 let had_left = self

@@ -53,6 +53,12 @@ pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
                     println!("{} is the primary already", label(&to.node));
                     return Ok(0);
                 }
+                if !to.votes {
+                    bail!(
+                        "{} does not vote in this cluster: name a voter",
+                        label(&to.node)
+                    );
+                }
                 path_with_query("/handoff", "node", &to.node.id)
             }
         };

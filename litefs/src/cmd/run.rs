@@ -23,6 +23,8 @@ use crate::exec::ExecError;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the handoff of the primary's role may take.
 const PROMOTE: Duration = Duration::from_secs(30);
+/// How long the node may take to say whether it still has the role.
+const LAST_LOOK: Duration = Duration::from_secs(5);
 
 /// Run a program once the mount is ready.
 ///
@@ -72,7 +74,24 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     if lock.is_none() && hold.is_none() {
         return Err(exec(&args.command).into());
     }
-    Ok(super::child::run(&args.command)?)
+    let code = super::child::run(&args.command)?;
+    if hold.is_some() {
+        super::block_on(warn_if_role_is_gone(args))?;
+    }
+    Ok(code)
+}
+
+/// Says so if a failover has ended the role while the program ran.
+async fn warn_if_role_is_gone(args: &Args) -> anyhow::Result<()> {
+    let client = Client::new(args.node.url.clone());
+    let info = tokio::time::timeout(LAST_LOOK, client.get_json::<NodeInfo>("/info")).await;
+    if !matches!(info, Ok(Ok(info)) if info.is_primary) {
+        eprintln!(
+            "litefs: this node lost the primary's role while the program ran: check that its \
+             writes took place, and see `litefs status` and `litefs lost list`"
+        );
+    }
+    Ok(())
 }
 
 /// Takes the halt lock of a database. It ends with the descriptor, which no program inherits.
@@ -136,27 +155,27 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
     }
     let hold = match args.promote {
         true => hold_role(&client).await,
-        false => None,
+        false => Ok(None),
     };
     // The role may have left before the hold began.
-    if args.promote && (!info.is_primary || hold.is_some()) {
+    if args.promote && (!info.is_primary || matches!(hold, Ok(Some(_)))) {
         args.say("making this node the primary");
         promote(&client, info.primary.map(|p| p.hostname), args.wait).await?;
     }
+    let hold = hold.unwrap_or_else(|error| {
+        let why = crate::base::chain(&error);
+        eprintln!("litefs: the primary's role may move while the program runs: {why}");
+        None
+    });
     args.say("node is ready, starting the program");
     Ok((Decision::Exec, hold))
 }
 
-/// Asks the node to keep the primary's role. A program may run without that, as on a fixed primary.
-async fn hold_role(client: &Client) -> Option<Upgraded> {
+/// Asks the node to keep the primary's role. A fixed primary has no such route, and needs none.
+async fn hold_role(client: &Client) -> Result<Option<Upgraded>, ClientError> {
     match client.upgrade(HOLD_PATH, HOLD_PROTOCOL).await {
-        Ok(hold) => Some(hold),
-        Err(ClientError::Status { status, .. }) if status == StatusCode::NOT_FOUND => None,
-        Err(error) => {
-            let why = crate::base::chain(&error);
-            eprintln!("litefs: the primary's role may move while the program runs: {why}");
-            None
-        }
+        Err(ClientError::Status { status, .. }) if status == StatusCode::NOT_FOUND => Ok(None),
+        hold => hold.map(Some),
     }
 }
 

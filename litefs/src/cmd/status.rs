@@ -153,9 +153,20 @@ fn show_times(status: &Status) -> String {
     if let Some(lease) = primary(status).and_then(|row| row.lease_length) {
         out.push_str(&format!("lease       {} ms\n", lease.ms));
     }
-    let trip = |row: &NodeRow| match row.round_trip_ms? {
-        0 => Some(format!("{} <1 ms", row.node.hostname)),
-        ms => Some(format!("{} {ms} ms", row.node.hostname)),
+    let trip = |row: &NodeRow| {
+        let (ms, from) = match row.round_trip_ms {
+            Some(ms) => (ms, ""),
+            None if status.primary.as_ref() == Some(&status.asked) => {
+                (row.primary_round_trip_ms?, "")
+            }
+            None => (row.primary_round_trip_ms?, " from the primary"),
+        };
+        let ms = if ms == 0 {
+            "<1".to_owned()
+        } else {
+            ms.to_string()
+        };
+        Some(format!("{} {ms} ms{from}", row.node.hostname))
     };
     let trips: Vec<String> = status.nodes.iter().filter_map(trip).collect();
     if !trips.is_empty() {
@@ -172,6 +183,14 @@ fn warnings(status: &Status) -> Vec<String> {
     let mut waiting: Vec<String> = waiting.map(|row| row.node.hostname.clone()).collect();
     let has_waiting_witness = status.nodes.iter().any(|row| row.is_witness && !row.votes);
     let mut warnings = Vec::new();
+    let is_there = |row: &&NodeRow| row.votes && row.role != NodeRole::Unreachable;
+    let there_count = status.nodes.iter().filter(is_there).count();
+    if status.primary.is_none() && voter_count > 0 && there_count <= voter_count / 2 {
+        warnings.push(format!(
+            "this node reaches {there_count} of the {voter_count} members that vote, and a primary \
+             needs a majority: start the others, or mend the network"
+        ));
+    }
     if voter_count == 1 {
         // With more voters, such an address is more often one that is out of date.
         waiting.extend(
@@ -358,6 +377,7 @@ mod tests {
             candidate: true,
             lease_length: None,
             round_trip_ms: None,
+            primary_round_trip_ms: None,
             version: Some("1".to_owned()),
             lag_ms: None,
             error: (role == NodeRole::Unreachable).then(|| "connection refused".to_owned()),
@@ -434,6 +454,13 @@ mod tests {
         assert!(text.contains(times), "{text}");
         assert!(text.contains("warning: lease.ttl is 600ms"), "{text}");
         assert!(text.contains("need 1200ms"), "{text}");
+    }
+
+    #[test]
+    fn a_missing_majority_is_named() {
+        let mut status = status();
+        (status.primary, status.nodes[0].role) = (None, NodeRole::Unreachable);
+        assert!(warnings(&status)[0].contains("reaches 1 of the 3"));
     }
 
     #[test]

@@ -169,6 +169,9 @@ impl StatusApi for Desk {
             let asked = futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url)));
             let (answers, trips): (_, Vec<_>) = asked.await.into_iter().unzip();
             let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
+            // The wait for a silent node may have outlasted this node's role.
+            let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
+            let own = if is_stale { self.node_status() } else { own };
             let mut status = put_together(own, answers);
             for row in &mut status.nodes {
                 row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
@@ -215,7 +218,8 @@ fn seen(replicas: Vec<ReplicaStatus>, now: Instant) -> Vec<ReplicaSeen> {
             id: show_id(r.node_id),
             hostname: r.hostname.clone(),
             is_connected: r.is_connected,
-            heard_ms_ago: u64::try_from(ago(&r).as_millis()).unwrap_or(u64::MAX),
+            heard_ms_ago: millis(ago(&r)),
+            round_trip_ms: r.round_trip.map(millis),
             databases: r
                 .dbs
                 .iter()
@@ -258,7 +262,10 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let primary_id = primary.map(|p| p.node.id.clone());
 
     let mut found = members_of(&heard, newest, primary_id.as_ref(), &answers);
-    for replica in heard.iter().flat_map(|s| &s.replicas) {
+    // A former primary still lists the replicas that have left it for the new one.
+    let mut replicas: Vec<&ReplicaSeen> = heard.iter().flat_map(|s| &s.replicas).collect();
+    replicas.sort_by_key(|replica| (!replica.is_connected, replica.heard_ms_ago));
+    for replica in replicas {
         let databases = || {
             replica
                 .databases
@@ -342,6 +349,7 @@ fn members_of(
                 candidate: status.candidate,
                 lease_length: status.lease_length,
                 round_trip_ms: None,
+                primary_round_trip_ms: None,
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
@@ -396,7 +404,10 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
         priority: 0,
     };
     let row = match replica.is_connected {
-        true => bare_row(node, NodeRole::Follower),
+        true => NodeRow {
+            primary_round_trip_ms: replica.round_trip_ms,
+            ..bare_row(node, NodeRole::Follower)
+        },
         false => NodeRow {
             error: Some(error),
             ..bare_row(node, NodeRole::Unreachable)
@@ -415,6 +426,7 @@ fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
         candidate: false,
         lease_length: None,
         round_trip_ms: None,
+        primary_round_trip_ms: None,
         version: None,
         protection: None,
         lag_ms: None,
@@ -691,6 +703,7 @@ mod tests {
             id: show_id(n),
             hostname: format!("node{n}"),
             is_connected,
+            round_trip_ms: Some(80),
             heard_ms_ago: 61_000,
             databases: node(n, &[("a.db", 8, 0)]).databases,
         };
@@ -713,5 +726,25 @@ mod tests {
         assert!(status.nodes[3].error.as_ref().unwrap().contains("LFSC2"));
         assert_eq!(status.databases.len(), 1, "none of the stranger's");
         assert_eq!(status.databases[0].copies[1].behind, Some(1));
+    }
+
+    #[test]
+    fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
+        let with_follower = |status: NodeStatus, is_connected| NodeStatus {
+            replicas: vec![ReplicaSeen {
+                id: show_id(9),
+                hostname: "far".to_owned(),
+                is_connected,
+                heard_ms_ago: 0,
+                round_trip_ms: Some(201),
+                databases: Vec::new(),
+            }],
+            ..status
+        };
+        let answers = vec![(named(2).url, Ok(with_follower(primary(2, &[]), true)))];
+        let status = put_together(with_follower(node(1, &[]), false), answers);
+        let far = status.nodes.iter().find(|row| row.node.hostname == "far");
+        let far = far.map(|row| (row.role, row.primary_round_trip_ms));
+        assert_eq!(far, Some((NodeRole::Follower, Some(201))));
     }
 }

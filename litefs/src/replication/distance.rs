@@ -31,6 +31,8 @@ pub(super) struct Distance {
     /// `None` if the connection is not TCP.
     socket: Option<Socket>,
     far_from: Duration,
+    /// The shortest round trip, once the kernel has a sample.
+    pub(super) round_trip: Option<Duration>,
     /// `None` while the replica is near.
     slice_len: Option<u32>,
     /// When the current second began, and the bytes written in it.
@@ -45,6 +47,7 @@ impl Distance {
         Distance {
             socket,
             far_from,
+            round_trip: None,
             slice_len: None,
             second: (Instant::now(), 0),
             large: None,
@@ -68,8 +71,9 @@ impl Distance {
             return;
         };
         // The kernel reports the largest number before its first sample.
-        let is_far = info.tcpi_min_rtt != u32::MAX
-            && Duration::from_micros(info.tcpi_min_rtt.into()) >= self.far_from;
+        let micros = Some(info.tcpi_min_rtt).filter(|micros| *micros != u32::MAX);
+        self.round_trip = micros.map(|micros| Duration::from_micros(micros.into()));
+        let is_far = self.round_trip >= Some(self.far_from);
         let slice_len = is_far.then(|| slice_len_at(info.tcpi_pacing_rate));
         if std::mem::replace(&mut self.slice_len, slice_len) != slice_len {
             let _ = socket.set_tcp_notsent_lowat(slice_len.unwrap_or(MAX_SLICE_LEN));

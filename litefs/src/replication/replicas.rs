@@ -52,6 +52,7 @@ struct Entry {
     session_no: u64,
     since: Instant,
     heard_at: Instant,
+    round_trip: Option<Duration>,
     dbs: HashMap<DbName, ReplicaDb>,
 }
 
@@ -77,6 +78,8 @@ pub struct ReplicaStatus {
     pub since: Instant,
     /// When it was last heard from.
     pub heard_at: Instant,
+    /// The shortest round trip of its connection.
+    pub round_trip: Option<Duration>,
     /// Its databases.
     pub dbs: HashMap<DbName, ReplicaDb>,
 }
@@ -124,6 +127,7 @@ impl Replicas {
                 is_connected: entry.connection.is_some(),
                 since: entry.since,
                 heard_at: entry.heard_at,
+                round_trip: entry.round_trip,
                 dbs: entry.dbs.clone(),
             })
             .collect();
@@ -187,6 +191,7 @@ impl Replicas {
             session_no,
             since: now,
             heard_at: now,
+            round_trip: None,
             dbs,
         };
         entries.insert(node_id, entry);
@@ -226,6 +231,10 @@ pub(crate) struct Registration {
 impl Registration {
     pub(crate) fn heard(&self, now: Instant) {
         self.with(|entry| entry.heard_at = now);
+    }
+
+    pub(crate) fn measured(&self, round_trip: Option<Duration>) {
+        self.with(|entry| entry.round_trip = round_trip);
     }
 
     pub(crate) fn acked(&self, epoch: u64, db: &DbName, applied: Applied) {

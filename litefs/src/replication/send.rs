@@ -508,6 +508,7 @@ impl Writer {
 
     fn measure(&mut self, now: Instant) {
         self.distance.measure(now);
+        self.registration.measured(self.distance.round_trip);
         if self.packs() {
             self.sender.source.note_far_replica();
         }
