@@ -235,7 +235,8 @@ impl Chaos {
         match self.rng.random_range(0..100) {
             0..12 => self.kill(),
             12..14 => self.kill_all(),
-            14..22 => self.pause(),
+            14..20 => self.pause(),
+            20..22 => return self.replace_leader().await,
             22..34 => self.cut(),
             34..44 => self.heal(),
             44..50 => self.switch_sides(),
@@ -265,8 +266,25 @@ impl Chaos {
         }
     }
 
+    /// Takes the leader away, and adds no fault until the others have had the time to elect.
+    async fn replace_leader(&mut self) -> Result<(), String> {
+        let Some((leader, _)) = self.world.holders().first().copied() else {
+            return Ok(());
+        };
+        self.world.note(format!("leader {leader} is replaced"));
+        self.world.net.heal();
+        // Responses that are on their way still arrive.
+        self.world.net.cut(&[leader], &self.world.ids());
+        self.pause_one(leader);
+        self.pass(self.scaled(Duration::from_secs(2))).await
+    }
+
     fn pause(&mut self) {
         let id = self.victim();
+        self.pause_one(id);
+    }
+
+    fn pause_one(&mut self, id: NodeId) {
         let clocks = [
             Some(Clock::BootTime),
             Some(Clock::Wall),
