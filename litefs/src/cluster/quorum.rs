@@ -212,7 +212,7 @@ impl CommitGate for Quorum {
         };
         // The commit is already on its way to the replicas. A bound needs no sync here.
         let here = bound.is_some() || self.is_synced(db);
-        let mut wait = Wait::new(COMMIT_PATIENCE, snapshot_len);
+        let mut wait = Wait::new(COMMIT_PATIENCE, self.begin.elapsed());
         let mut known = self.known.lock();
         loop {
             // Acknowledgements of an older epoch do not count: their history may have diverged.
@@ -239,12 +239,10 @@ impl CommitGate for Quorum {
                 None => base == pos.txid,
                 Some(_) => (known.backlogs.get(db.name())).is_some_and(|b| b.lacks(base)),
             };
-            wait.patience = COMMIT_PATIENCE
-                + if needs_snapshot {
-                    snapshot_time
-                } else {
-                    Duration::ZERO
-                };
+            (wait.patience, wait.snapshot_len) = match needs_snapshot {
+                true => (COMMIT_PATIENCE + snapshot_time, snapshot_len),
+                false => (COMMIT_PATIENCE, 0),
+            };
             if !holds {
                 return false;
             }

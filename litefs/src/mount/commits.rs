@@ -10,7 +10,7 @@ use fuse::{Errno, Op};
 use super::names::Role;
 use super::{LiteVolume, refuse, report};
 use crate::db::Db;
-use crate::db::capture::super_journal::is_super_journal;
+use crate::db::capture::super_journal::{Mark, is_super_journal};
 
 impl LiteVolume {
     /// Returns whether a path names a WAL whose commits may have to be forwarded.
@@ -110,19 +110,27 @@ impl LiteVolume {
             return Err(Errno::EROFS);
         }
         let mut begun = Vec::new();
-        let capture = |db| {
-            let db: &Arc<Db> = db;
-            let before = db.pos();
-            let captured = db.capture_journal();
-            if db.pos() != before || db.forwarded_commit().is_some() || !db.is_writable() {
-                begun.push((db, before));
+        let mut capture_all = || {
+            let mut mark = Mark::None;
+            for db in &all {
+                let before = db.pos();
+                let captured = db.capture_journal();
+                if db.pos() != before || db.forwarded_commit().is_some() || !db.is_writable() {
+                    begun.push((db, before));
+                }
+                if let Err(error) = captured {
+                    return (Err(refuse(db, "capture journal", &error)), Mark::Undo);
+                }
+                // The part was too large for the log, which begins after it.
+                if db.pos() != before && db.base_and_len().0 == db.pos().txid {
+                    mark = Mark::Undo;
+                }
             }
-            captured.map_err(|e| refuse(db, "capture journal", &e))
+            (Ok(()), mark)
         };
-        let capture_all = || all.iter().try_for_each(capture);
         // A borrower logs nothing before the primary has accepted it.
         let captured = match all.iter().all(|db| db.is_borrowed()) {
-            true => capture_all(),
+            true => capture_all().0,
             false => (self.node.mark_super_journal_during(path, capture_all))
                 .unwrap_or_else(|error| {
                     tracing::error!(path = %path.display(), %error, "refused a transaction of several databases: cannot write its super-journal; check the disk of data.dir");

@@ -55,6 +55,8 @@ pub(super) struct FakeSource {
     dbs: Mutex<BTreeMap<DbName, SourceDb>>,
     /// Runs before each read of pages: lets a test commit in the middle of a snapshot.
     pub(super) on_read_pages: Mutex<Option<Hook>>,
+    /// Packing waits while this is locked.
+    pub(super) packing: tokio::sync::Mutex<()>,
     pub(super) pages_read: AtomicU64,
     pub(super) snapshots: AtomicU64,
     pub(super) fetches: AtomicU64,
@@ -78,6 +80,7 @@ impl FakeSource {
             hub: ChangeHub::new(),
             dbs: Mutex::default(),
             on_read_pages: Mutex::default(),
+            packing: tokio::sync::Mutex::default(),
             pages_read: AtomicU64::new(0),
             snapshots: AtomicU64::new(0),
             fetches: AtomicU64::new(0),
@@ -182,6 +185,11 @@ impl FakeSource {
 pub(super) struct SourcePort(pub(super) Arc<FakeSource>);
 
 impl Source for SourcePort {
+    fn pack(&self, _: &DbName, record: &LtxRange, _: crate::db::packed::Packing) -> Bytes {
+        drop(self.0.packing.blocking_lock());
+        record.ltx.clone()
+    }
+
     fn cluster_id(&self) -> String {
         self.0.cluster.clone()
     }
@@ -322,6 +330,7 @@ impl SnapshotReader for FakeReader {
 /// A replica's store.
 pub(super) struct FakeSink {
     pub(super) node_id: u64,
+    pub(super) heartbeats: tokio::sync::watch::Sender<u64>,
     pub(super) cluster: Mutex<Option<String>>,
     pub(super) epoch: AtomicU64,
     pub(super) filter: DatabaseFilter,
@@ -368,6 +377,7 @@ impl FakeSink {
     pub(super) fn with_filter(node_id: u64, filter: &[&str]) -> Arc<FakeSink> {
         Arc::new(FakeSink {
             node_id,
+            heartbeats: tokio::sync::watch::Sender::new(0),
             cluster: Mutex::default(),
             epoch: AtomicU64::new(0),
             filter: DatabaseFilter::new(filter.iter().map(|f| f.parse().unwrap()).collect()),
@@ -631,6 +641,7 @@ impl Sink for SinkPort {
     }
 
     fn heartbeat(&self, _primary_ms: i64, caught_up: bool) {
+        self.0.heartbeats.send_modify(|count| *count += 1);
         self.0.state.lock().caught_up += u64::from(caught_up);
         self.0.moved();
     }

@@ -8,6 +8,8 @@
 //! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
 //! `Decided`, so it is not woken for them right after it has sent everything.
 
+mod packing;
+
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -31,7 +33,6 @@ use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams, SendSession, Turn};
 use super::{Fetch, SnapshotReader, SnapshotRequest, Source, SourceError};
 use crate::base::{Changes, DatabaseFilter, DbName, chain};
-use crate::db::packed::Packing;
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
 /// the socket.
@@ -466,7 +467,7 @@ impl Writer {
             let is_idle = turn.is_none();
             if let Some(turn) = turn {
                 has_sent |= matches!(turn, Turn::Send);
-                self.run_turn(turn, now);
+                self.run_turn(turn, now)?;
             }
             let bulk = self.encode_frames();
             let is_caught_up = is_idle && self.session.is_caught_up();
@@ -608,10 +609,10 @@ impl Writer {
         }
     }
 
-    fn run_turn(&mut self, turn: Turn, now: Instant) {
+    fn run_turn(&mut self, turn: Turn, now: Instant) -> Result<(), SendError> {
         let source = Arc::clone(&self.sender.source);
         let (stream, result) = match turn {
-            Turn::Send => return,
+            Turn::Send => return Ok(()),
             Turn::Fetch {
                 stream,
                 db,
@@ -621,7 +622,7 @@ impl Writer {
                 let mut fetched = source.read_after(&db, after, max_bytes);
                 if let Ok(fetch) = &mut fetched {
                     self.send_permissions(stream, &db, fetch);
-                    self.pack(stream, &db, after, fetch);
+                    self.pack(stream, &db, after, fetch)?;
                 }
                 let wants = source.wants(&db);
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
@@ -635,7 +636,7 @@ impl Writer {
                 if let Some(took_place) = source.decided(&db, unconfirmed) {
                     self.session.decided(stream, unconfirmed, took_place);
                 }
-                return;
+                return Ok(());
             }
             Turn::OpenSnapshot {
                 stream,
@@ -653,6 +654,7 @@ impl Writer {
         for stream in self.session.take_closed_snapshots() {
             self.snapshots.remove(&stream);
         }
+        Ok(())
     }
 
     fn open_snapshot(
@@ -712,21 +714,6 @@ impl Writer {
         }
         self.session.pages(stream, page_size, pages);
         Ok(())
-    }
-
-    /// Packs the records for a far replica that will be at `after`.
-    fn pack(&mut self, stream: u16, db: &DbName, after: Pos, fetch: &mut Fetch) {
-        let (Fetch::Records(records), Some(packing)) = (fetch, self.session.packing(stream)) else {
-            return;
-        };
-        for record in records {
-            // The replica lacks the old pages of a record that begins before its position.
-            let packing = match record.meta.min_txid > after.txid {
-                true => packing,
-                false => Packing::Alone,
-            };
-            record.ltx = self.sender.source.pack(db, record, packing);
-        }
     }
 
     fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {

@@ -199,6 +199,29 @@ async fn catches_up_then_follows_live() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_go_on_while_a_large_record_is_packed() {
+    let primary = Primary::with(SendConfig {
+        far_from: Duration::ZERO,
+        heartbeat: Duration::from_millis(5),
+        ..SendConfig::default()
+    })
+    .await;
+    primary.source.commit("a", &[(1, 1)]);
+    let sink = FakeSink::new(2);
+    let _following = follow(&sink, &primary.url());
+    converged(&primary, &sink, "a").await;
+    let packing = primary.source.packing.lock().await;
+    let pages: Vec<(u32, u8)> = (1..=2000).map(|pgno| (pgno, 2)).collect();
+    primary.source.commit("a", &pages);
+    let mut beats = sink.heartbeats.subscribe();
+    let enough = *beats.borrow() + 20;
+    soon(beats.wait_for(|count| *count > enough)).await.unwrap();
+    assert_eq!(sink.pages("a").unwrap().len(), 1);
+    drop(packing);
+    converged(&primary, &sink, "a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn acks_reach_the_registry_and_durable_is_apart_from_visible() {
     let primary = Primary::start().await;
     primary.source.sync.lock().insert(name("sync"));

@@ -95,6 +95,7 @@ impl Lender {
     pub(crate) fn recall(&self) {
         let all = std::mem::take(&mut *self.lent.lock());
         drop(self.taking.write());
+        self.turns.lock().clear();
         for (name, lent) in all {
             self.locks.returned(&name);
             tracing::warn!(db = %name, loan = lent.id, "ending a loan, because this node stops being the primary");
@@ -239,6 +240,7 @@ impl LoansApi for Lender {
     fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         let begin = Instant::now();
+        self.turns.lock().retain(|_, turns| !turns.is_over(begin));
         self.with_turns(name, |turns| turns.asks(id, begin));
         let failed = loop {
             let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);

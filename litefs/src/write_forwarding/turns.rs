@@ -29,6 +29,12 @@ struct Place {
     left_at: Option<Instant>,
 }
 
+impl Place {
+    fn is_kept(&self, now: Instant) -> bool {
+        self.left_at.is_none_or(|at| now < at + PLACE_KEPT)
+    }
+}
+
 /// The primary's own programs.
 #[derive(Debug, Default, Clone, Copy)]
 enum Local {
@@ -48,8 +54,7 @@ enum Local {
 impl Turns {
     /// Notes that a request for the loan `id` begins to wait.
     pub(super) fn asks(&mut self, id: &str, now: Instant) {
-        let is_kept = |place: &Place| place.left_at.is_none_or(|at| now < at + PLACE_KEPT);
-        self.borrowers.retain(is_kept);
+        self.borrowers.retain(|place| place.is_kept(now));
         match self.borrowers.iter_mut().find(|place| place.id == id) {
             Some(place) => place.left_at = None,
             None => self.borrowers.push(Place {
@@ -88,6 +93,16 @@ impl Turns {
             },
             _ => Local::Idle,
         };
+    }
+
+    /// Returns whether no writer waits or has a turn, so that this can be forgotten.
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        let is_local_over = match self.local {
+            Local::Idle => true,
+            Local::Waiting { .. } => false,
+            Local::Writing { since, .. } => now >= since + LOCAL_TURN,
+        };
+        is_local_over && !self.borrowers.iter().any(|place| place.is_kept(now))
     }
 
     /// Returns whether a request for a loan waits.
@@ -133,6 +148,18 @@ mod tests {
         turns.leaves("c", now);
         turns.asks("c", now + PLACE_KEPT);
         assert_eq!(next(&turns), Some("a"));
+    }
+
+    #[test]
+    fn turns_are_over_once_no_writer_has_a_place() {
+        let (mut turns, now) = (Turns::default(), Instant::now());
+        turns.local_waits(now);
+        assert!(!turns.is_over(now + PLACE_KEPT));
+        turns.returned(Pos::ZERO, now);
+        assert!(!turns.is_over(now) && turns.is_over(now + LOCAL_TURN));
+        turns.asks("a", now);
+        turns.leaves("a", now);
+        assert!(!turns.is_over(now + LOCAL_TURN) && turns.is_over(now + PLACE_KEPT));
     }
 
     #[test]

@@ -401,6 +401,31 @@ fn a_transaction_of_several_databases_stays_in_all_once_a_log_has_it() {
     }
 }
 
+/// One log has its part, and the other cannot restore its own.
+#[test]
+fn a_transaction_of_several_databases_is_undone_in_all_if_a_log_lacks_its_part() {
+    let dir = testkit::fixture!();
+    let armed = dir.path().join("armed");
+    let dies = dies_at("capture.super_journal:logged", &armed);
+    let mut primary = Node::primary_with(dir.path(), dies);
+    primary.open("b.db").execute_batch(TABLE).unwrap();
+    let db = primary.open("a.db");
+    let other = primary.path("b.db").display().to_string();
+    db.execute_batch(TABLE).unwrap();
+    db.execute("ATTACH ? AS b", [&other]).unwrap();
+    fs::write(&armed, "").unwrap();
+    db.execute_batch("BEGIN; INSERT INTO b.t(v) VALUES(zeroblob(65 << 20))")
+        .unwrap();
+    insert(&db).unwrap();
+    assert!(db.execute_batch("COMMIT").is_err());
+    wait_for("the daemon to die", || primary.has_ended());
+    drop(db);
+    again(&mut primary);
+    for name in ["a.db", "b.db"] {
+        assert_eq!(rows(&primary.open(name)), 0, "{name}\n{}", primary.log());
+    }
+}
+
 /// A program leaves such files after a commit in doubt, and so does a start that dies.
 #[test]
 fn a_logged_commit_stays_although_its_journal_was_played_back_and_removed() {

@@ -7,10 +7,10 @@
 //! INV-SUPER-1: the removal of the super-journal is the last moment at which such a transaction can
 //! be refused. SQLite ignores errors from removing the journals.
 //!
-//! INV-SUPER-2: once one log has the transaction, a restart keeps it in all databases. Replicas may
-//! show that part already. So the super-journal has a mark while the logs get the transaction, and
-//! recovery finishes a marked commit. Without the mark either no log has it, or each log restores
-//! it after the rollback.
+//! INV-SUPER-2: a restart after a kill keeps such a transaction in all databases or in none. It
+//! keeps it if it can, because replicas may show a part as soon as one log has it. The
+//! super-journal's [`Mark`] tells recovery which. No file is rolled back under [`Mark::Keep`].
+//! docs/limits.md has the exceptions: a power cut, a failover, a commit in doubt, a second kill.
 //!
 //! These files hold paths as the program sees them. The program may see the mount, or a part of it,
 //! at another path than litefs does.
@@ -25,8 +25,17 @@ use sqlite_format::journal;
 use crate::base::disk::{OpenMode, crash_point};
 use crate::db::{NodeContext, steps};
 
-/// The end of a marked super-journal: an empty name, which SQLite skips (`pager_delsuper`).
-const MARKED_END: &[u8] = b"\0\0";
+/// What a restart does with the transaction of a super-journal. The value is a count of empty names
+/// at the end of the file, which SQLite skips (`pager_delsuper`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mark {
+    /// No log has it, or each log restores it after the rollback.
+    None = 0,
+    /// The logs are getting it, and the files keep it.
+    Keep = 1,
+    /// Some log cannot restore it, so the rollback stands in all databases.
+    Undo = 2,
+}
 
 /// The state of a super-journal that a journal names.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,15 +72,16 @@ impl NodeContext {
         found.collect()
     }
 
-    /// Marks a super-journal while `capture` logs its transaction (INV-SUPER-2). SQLite has written
-    /// and synced all of the databases by now (`vdbeCommit` in vdbeaux.c).
+    /// Sets [`Mark::Keep`] while `capture` logs the transaction, and then the mark that it returns
+    /// (INV-SUPER-2). SQLite has written and synced all of the databases by now (`vdbeCommit` in
+    /// vdbeaux.c).
     ///
     /// # Errors
-    /// The disk fails. The commit must then be refused.
+    /// The disk fails before `capture` runs. The commit must then be refused.
     pub fn mark_super_journal_during<T>(
         &self,
         path: &Path,
-        capture: impl FnOnce() -> T,
+        capture: impl FnOnce() -> (T, Mark),
     ) -> std::io::Result<T> {
         let (disk, step) = (&self.disk, steps::SUPER_JOURNAL_MARK);
         let file = disk.open(step, &self.dirs.files.join(path), OpenMode::Write)?;
@@ -79,16 +89,35 @@ impl NodeContext {
         // If the daemon dies, the program must not roll the files back. SQLite does so only if its
         // `stat` of the super-journal succeeds (`pager_playback`), which now needs the daemon.
         self.invalidate(|inv| inv.attributes(path));
-        disk.set_len(step, &file, len + 1)?;
-        let captured = capture();
-        disk.set_len(step, &file, len)?;
+        disk.set_len(step, &file, len + Mark::Keep as u64)?;
+        let (captured, mark) = capture();
+        if let Err(error) = disk.set_len(step, &file, len + mark as u64) {
+            // Any answer may lead to a rollback, and a restart would keep a half-undone file.
+            tracing::error!(path = %path.display(), %error, "cannot write a super-journal, so litefs ends: check the disk of data.dir; the next start finishes the commit");
+            std::process::abort();
+        }
         crash_point(steps::SUPER_JOURNAL_LOGGED);
         Ok(captured)
     }
 
-    /// Returns whether the daemon died while it logged the transaction of a super-journal.
-    pub(in crate::db) fn is_super_journal_marked(&self, path: &Path) -> bool {
-        std::fs::read(self.dirs.files.join(path)).is_ok_and(|list| list.ends_with(MARKED_END))
+    /// Returns the mark of a super-journal.
+    pub(in crate::db) fn super_journal_mark(&self, path: &Path) -> Mark {
+        let list = std::fs::read(self.dirs.files.join(path)).unwrap_or_default();
+        match list[..] {
+            [.., 0, 0, 0] => Mark::Undo,
+            [.., 0, 0] => Mark::Keep,
+            _ => Mark::None,
+        }
+    }
+
+    /// Turns [`Mark::Keep`] into [`Mark::Undo`], before litefs rolls one of the files back.
+    pub(in crate::db) fn give_up_super_journal(&self, path: &Path) -> std::io::Result<()> {
+        if !is_super_journal(path) || self.super_journal_mark(path) != Mark::Keep {
+            return Ok(());
+        }
+        let (disk, step) = (&self.disk, steps::SUPER_JOURNAL_MARK);
+        let file = disk.open(step, &self.dirs.files.join(path), OpenMode::Write)?;
+        disk.set_len(step, &file, file.metadata()?.len() + 1)
     }
 
     /// Looks for the super-journal that the journal of a database names.

@@ -18,7 +18,7 @@ const MAX_LEN: usize = 8 << 20;
 const ENTRY_LEN: usize = 256;
 /// How long deltas are made after the last sign of a far node. It may be about to connect again.
 const WANTED_MS: i64 = 10 * 60 * 1000;
-/// A range with more bytes of pages is not packed, because heartbeats wait meanwhile. Only
+/// A range with more bytes of pages is not packed, because the stream waits meanwhile. Only
 /// compaction makes such ranges, and it compresses them.
 const MAX_RAW_LEN: usize = 80 << 20;
 

@@ -13,8 +13,8 @@
 //! - The same on a replica: report the state; the primary sends a delta snapshot.
 //! - A marker shows that restoring was interrupted: restore again.
 //! - A hot journal: roll it back, as SQLite would at its next open. If the log has its transaction,
-//!   restore that from the log.
-//! - A hot journal whose super-journal is gone or marked: only remove it: the transaction stays.
+//!   restore that from the log, unless its super-journal is marked `Undo`.
+//! - A hot journal whose super-journal is gone or marked `Keep`: only remove it.
 //! - The node died as a replica and is now the primary: restore from the log, which a replica
 //!   writes first.
 //! - The file was changed after a clean stop: capture it as one transaction.

@@ -64,8 +64,11 @@ impl Db {
         }
         // A primary's files are older than its log only after lost writes or a rollback. A logged
         // commit outlasts its rollback, because replicas may show it.
-        let cannot_be_older =
-            trust.covers_files() && journal == Rollback::None && !self.lacks_last_commit(inner)?;
+        let cannot_be_older = match journal {
+            Rollback::Final => trust != Trust::Nothing,
+            Rollback::None => trust.covers_files() && !self.lacks_last_commit(inner)?,
+            Rollback::Done | Rollback::Left => false,
+        };
         let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
             true => Age::Newer,
             false => self.age_of_files(inner)?,

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use sqlite_format::journal;
 
-use crate::db::capture::super_journal::SuperJournal;
+use crate::db::capture::super_journal::{Mark, SuperJournal};
 use crate::db::{Db, DbError, steps};
 
 /// The result of recovering a journal.
@@ -15,6 +15,8 @@ pub(in crate::db) enum Rollback {
     None,
     /// It was played back.
     Done,
+    /// It was played back, and the log must not restore its transaction (INV-SUPER-2).
+    Final,
     /// It is left for SQLite to decide.
     Left,
 }
@@ -27,7 +29,7 @@ impl Db {
         if let Some(name) = file.and_then(|file| journal::super_journal(&file).ok()?)
             && let SuperJournal::There(Some(path)) =
                 self.node.find_super_journal(&name, &self.paths.relative)
-            && self.node.is_super_journal_marked(&path)
+            && self.node.super_journal_mark(&path) == Mark::Keep
         {
             self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
             self.node.end_super_journal(&path);
@@ -74,13 +76,20 @@ impl Db {
                 return Ok(Rollback::None);
             }
         };
+        let mut result = Rollback::Done;
+        if let Some(path) = &super_journal {
+            (self.node.give_up_super_journal(path)).map_err(DbError::io("write", path))?;
+            if self.node.super_journal_mark(path) == Mark::Undo {
+                result = Rollback::Final;
+            }
+        }
         self.play_back(&file, plan)?;
         self.files.remove(steps::ROLL_BACK_REMOVE, "-journal")?;
         tracing::info!(db = %self.name, "rolled back an interrupted transaction");
         if let Some(path) = super_journal {
             self.node.end_super_journal(&path);
         }
-        Ok(Rollback::Done)
+        Ok(result)
     }
 
     /// Rolls the file back ahead of the program, which is about to do the same. A reader could
