@@ -183,7 +183,8 @@ impl Leases {
     /// Returns how long the grants of a majority still last, and whether they are confirmed.
     fn left(&self, metrics: &Metrics) -> Option<(Duration, bool)> {
         // No other node can be elected while this one is the only voter. The metrics may not show
-        // a second voter yet, but voters are added one at a time, and a second needs this one's vote.
+        // a second voter yet, but voters are added one at a time, and a second needs this one's
+        // vote.
         if self.is_only_voter(metrics) {
             return Some((DEFAULT_LEASE, true));
         }

@@ -1,4 +1,5 @@
-//! Delays that change during a run, for one node or for its stream alone. Bytes are held back in user space.
+//! Delays that change during a run, for one node or for its stream alone. Bytes are held back in
+//! user space.
 //!
 //! On each node a relay listens at the port that is advertised to the others, and passes on to the daemon. What comes from a node, and
 //! what goes to it, is as late as its link is. The stream of ranges can be late by itself, so that a replica is behind while elections

@@ -22,4 +22,5 @@ pub use listen::{Clients, Slot, listen};
 pub use lobby::{Lobby, Seat};
 pub use local::LocalClients;
 pub use rate::{Rate, Strangers};
+pub(crate) use stream::tcp_info;
 pub use stream::{Stream, tune};

@@ -138,3 +138,22 @@ pub fn tune(tcp: &TcpStream) {
         );
     }
 }
+
+/// Returns the kernel's measurements of a connection.
+pub(crate) fn tcp_info(socket: &socket2::Socket) -> Option<libc::tcp_info> {
+    // SAFETY: the struct has only integers, for which zero is valid.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut len = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
+    // SAFETY: the descriptor is open, and the kernel writes at most `len` bytes into `info`.
+    // Neither socket2 nor rustix has a call for this option.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut len,
+        )
+    };
+    (result == 0).then_some(info)
+}

@@ -9,10 +9,11 @@
 //!
 //! Every setting is only an improvement, so a socket may refuse it.
 
-use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
+
+use crate::net::tcp_info;
 
 /// The link needs about this long for one slice. The socket holds one more.
 const SLICE_TIME: Duration = Duration::from_millis(50);
@@ -110,24 +111,6 @@ fn slice_len_at(rate: u64) -> u32 {
     let len = u128::from(rate) * SLICE_TIME.as_millis() / 1000;
     let len = u32::try_from(len).unwrap_or(u32::MAX);
     1 << len.clamp(MIN_SLICE_LEN, MAX_SLICE_LEN).ilog2()
-}
-
-fn tcp_info(socket: &Socket) -> Option<libc::tcp_info> {
-    // SAFETY: the struct has only integers, for which zero is valid.
-    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let mut len = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
-    // SAFETY: the descriptor is open, and the kernel writes at most `len` bytes into `info`.
-    // Neither socket2 nor rustix has a call for this option.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut len,
-        )
-    };
-    (result == 0).then_some(info)
 }
 
 #[cfg(test)]

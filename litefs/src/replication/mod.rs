@@ -209,8 +209,8 @@ pub struct Batch {
     /// How the replica must apply them.
     pub wants: Wants,
     /// The ranges; each begins where the one before ended. The first may begin before the replica's
-    /// position, if that is inside it: apply what follows, as the pages are whole pages. Each may be
-    /// packed ([`Source::pack`]).
+    /// position, if that is inside it: apply what follows, as the pages are whole pages. Each may
+    /// be packed ([`Source::pack`]).
     pub records: Vec<LtxRange>,
 }
 

@@ -34,7 +34,8 @@ pub(crate) struct Lender {
     roles: Arc<Roles>,
     leased_epoch: LeasedEpoch,
     runtime: Handle,
-    /// Order: after `taking`, before `wanted`, `turns`, `Locks::open` and the locks of the databases.
+    /// Order: after `taking`, before `wanted`, `turns`, `Locks::open` and the locks of the
+    /// databases.
     lent: Mutex<HashMap<DbName, Lent>>,
     /// Databases that are lent and that others want to write.
     wanted: Mutex<HashSet<DbName>>,

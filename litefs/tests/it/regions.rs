@@ -7,7 +7,8 @@
 //! world.network.isolate(world.index("iad"));
 //! ```
 //! Each node has a network of its own, so fixed ports are free. `Node::ask` and the methods of
-//! `Cluster` that use it do not reach such a node: use those of [`Regions`], or [`Regions::inside`].
+//! `Cluster` that use it do not reach such a node: use those of [`Regions`], or
+//! [`Regions::inside`].
 
 use std::fs;
 use std::path::Path;

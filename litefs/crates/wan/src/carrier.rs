@@ -14,7 +14,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::Wire;
 use crate::network::{MTU, host_of};
 
-/// The most packets that one host sends before the others, and the packets that are due, get a turn.
+/// The most packets that one host sends before the others, and the packets that are due, get a
+/// turn.
 const TURN: usize = 64;
 
 /// What the carrier shares with its network.

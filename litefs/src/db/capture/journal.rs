@@ -40,7 +40,8 @@ impl Db {
             // This ends the rollback of the commit in doubt, or another transaction. A program can
             // reuse an existing journal without a request to litefs.
             return match self.files.is_rolled_back()? {
-                // With `locking_mode=EXCLUSIVE` no counter would tell a start that the log is right.
+                // With `locking_mode=EXCLUSIVE` no counter would tell a start that the log is
+                // right.
                 true => self.files.mark(Marker::Healing),
                 false => self.check_not_in_doubt(&inner),
             };

@@ -66,20 +66,7 @@ impl Receipt {
 
 /// Returns nothing on a kernel that does not count, such as a sandbox's.
 fn acknowledged_len(socket: &Socket) -> Option<u64> {
-    // SAFETY: the struct consists of integers.
-    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let mut len = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
-    // SAFETY: the descriptor is open during the call; pointer and length are those of `info`.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut len,
-        )
-    };
-    (result == 0 && info.tcpi_bytes_acked > 0).then_some(info.tcpi_bytes_acked)
+    Some(crate::net::tcp_info(socket)?.tcpi_bytes_acked).filter(|len| *len > 0)
 }
 
 /// Linux answers `SIOCOUTQ`, which is `TIOCOUTQ`, with `write_seq - snd_una` (`tcp_ioctl`).
