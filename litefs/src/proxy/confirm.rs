@@ -13,6 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use super::links::SendError;
 use super::moment::Moment;
@@ -28,7 +29,8 @@ use crate::base::{DatabaseFilter, DbName};
 const PATH: &str = "/v1/positions";
 /// How long the primary may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Questions to a far primary in one round trip. A read waits for the next one to be asked.
+/// Questions to a far primary in one round trip, and open questions at most. A read waits for the
+/// next one to be asked.
 const OVERLAP: u32 = 16;
 /// Answers that this node was not at yet, of which so many are kept, for `bounded`.
 const KEPT: usize = 64;
@@ -75,6 +77,8 @@ pub(super) struct Confirm {
     or_all: bool,
     /// Held until the next question may be asked. Order: first.
     last: tokio::sync::Mutex<Option<Question>>,
+    /// Each open question has a permit.
+    open: Arc<Semaphore>,
     /// Order: before the locks of the databases.
     proof: Mutex<Proof>,
 }
@@ -163,6 +167,7 @@ impl Confirm {
             only,
             or_all: false,
             last: tokio::sync::Mutex::default(),
+            open: Arc::new(Semaphore::new(OVERLAP as usize)),
             proof: Mutex::default(),
         }
     }
@@ -185,8 +190,10 @@ impl Confirm {
                 if let Some(Question { asked_at, answer }) = last.clone() {
                     let _ = tokio::time::timeout_at((asked_at + self.pace()).into(), answer).await;
                 }
+                let permit = self.open.clone().acquire_owned().await.ok()?;
                 let asked_at = Instant::now();
-                let task = tokio::spawn(self.clone().find_out(asked_at));
+                let asking = self.clone().find_out(asked_at);
+                let task = tokio::spawn(asking.inspect(move |_| drop(permit)));
                 let answer = task.map(|done| done.ok().flatten()).boxed().shared();
                 last.insert(Question { asked_at, answer }).answer.clone()
             }

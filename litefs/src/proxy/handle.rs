@@ -1,4 +1,5 @@
-//! Routes a request to the local program or to another node. A request is forwarded at most once.
+//! Routes a request to the local program or to another node. A forwarded request goes no further,
+//! except a failed read from the home of its session to the primary.
 //!
 //! ```text
 //! passthrough ─────────────────────────────────────────────▶ program
@@ -196,7 +197,7 @@ impl Proxy {
         self.deliver(&inbound, answer)
     }
 
-    /// Answers a node, if this one is the primary or the home of the session. Forwards nothing.
+    /// Answers a node, if this one is the primary or the home of the session.
     pub(super) async fn serve_for_node(&self, request: Request<Incoming>) -> Answer {
         let (mut inbound, cluster) = match Inbound::from_node(request, self.config.timeouts.read) {
             Ok(inbound) => inbound,
@@ -482,7 +483,9 @@ impl Proxy {
                     if let Some(second) = self.second_answer(inbound, &answer, commit_count).await {
                         return Some(second);
                     }
+                    // A session that began elsewhere does not move here when its cookie is renewed.
                     if self.sets_session(answer.headers())
+                        && (!self.has_session(inbound) || self.is_home(inbound))
                         && self.config.redirect == Redirect::Forward
                     {
                         sessions::set_home(answer.headers_mut(), Some(self.me.id));

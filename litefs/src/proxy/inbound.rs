@@ -187,6 +187,12 @@ impl Inbound {
         rules::is_safe(&self.method) && !self.is_always_forwarded && self.upgrade.is_none()
     }
 
+    /// Returns whether the request asks for an upgrade or for server-sent events.
+    pub(super) fn is_endless(&self) -> bool {
+        self.upgrade.is_some()
+            || headers::names_in(&self.headers, &header::ACCEPT, "text/event-stream")
+    }
+
     /// The request for the program.
     pub(super) fn for_target(&self, authority: &Authority) -> Request<AttemptBody> {
         let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET), false);

@@ -13,6 +13,7 @@ use hyper_util::client::legacy;
 use hyper_util::rt::TokioIo;
 
 use super::body::AttemptBody;
+use super::room::Seat;
 use crate::net::trunk::Trunk;
 use crate::net::{Connector, Dialer, NODE_IDLE, pool_builder};
 
@@ -98,6 +99,7 @@ impl Link {
 /// Sends a request to a node over a pipe of its own, as [`Link::to_nodes`] would.
 pub(super) async fn send_by_trunk(
     trunk: &Trunk,
+    seat: Option<Seat>,
     mut request: Request<AttemptBody>,
 ) -> Result<Response<Incoming>, SendError> {
     let uri = std::mem::take(request.uri_mut()).into_parts();
@@ -114,8 +116,12 @@ pub(super) async fn send_by_trunk(
             .max_headers(MAX_NODE_HEADERS)
             .handshake(TokioIo::new(pipe))
             .await?;
-        // The task ends with an upgrade, with the body of the response, or when that is dropped.
-        tokio::spawn(connection.with_upgrades());
+        // The task ends with the body of the response, or when that is dropped.
+        tokio::spawn(async move {
+            // The request or the body reports a failure.
+            let _ = connection.await;
+            drop(seat);
+        });
         sender.send_request(request).await
     };
     exchange.await.map_err(|error| match fate.is_unread() {

@@ -36,6 +36,7 @@ mod nodes;
 mod peer;
 mod port;
 mod positions;
+mod room;
 mod rules;
 mod server;
 mod sessions;

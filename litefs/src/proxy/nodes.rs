@@ -10,8 +10,10 @@ use hyper::{Request, Response};
 use parking_lot::Mutex;
 
 use super::body::AttemptBody;
+use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
 use super::peer::Peer;
+use super::room::{Room, Seat};
 use crate::net::trunk::Trunk;
 use crate::net::{Connector, Dialer};
 
@@ -22,6 +24,7 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(3);
 pub(super) struct Nodes {
     pool: Link,
     connector: Connector,
+    room: Room,
     /// A leaf lock.
     peers: Mutex<HashMap<Authority, Arc<Peer>>>,
 }
@@ -31,6 +34,7 @@ pub(super) struct Route {
     pool: Link,
     peer: Arc<Peer>,
     trunk: Option<Trunk>,
+    seat: Option<Seat>,
 }
 
 impl Nodes {
@@ -38,6 +42,7 @@ impl Nodes {
         Arc::new(Nodes {
             pool: Link::to_nodes(dialer),
             connector: dialer.within(CONNECT).with_keepalive(),
+            room: Room::new(),
             peers: Mutex::default(),
         })
     }
@@ -61,16 +66,29 @@ impl Nodes {
         (self.peers.lock()).retain(|_, peer| Arc::strong_count(peer) > 1);
     }
 
-    /// Chooses the way for a request with a body of this length.
-    pub(super) fn choose(&self, peer: &Arc<Peer>, body_len: Option<u64>) -> Route {
+    /// Chooses the way for a client's request. An endless exchange would keep its seat, and each of
+    /// its small frames that is unread would keep a whole read buffer of h2.
+    pub(super) fn choose(&self, peer: &Arc<Peer>, inbound: &Inbound) -> Route {
+        let body_len = inbound.body.len();
+        let seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
+        let trunk = seat.as_ref().and_then(|_| peer.trunk_for(body_len));
+        Route {
+            seat: seat.filter(|_| trunk.is_some()),
+            ..self.route(peer, trunk)
+        }
+    }
+
+    fn route(&self, peer: &Arc<Peer>, trunk: Option<Trunk>) -> Route {
         Route {
             pool: self.pool.clone(),
-            trunk: peer.trunk_for(body_len),
+            trunk,
+            seat: None,
             peer: peer.clone(),
         }
     }
 
-    /// Asks one of a node's own routes.
+    /// Asks one of a node's own routes. Such requests are few and are read at once, so they need no
+    /// seat.
     pub(super) fn get(
         &self,
         peer: &Arc<Peer>,
@@ -78,7 +96,7 @@ impl Nodes {
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + use<> {
         let mut request = Request::new(AttemptBody::empty());
         *request.uri_mut() = links::uri(&peer.authority, path);
-        self.choose(peer, Some(0)).send(request)
+        self.route(peer, peer.trunk_for(Some(0))).send(request)
     }
 
     /// Has [`Peer::is_silent`] find out whether a node responds. All callers share one request.
@@ -107,7 +125,7 @@ impl Route {
         request: Request<AttemptBody>,
     ) -> Result<Response<Incoming>, SendError> {
         let response = match &self.trunk {
-            Some(trunk) => links::send_by_trunk(trunk, request).await?,
+            Some(trunk) => links::send_by_trunk(trunk, self.seat, request).await?,
             None => self.pool.send(request).await?,
         };
         self.peer.note_response();

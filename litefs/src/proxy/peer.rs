@@ -3,7 +3,8 @@
 //! | request | goes by | because |
 //! |---|---|---|
 //! | any, to a near node or one of an earlier release | a connection of its own | dialling is cheap, or there is no choice |
-//! | with a body over 1 MiB | a connection of its own | a pipe's window would slow it down |
+//! | an upgrade, one for events, or one that finds no `room` | a connection of its own | unread bytes of a pipe are on the heap |
+//! | with a stated length over 1 MiB | a connection of its own | a pipe's window would slow it down |
 //! | with a body over 10 KiB | the wide trunk, once there is one | slow start would cost round trips |
 //! | any other | the next trunk without a large transfer | |
 
@@ -21,7 +22,7 @@ const NEAR: Duration = Duration::from_millis(3);
 /// Trunks to the primary. Each sends ten packets in its first round trip after a quiet time.
 const PRIMARY_TRUNKS: usize = 8;
 /// Ten packets hold a body of this length and its head.
-const WIDE_FROM: u64 = 10 << 10;
+pub(super) const WIDE_FROM: u64 = 10 << 10;
 const WIDE_UP_TO: u64 = 1 << 20;
 /// How long it may take to open a trunk, with the padding of a wide one.
 const OPENING: Duration = Duration::from_secs(30);

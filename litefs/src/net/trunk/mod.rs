@@ -26,8 +26,9 @@ const PIPE: &str = "/pipe";
 const PADDING: &str = "/padding";
 
 /// Bytes of one pipe that may be in transit or unread.
-const PIPE_WINDOW: u32 = 1 << 20;
+pub const PIPE_WINDOW: u32 = 1 << 20;
 /// The largest window of HTTP/2. With a smaller one, readers that stall would stop all pipes.
+/// The end that opens the pipes bounds the memory instead (`proxy::room`).
 const TRUNK_WINDOW: u32 = (1 << 31) - 1;
 /// Bytes of one pipe that wait for the socket.
 const SEND_BUFFER_LEN: usize = 64 << 10;

@@ -24,6 +24,7 @@ pub struct Pipe {
     sending: Sending,
     receiving: Receiving,
     unread: Bytes,
+    is_read_to_end: bool,
     /// Only the end that opened the pipe has it.
     fate: Option<Arc<Fate>>,
 }
@@ -73,6 +74,7 @@ impl Pipe {
             sending: Sending::Request(sender, path),
             receiving: Receiving::Nothing(None),
             unread: Bytes::new(),
+            is_read_to_end: false,
             fate: Some(fate.clone()),
         };
         (pipe, fate)
@@ -83,6 +85,7 @@ impl Pipe {
             sending: Sending::Response(response),
             receiving: Receiving::Data(body),
             unread: Bytes::new(),
+            is_read_to_end: false,
             fate: None,
         }
     }
@@ -153,6 +156,15 @@ impl Pipe {
         }
     }
 
+    /// Discards bytes that the other end no longer wants. An error would hide a response that came
+    /// early, so the next read reports a stream that broke. After the last read, the write must.
+    fn discard(&self, len: usize) -> Poll<io::Result<usize>> {
+        Poll::Ready(match self.is_read_to_end && len > 0 {
+            true => Err(io::ErrorKind::BrokenPipe.into()),
+            false => Ok(len),
+        })
+    }
+
     fn end(&mut self) {
         if let Sending::Data(data) = &mut self.sending {
             // A stream that was reset has ended too.
@@ -177,6 +189,7 @@ impl AsyncRead for Pipe {
     ) -> Poll<io::Result<()>> {
         while self.unread.is_empty() {
             let Some(chunk) = ready!(self.poll_chunk(cx)).map_err(io::Error::other)? else {
+                self.is_read_to_end = true;
                 return Poll::Ready(Ok(()));
             };
             self.note_len(chunk.len());
@@ -197,8 +210,6 @@ impl AsyncWrite for Pipe {
         self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
 
-    /// Discards bytes that the other end no longer wants. An error here would hide a response that
-    /// came early; the next read reports a stream that broke.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -208,12 +219,12 @@ impl AsyncWrite for Pipe {
         self.begin()?;
         self.note_len(len);
         let (Sending::Data(data), 1..) = (&mut self.sending, len) else {
-            return Poll::Ready(Ok(len));
+            return self.discard(len);
         };
         data.reserve_capacity(len);
         while data.capacity() == 0 {
             if !matches!(ready!(data.poll_capacity(cx)), Some(Ok(_))) {
-                return Poll::Ready(Ok(len));
+                return self.discard(len);
             }
         }
         let len = len.min(data.capacity());
@@ -221,8 +232,10 @@ impl AsyncWrite for Pipe {
         for buf in bufs {
             chunk.put_slice(&buf[..buf.len().min(len - chunk.len())]);
         }
-        let _ = data.send_data(chunk.freeze(), false);
-        Poll::Ready(Ok(len))
+        match data.send_data(chunk.freeze(), false) {
+            Ok(()) => Poll::Ready(Ok(len)),
+            Err(_) => self.discard(len),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -13,12 +13,25 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::net::Stream;
+use crate::net::{Slot, Stream};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Returns a trunk, and the task that has its other end.
 async fn echoing(slot_count: usize, retired: CancellationToken) -> (Trunk, JoinHandle<()>) {
+    let echo = |slot, pipe| async move {
+        let (mut from, mut to) = tokio::io::split(pipe);
+        let _ = tokio::io::copy(&mut from, &mut to).await;
+        drop(slot);
+    };
+    serving(slot_count, retired, echo).await
+}
+
+async fn serving<F: Future<Output = ()> + Send + 'static>(
+    slot_count: usize,
+    retired: CancellationToken,
+    serve_pipe: impl Fn(Slot, Pipe) -> F + Send + 'static,
+) -> (Trunk, JoinHandle<()>) {
     crate::survive_broken_pipes();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -34,17 +47,12 @@ async fn echoing(slot_count: usize, retired: CancellationToken) -> (Trunk, JoinH
         let http = hyper::server::conn::http1::Builder::new();
         let http = http.serve_connection(TokioIo::new(tcp), service);
         http.with_upgrades().await.unwrap();
-        let echo = |slot, pipe| async move {
-            let (mut from, mut to) = tokio::io::split(pipe);
-            let _ = tokio::io::copy(&mut from, &mut to).await;
-            drop(slot);
-        };
         let (slots, closing) = (
             Arc::new(Semaphore::new(slot_count)),
             CancellationToken::new(),
         );
         let upgrade = upgrade.recv().await.unwrap();
-        serve(upgrade, &slots, echo, retired.cancelled(), &closing).await;
+        serve(upgrade, &slots, serve_pipe, retired.cancelled(), &closing).await;
     });
     let stream = Stream::Plain(TcpStream::connect(addr).await.unwrap());
     (Trunk::open(stream).await.unwrap().trunk.unwrap(), server)
@@ -111,4 +119,24 @@ async fn a_retired_trunk_serves_its_pipes_to_their_end() {
         .await
         .unwrap()
         .unwrap();
+}
+
+#[tokio::test]
+async fn an_end_that_only_writes_learns_that_the_other_has_left() {
+    let (errors, mut error) = mpsc::unbounded_channel();
+    let push = move |_, mut pipe: Pipe| {
+        let errors = errors.clone();
+        async move {
+            pipe.read_to_end(&mut Vec::new()).await.unwrap();
+            let pushed = tokio::io::copy(&mut tokio::io::repeat(7), &mut pipe).await;
+            errors.send(pushed.unwrap_err().kind()).unwrap();
+        }
+    };
+    let (trunk, _server) = serving(9, CancellationToken::new(), push).await;
+    let mut pipe = trunk.pipe().0;
+    pipe.shutdown().await.unwrap();
+    pipe.read_u8().await.unwrap();
+    drop(pipe);
+    let error = tokio::time::timeout(PATIENCE, error.recv()).await.unwrap();
+    assert_eq!(error, Some(std::io::ErrorKind::BrokenPipe));
 }

@@ -186,7 +186,7 @@ impl Proxy {
     }
 
     async fn detour_to(&self, inbound: &mut Inbound, url: &str, detour: Detour) -> Option<Answer> {
-        let is_safe = inbound.is_safe() || detour == Detour::Primary;
+        let is_safe = self.may_repeat(inbound, Some(detour)) || detour == Detour::Primary;
         let answer = self.to_node(inbound, url, Some(detour)).await.ok()?;
         (!is_safe || answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
     }

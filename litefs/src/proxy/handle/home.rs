@@ -46,11 +46,17 @@ impl Proxy {
             true => Kind::Write { is_at_home: true },
             false => self.kind(class, level, token),
         };
+        let commit_count = self.node.commit_count();
         let mut answer = match self.to_target(inbound, Reason::Home).await {
             Local::Answered(answer) => answer,
             Local::Failed(answer) => return Some(answer),
             Local::NotPrimary => return None,
         };
+        // Only this node knows whether its program committed, so it asks the primary itself.
+        if !is_write && let Some(second) = self.second_answer(inbound, &answer, commit_count).await
+        {
+            return Some(second);
+        }
         if is_write || self.sets_session(answer.headers()) {
             sessions::set_home(answer.headers_mut(), Some(self.me.id));
         }

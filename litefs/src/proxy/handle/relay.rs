@@ -39,7 +39,7 @@ impl Proxy {
             self.nodes.probe(&peer);
             return Err("it does not respond".to_owned());
         }
-        let route = self.nodes.choose(&peer, inbound.body.len());
+        let route = self.nodes.choose(&peer, inbound);
         let is_trunk = route.is_trunk();
         let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_trunk);
         let connection = capture_connection(&mut request);
@@ -59,7 +59,7 @@ impl Proxy {
                 if let Some(fault) = inbound.body.fault() {
                     return Ok(bad_body(fault));
                 }
-                return match inbound.is_safe() && inbound.body.is_whole() {
+                return match self.may_repeat(inbound, detour) && inbound.body.is_whole() {
                     true => Err(why),
                     false => Ok(outcome_unknown(
                         if detour.is_some() { url } else { "the primary" },
@@ -92,6 +92,12 @@ impl Proxy {
                 "check lease.advertise-url of all nodes",
             )),
         }
+    }
+
+    /// Returns whether a request may go elsewhere after another node's program may have run it.
+    /// With write forwarding, a home may have committed (INV-PROXY-7).
+    pub(super) fn may_repeat(&self, inbound: &Inbound, detour: Option<Detour>) -> bool {
+        inbound.is_safe() && !(detour == Some(Detour::Home) && self.me.forwards_writes)
     }
 
     /// Ends once a response is not worth waiting for: another node is the primary, and this one is

@@ -232,6 +232,11 @@ async fn route(
             state.insert("failure".into()).await?;
             Ok(text(StatusCode::UNAUTHORIZED, name))
         }
+        "/commits-and-breaks" => {
+            state.insert(name).await?;
+            // This ends the connection's task without a message.
+            std::panic::resume_unwind(Box::new(()))
+        }
         "/fails-on-replicas" if state.mount.join(".primary").exists() => {
             Ok(text(StatusCode::INTERNAL_SERVER_ERROR, name))
         }

@@ -52,6 +52,8 @@ fn sessions_and_missing_files_go_to_the_primary_while_there_is_one() {
     assert!(replica.node.log().contains("always-forward: [\"/poll\"]"));
     primary.node.kill();
     answered_by(&replica, "replica");
+    let renewed = get(replica.proxy, "/session", "Cookie: PHPSESSID=1\r\n");
+    assert!(!renewed.head.contains("__litefs_node"), "{renewed:?}");
 }
 
 #[test]
@@ -93,6 +95,14 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
             format!("node{home} 0")
         );
         assert!(!get(*proxy, "/headers", &session).body.contains("litefs"));
+        assert_eq!(session_of(&get(*proxy, "/session", &session)), session);
+        for (path, want) in [
+            ("/upload.png", "no /upload.png"),
+            ("/fails-on-replicas", "no /fails-on-replicas"),
+        ] {
+            let second = get(*proxy, path, &session);
+            assert_eq!(second.body, format!("node{primary} {want}"));
+        }
     }
     let written = ask(sites.proxies[home], "POST", "/add", &session, "x");
     assert_eq!(written.body, format!("node{primary} added"));
@@ -121,6 +131,24 @@ fn with_write_forwarding_a_handler_runs_once_and_a_session_writes_at_home() {
     assert_eq!(requests(&primary), 0);
     let token = written.header("litefs-position").unwrap();
     assert_eq!(get(primary.proxy, "/count", &with(token)).body, "primary 3");
+}
+
+#[test]
+fn a_get_that_committed_at_its_home_runs_nowhere_else() {
+    let dir = testkit::fixture!();
+    let sites = three(
+        dir.path(),
+        "}\nwrite-forwarding: sqlite\nlog: {debug: false",
+    );
+    let primary = sites.cluster.primary();
+    let others = sites.cluster.others(primary);
+    let session = session_of(&get(sites.proxies[others[0]], "/login", ""));
+    let entry = sites.proxies[others[1]];
+    assert_eq!(get(entry, "/commits-and-breaks", &session).status, 502);
+    assert_eq!(get(entry, "/wrong-password", &session).status, 401);
+    for node in [primary, others[1]] {
+        assert_eq!(sites.apps[node].state.requests.load(Ordering::Acquire), 0);
+    }
 }
 
 #[test]

@@ -51,27 +51,43 @@ fn connection_count(world: &Regions) -> usize {
     })
 }
 
+/// Sends requests at once, and waits until their responses have begun. The program ends them.
+fn begin_responses(world: &Regions, count: usize, headers: &str) -> Vec<std::net::TcpStream> {
+    let streams: Vec<_> = world.inside("sin", |_| {
+        let open = |_| {
+            let mut tcp = connect(PROXY);
+            write!(
+                tcp,
+                "GET /events-of-primary HTTP/1.1\r\nHost: a\r\n{headers}Connection: close\r\n\r\n"
+            )
+            .unwrap();
+            tcp
+        };
+        (0..count).map(open).collect()
+    });
+    for tcp in &streams {
+        tcp.peek(&mut [0]).unwrap();
+    }
+    streams
+}
+
+#[test]
+fn event_streams_and_requests_beyond_the_bound_get_connections_of_their_own() {
+    let dir = regions::fixture!();
+    let (world, _apps) = far_pair(dir.path());
+    let _events = begin_responses(&world, 20, "Accept: text/event-stream\r\n");
+    assert!(connection_count(&world) > TRUNKS + 20);
+    let _others = begin_responses(&world, 64 + 20, "");
+    assert!(connection_count(&world) > TRUNKS + 40);
+}
+
 #[test]
 fn requests_to_a_far_primary_dial_nothing_and_none_is_lost_after_its_death() {
     const AT_ONCE: usize = 30;
     let dir = regions::fixture!();
     let (mut world, apps) = far_pair(dir.path());
     let before = connection_count(&world);
-    let streams: Vec<_> = world.inside("sin", |_| {
-        let open = |_| {
-            let mut tcp = connect(PROXY);
-            write!(
-                tcp,
-                "GET /events-of-primary HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
-            )
-            .unwrap();
-            tcp
-        };
-        (0..AT_ONCE).map(open).collect()
-    });
-    for tcp in &streams {
-        tcp.peek(&mut [0]).unwrap();
-    }
+    let streams = begin_responses(&world, AT_ONCE, "");
     assert!(connection_count(&world) < before + AT_ONCE / 2);
     apps[0].release();
     for mut tcp in streams {
@@ -94,7 +110,7 @@ fn requests_to_a_far_primary_dial_nothing_and_none_is_lost_after_its_death() {
 }
 
 #[test]
-fn a_trunk_carries_long_bodies_trailers_and_websockets() {
+fn long_bodies_trailers_and_websockets_reach_a_far_primary() {
     let dir = regions::fixture!();
     let (world, _apps) = far_pair(dir.path());
     world.inside("sin", |_| {
