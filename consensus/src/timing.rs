@@ -18,8 +18,9 @@ use std::time::Duration;
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_millis(540);
 /// No node promises more, whatever it is asked for.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(3600);
-/// Stalls make a lease this long at most, because a failover waits for its end.
-const MAX_STALL_LEASE: Duration = Duration::from_secs(5);
+/// Stalls make a lease this long at most. A failover waits for its end, and short partitions
+/// look like stalls.
+const MAX_STALL_LEASE: Duration = Duration::from_millis(2500);
 /// The round trip from which voters count as far apart.
 const FAR: Duration = Duration::from_millis(10);
 /// Covers a heartbeat's interval, and a link that loses all packets for half a second. TCP's
@@ -123,8 +124,8 @@ mod tests {
             (1, 700, 1050),
             (22, 180, 750),
             (236, 480, 1200),
-            (338, 2000, 3000),
-            (338, 9000, 5000),
+            (338, 1400, 2100),
+            (338, 9000, 2500),
         ] {
             assert_eq!(needed_lease(ms(round_trip), ms(wait)), ms(needed));
         }
