@@ -124,8 +124,10 @@ impl Sink for FetchSink {
         DatabaseFilter::new(patterns.collect::<Vec<DbPattern>>())
     }
 
-    fn apply(&self, db: &DbName, batch: Batch) -> Result<Applied, SinkError> {
+    fn apply(&self, db: &DbName, mut batch: Batch) -> Result<Applied, SinkError> {
         self.check(db)?;
+        // Readers see these commits at once, so a power cut must not take them away again.
+        batch.wants.sync = true;
         self.ports.apply(db, batch)
     }
 

@@ -135,10 +135,13 @@ impl Source for Ports {
             .store
             .get(name.as_str())
             .ok_or_else(|| SourceError::NotFound(name.clone()))?;
-        if db.unconfirmed_pos() == Some(request.replica_at) {
+        if let Some(unconfirmed) = db.unconfirmed_pos()
+            && (unconfirmed == request.replica_at || unconfirmed.txid < request.replica_at.txid)
+        {
             // The replica shows this commit, so a majority has it. The snapshot must not take the
-            // replica back (INV-HIDE-4).
-            let shown = db.decided(request.replica_at, true, None);
+            // replica back behind it (INV-HIDE-4). That also holds for a replica that is further
+            // on, because a commit begins only once a majority has the one before it.
+            let shown = db.decided(unconfirmed, true, None);
             shown.map_err(|e| source_error(name, e))?;
         }
         let have = request.have.unwrap_or_default();
@@ -359,6 +362,19 @@ mod tests {
     /// The replica was told that a majority has the commit; the node that it follows now was not.
     #[test]
     fn a_snapshot_has_the_unconfirmed_commit_that_its_receiver_has_shown() {
+        snapshot_has_the_unconfirmed_commit(|unconfirmed| unconfirmed);
+    }
+
+    /// The receiver was the primary, and was killed in its next commit.
+    #[test]
+    fn a_snapshot_has_the_unconfirmed_commit_that_its_receiver_has_passed() {
+        snapshot_has_the_unconfirmed_commit(|unconfirmed| Pos {
+            txid: ltx::Txid(unconfirmed.txid.0 + 1),
+            ..unconfirmed
+        });
+    }
+
+    fn snapshot_has_the_unconfirmed_commit(receiver_at: fn(Pos) -> Pos) {
         let tmp = tempfile::tempdir().unwrap();
         let ports = ports(tmp.path());
         let name: DbName = "a.db".parse().unwrap();
@@ -389,7 +405,41 @@ mod tests {
             ports.open_snapshot(&name, request).unwrap().start()
         };
         assert_eq!(snapshot_for(shown), shown, "nobody needs it shown yet");
-        assert_eq!(snapshot_for(unconfirmed), unconfirmed);
+        let rival = Pos {
+            txid: unconfirmed.txid,
+            ..shown
+        };
+        assert_eq!(snapshot_for(rival), shown, "another commit proves nothing");
+        assert_eq!(snapshot_for(receiver_at(unconfirmed)), unconfirmed);
         assert_eq!((db.pos(), db.unconfirmed_pos()), (unconfirmed, None));
+    }
+
+    /// Readers see what the winner of an election fetches, so a power cut must not take it away.
+    #[test]
+    fn a_fetched_commit_is_on_disk_when_it_is_shown() {
+        use crate::cluster::fetch::FetchSink;
+        use crate::replication::{Batch, Sink};
+
+        let tmp = tempfile::tempdir().unwrap();
+        let name: DbName = "a.db".parse().unwrap();
+        let mut made = rusqlite::Connection::open_in_memory().unwrap();
+        made.execute_batch("PRAGMA page_size=4096; PRAGMA user_version=1")
+            .unwrap();
+        let fetched = record(Pos::ZERO, &made.serialize("main").unwrap());
+        let end = fetched.meta.post_pos();
+        let sink = FetchSink {
+            ports: ports(tmp.path()).into(),
+            wanted: [(name.clone(), end)].into(),
+            stream: tokio::sync::watch::Sender::new(
+                crate::cluster::decide::takeover::Stream::CaughtUp,
+            ),
+        };
+        let batch = Batch {
+            sender_epoch: 1,
+            wants: Wants::default(),
+            records: vec![fetched],
+        };
+        let applied = sink.apply(&name, batch).unwrap();
+        assert_eq!((applied.pos, applied.durable), (end, end));
     }
 }
