@@ -74,11 +74,11 @@ impl Nodes {
         let trunk = seat.as_ref().and_then(|_| peer.trunk_for(body_len));
         Route {
             seat: seat.filter(|_| trunk.is_some()),
-            ..self.route(peer, trunk)
+            ..self.route_over(peer, trunk)
         }
     }
 
-    fn route(&self, peer: &Arc<Peer>, trunk: Option<Trunk>) -> Route {
+    fn route_over(&self, peer: &Arc<Peer>, trunk: Option<Trunk>) -> Route {
         Route {
             pool: self.pool.clone(),
             trunk,
@@ -96,7 +96,7 @@ impl Nodes {
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + use<> {
         let mut request = Request::new(AttemptBody::empty());
         *request.uri_mut() = links::uri(&peer.authority, path);
-        self.route(peer, peer.trunk_for(Some(0))).send(request)
+        self.route_over(peer, peer.trunk_for(Some(0))).send(request)
     }
 
     /// Has [`Peer::is_silent`] find out whether a node responds. All callers share one request.
