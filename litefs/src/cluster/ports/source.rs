@@ -428,7 +428,7 @@ mod tests {
         let fetched = record(Pos::ZERO, &made.serialize("main").unwrap());
         let end = fetched.meta.post_pos();
         let sink = FetchSink {
-            ports: ports(tmp.path()).into(),
+            ports: ports(tmp.path()),
             wanted: [(name.clone(), end)].into(),
             stream: tokio::sync::watch::Sender::new(
                 crate::cluster::decide::takeover::Stream::CaughtUp,
