@@ -1,4 +1,4 @@
-//! What a node has measured: the round trips between the members, and the stalls of its lease.
+//! A node's measurements: the round trips between the members, and the stalls of its lease.
 //!
 //! Each response is a sample of a round trip. The least of the recent samples counts, which leaves
 //! out handshakes, disks and busy machines. Voters also probe each other. That tells each voter the

@@ -62,7 +62,7 @@ struct Common {
     /// Puts the nodes into these regions, as iad,fra,sin, with real round trips between them.
     #[arg(long, value_delimiter = ',')]
     regions: Vec<wan::Region>,
-    /// What links between regions have besides their delay; the seed decides if this is not said.
+    /// The quality of the links between regions. By default the seed decides.
     #[arg(long)]
     links: Option<Links>,
     /// Sets lease.ttl, as 2s.

@@ -18,7 +18,7 @@ const NARROW: Narrow = Narrow {
 /// A vote, the fence, a fetch, a new connection with TLS and a commit take so many round trips.
 const ROUND_TRIPS: u32 = 8;
 
-/// What all links between regions have, besides their delay.
+/// The quality of all links between regions, apart from their delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Links {
     /// Nothing.

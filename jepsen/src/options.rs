@@ -8,7 +8,7 @@ use crate::distance::{Distance, Links};
 use crate::durability::Durability;
 use crate::nemesis::Fault;
 
-/// What the command line says. The seed decides the rest.
+/// The choices from the command line. The seed decides the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Asked {
     pub(crate) passthrough: Option<bool>,

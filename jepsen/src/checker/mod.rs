@@ -80,7 +80,7 @@ pub struct Window {
     pub end: Micros,
     /// How long a sync took meanwhile, on the slowest disk.
     pub slowest_sync: Duration,
-    /// What the distance between the nodes may add to a failover and the commit after it.
+    /// The time that distance may add to a failover and the commit after it.
     pub travel: Duration,
 }
 

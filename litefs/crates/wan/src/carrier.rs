@@ -18,7 +18,7 @@ use crate::network::{MTU, host_of};
 /// turn.
 const TURN: usize = 64;
 
-/// What the carrier shares with its network.
+/// The state that the carrier shares with its network.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     /// By sender, then by receiver.

@@ -1,4 +1,4 @@
-//! What happens to a packet between two hosts. Time and chance come from the caller.
+//! The fate of a packet between two hosts. Time and chance come from the caller.
 
 use std::time::Duration;
 
