@@ -1,8 +1,8 @@
 //! Hands the role of the primary to another voter while both run.
 //!
 //! ```text
-//! revoke writes ─▶ the other node catches up ─▶ it leads ─▶ this node stays a replica
-//!                       └─ not in time ─▶ programs write here again
+//! the other node is close ─▶ revoke writes ─▶ it catches up ─▶ it leads ─▶ this node is a replica
+//!                                              └─ not in time ─▶ programs write here again
 //! ```
 
 use std::collections::BTreeSet;
@@ -75,6 +75,9 @@ impl Election {
             .get(&to)
             .context("the node is not a voter")?
             .clone();
+        // Programs go on writing while a new stream gets going. A node that stays behind may need
+        // the pause to catch up, so the handoff is tried all the same.
+        let _ = self.until_close_behind(to).await;
         let _stopped = self.roles.programs.stop_for_handoff().await;
         let began = Instant::now();
         node.role.is_draining.store(true, Ordering::Release);
@@ -180,7 +183,7 @@ impl Election {
                 && !(self.replicas.acked(db.name()).iter()).any(|a| a.0 == to && has_it(a.1))
             {
                 anyhow::ensure!(Instant::now() < deadline, "it is behind in {}", db.name());
-                tokio::time::sleep(10 * POLL).await;
+                tokio::time::sleep(POLL).await;
             }
         }
         Ok(())
