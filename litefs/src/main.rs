@@ -1,5 +1,8 @@
 //! The `litefs` program: dispatches to one file per subcommand.
 
 fn main() {
+    if let Some(commit) = commit_id::commit_id!() {
+        litefs::base::version::set_commit(commit);
+    }
     std::process::exit(litefs::cmd::main(std::env::args_os()));
 }

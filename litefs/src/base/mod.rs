@@ -14,6 +14,7 @@ pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;
 pub(crate) mod shared_bytes;
+pub mod version;
 
 pub use changes::{ChangeHub, Changes};
 pub use db_filter::{DatabaseFilter, DbPattern};

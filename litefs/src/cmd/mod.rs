@@ -28,7 +28,7 @@ use std::ffi::OsString;
 
 /// SQLite databases in a directory, replicated to every node.
 #[derive(Debug, Parser)]
-#[command(name = "litefs", version = version::number(), subcommand_required = true, arg_required_else_help = true)]
+#[command(name = "litefs", version = crate::base::version::text(), subcommand_required = true, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

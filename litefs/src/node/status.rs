@@ -94,7 +94,7 @@ impl StatusApi for Desk {
             },
             cluster_id: Sink::cluster_id(&*self.ports),
             node: self.me.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::base::version::text().to_owned(),
             protection: crate::api::status::Protection::of(&self.ports.dialer),
             is_primary,
             candidate: self.is_candidate,

@@ -1025,6 +1025,9 @@ fn a_node_that_cannot_start_says_why() {
     for flag in ["version", "-version", "--version"] {
         let (end, said) = litefs(at, flag);
         assert!(end == Some(0) && said.starts_with("litefs 0"), "{said}");
+        let version = said.trim().trim_start_matches("litefs ");
+        let status = node.ask("GET", "/v1/status").unwrap();
+        assert!(status.contains(&format!("\"{version}\"")), "{status}");
     }
     // None of them did anything to the one that runs, or left a mount.
     fs::write(node.path("still"), "here").unwrap();

@@ -230,7 +230,7 @@ impl Outcome {
         let mut out = format!(
             "{} nodes of litefs {} on this machine, durability {}, {DB} in WAL mode\n",
             args.nodes,
-            super::super::version::number(),
+            crate::base::version::text(),
             args.durability
         );
         if let Some(ttl) = args.lease_ttl {
