@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::limits::Limits;
-use super::{Forwarded, NodeError, access};
+use super::{Forwarded, NodeError, OwnNames, access, browsers};
 use crate::net::trunk::{self, Pipe};
 use crate::net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
 use crate::security::Security;
@@ -49,6 +49,7 @@ pub(super) struct Connections {
     /// Slots of the connections that carry forwarded requests.
     pub(super) forwarding: Arc<Semaphore>,
     pub(super) security: Option<Arc<Security>>,
+    pub(super) names: OwnNames,
     pub(super) lobby: Lobby,
     pub(super) guards: Guards,
     pub(super) closing: CancellationToken,
@@ -228,6 +229,9 @@ impl Connections {
             Some(_) if !move_to(&self.forwarding, slot) => no_room(),
             Some(forwarded) => forwarded.handle(request).await,
             None => {
+                if let Err(refusal) = browsers::check(&self.names, origin, &request) {
+                    return as_last(refusal.into_response());
+                }
                 if let Some((response, upgrade)) = trunk::accept(&mut request) {
                     *client.trunk.lock() = Some(upgrade);
                     return response;

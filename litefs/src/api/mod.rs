@@ -7,6 +7,7 @@
 //! 4. a line in docs/security.md and in docs/limits.md.
 
 mod access;
+mod browsers;
 pub mod client;
 pub mod cluster;
 mod connection;
@@ -24,6 +25,7 @@ pub mod status;
 pub mod stream;
 mod upgrade;
 
+pub use browsers::OwnNames;
 pub use error::NodeError;
 pub use events::Event;
 pub use metrics::{MetricKind, MetricsText};

@@ -34,6 +34,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::OwnNames;
 use super::client::RELAYED;
 use super::cluster::relay_with;
 use super::connection::{Connections, Guards};
@@ -60,6 +61,9 @@ const MAX_DRAINED_LEN: usize = 1 << 20;
 const CHUNK_LEN: usize = 128 << 10;
 /// Chunks between a socket and the thread that reads or writes a database.
 const CHUNKS: usize = 4;
+
+/// The header of an export that has the permission bits of its database, in octal.
+pub const MODE: &str = "litefs-mode";
 
 /// What `GET /info` says, in LiteFS's names.
 #[derive(Debug, Clone, Serialize)]
@@ -92,6 +96,8 @@ pub struct PrimaryHost {
 pub struct Export {
     /// How many, if known.
     pub len: Option<u64>,
+    /// The permission bits of the database, if they are known.
+    pub mode: Option<u32>,
     /// Where they come from; read on a blocking thread.
     pub bytes: Box<dyn Read + Send>,
 }
@@ -147,6 +153,7 @@ pub struct Server {
     forwarded: Option<Arc<dyn Forwarded>>,
     dialer: Dialer,
     local: Option<LocalClients>,
+    names: OwnNames,
     closing: CancellationToken,
 }
 
@@ -161,6 +168,7 @@ impl Server {
             forwarded: None,
             dialer: Dialer::Plain,
             local: None,
+            names: OwnNames::default(),
             closing: CancellationToken::new(),
         }
     }
@@ -180,6 +188,12 @@ impl Server {
             local,
             ..self
         }
+    }
+
+    /// Sets the host names by which clients may call the node.
+    #[must_use]
+    pub fn with_names(self, names: OwnNames) -> Server {
+        Server { names, ..self }
     }
 
     /// Makes the router, to which other parts of the node may add theirs.
@@ -214,6 +228,7 @@ impl Server {
         let shared = Arc::new(Connections {
             lobby: Lobby::new(MAX_UNPROVED),
             guards: Guards::default(),
+            names: self.names.clone(),
             // `limits` has bounded the bodies.
             router: router.layer(DefaultBodyLimit::disable()),
             forwarded: self.forwarded.clone(),
@@ -302,7 +317,7 @@ async fn export(
 
 /// Sends bytes as they are read.
 pub(super) fn stream_out(export: Export, kind: &'static str) -> Response {
-    let len = export.len;
+    let (len, mode) = (export.len, export.mode);
     let (chunks_in, chunks) = mpsc::channel(CHUNKS);
     tokio::task::spawn_blocking(move || read_chunks(export.bytes, &chunks_in));
     let body = stream::unfold(chunks, |mut chunks| async {
@@ -313,6 +328,9 @@ pub(super) fn stream_out(export: Export, kind: &'static str) -> Response {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     if let Some(len) = len {
         headers.insert(header::CONTENT_LENGTH, len.into());
+    }
+    if let Some(mode) = mode.and_then(|mode| HeaderValue::try_from(format!("{mode:o}")).ok()) {
+        headers.insert(MODE, mode);
     }
     response
 }

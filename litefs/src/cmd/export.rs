@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -10,11 +11,17 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::NodeArgs;
 use crate::api::client::{Client, path_with_query};
+use crate::api::server::MODE;
+use crate::base::Permissions;
 use crate::base::files::with_suffix;
+
+/// The mode of a copy that only its owner may read.
+pub(super) const PRIVATE: u32 = 0o600;
 
 /// Copy a database out of the cluster.
 ///
-/// Replaces PATH, and removes the old file's journal, WAL and shared memory.
+/// Replaces PATH, and removes the old file's journal, WAL and shared memory. Only you can read
+/// the copy, unless everybody can read both the database and the old file.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -36,7 +43,7 @@ async fn export(args: &Args) -> anyhow::Result<i32> {
     }
     let client = Client::new(args.node.url.clone());
     let temporary = with_suffix(&args.path, ".tmp");
-    let result = download(&client, &args.name, &temporary).await;
+    let result = download(&client, args, &temporary).await;
     let bytes = result.and_then(|bytes| replace(&temporary, &args.path).map(|()| bytes));
     if bytes.is_err() {
         // The error is what matters; PATH is as it was.
@@ -52,11 +59,18 @@ async fn export(args: &Args) -> anyhow::Result<i32> {
 }
 
 /// Writes the database to `path` and syncs it; returns its length.
-async fn download(client: &Client, name: &str, path: &Path) -> anyhow::Result<u64> {
-    let request = path_with_query("/export", "name", name);
-    let mut body = client.get(&request).await?.into_body();
+async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u64> {
+    let request = path_with_query("/export", "name", &args.name);
+    let (head, mut body) = client.get(&request).await?.into_parts();
+    let of_database = head.headers.get(MODE).and_then(|mode| mode.to_str().ok());
+    let mode = mode_of_copy(
+        of_database.and_then(|mode| u32::from_str_radix(mode, 8).ok()),
+        args.path.metadata().ok().map(|old| old.mode()),
+    );
+    // Another user may have a leftover open. If it stays, `create` reports it.
+    let _ = std::fs::remove_file(path);
     let context = || format!("write {}", path.display());
-    let mut file = tokio::fs::File::create(path).await.with_context(context)?;
+    let mut file = create(path, mode).await.with_context(context)?;
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.with_context(|| format!("read {}{request}", client.url()))?;
@@ -68,6 +82,23 @@ async fn download(client: &Client, name: &str, path: &Path) -> anyhow::Result<u6
     file.flush().await.with_context(context)?;
     file.sync_all().await.with_context(context)?;
     Ok(bytes)
+}
+
+/// Returns the mode of a copy, before the umask. The copy gets the group of the command's user, so
+/// the database's bits for its group say nothing about it.
+fn mode_of_copy(of_database: Option<u32>, of_old_file: Option<u32>) -> u32 {
+    let mode = of_database.unwrap_or(PRIVATE) & of_old_file.unwrap_or(0o666) & 0o666;
+    match Permissions::with_mode(mode).is_private() {
+        true => PRIVATE,
+        false => mode | PRIVATE,
+    }
+}
+
+/// Creates a file that does not exist yet.
+pub(super) async fn create(path: &Path, mode: u32) -> io::Result<tokio::fs::File> {
+    let mut options = tokio::fs::File::options();
+    options.write(true).create_new(true).mode(mode);
+    options.open(path).await
 }
 
 /// Puts the finished file in place of `path`, durably.
@@ -143,6 +174,20 @@ mod tests {
             .into_iter()
             .map(|name| name.into_string().unwrap())
             .collect()
+    }
+
+    #[test]
+    fn a_copy_is_as_private_as_its_database_and_as_the_file_that_it_replaces() {
+        for (of_database, of_old_file, expected) in [
+            (Some(0o644), None, 0o644),
+            (Some(0o444), Some(0o100_666), 0o644),
+            (Some(0o640), None, 0o600),
+            (Some(0o600), Some(0o100_644), 0o600),
+            (Some(0o644), Some(0o100_600), 0o600),
+            (None, None, 0o600),
+        ] {
+            assert_eq!(mode_of_copy(of_database, of_old_file), expected);
+        }
     }
 
     #[tokio::test]

@@ -205,7 +205,7 @@ async fn download(client: &Client, request: &str, path: &Path) -> anyhow::Result
     let mut body = client.get(request).await?.into_body();
     let context = || format!("write {}", path.display());
     // What is there may be another copy of the same: it is not written over.
-    let file = tokio::fs::File::create_new(path).await;
+    let file = super::export::create(path, super::export::PRIVATE).await;
     let mut file = file.with_context(context)?;
     let write = async {
         let mut bytes = 0;

@@ -146,6 +146,14 @@ pub struct Lease {
     pub databases: DatabaseFilter,
 }
 
+impl Lease {
+    /// Returns the host names of this node and of the other nodes that the section names.
+    pub fn host_names(&self) -> impl Iterator<Item = &str> {
+        let urls = self.election.peers.iter().chain([&self.advertise_url]);
+        urls.map(NodeUrl::host).chain([self.hostname.as_str()])
+    }
+}
+
 /// What a node is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {

@@ -245,6 +245,7 @@ impl NodeApi for Api {
             .len();
         Ok(Export {
             len: Some(len),
+            mode: db.permissions().map(|permissions| permissions.mode),
             bytes: Box::new(file),
         })
     }

@@ -116,7 +116,11 @@ impl DivergedApi for Diverged {
         };
         let what = format!("read {}", path.display());
         let (bytes, len) = kept.open_database(self.key()).map_err(io(what))?;
-        Ok(Export { len, bytes })
+        Ok(Export {
+            len,
+            mode: None,
+            bytes,
+        })
     }
 
     fn export_record(&self, id: &str, first: Txid, last: Txid) -> Result<Export, NodeError> {
@@ -130,6 +134,7 @@ impl DivergedApi for Diverged {
         });
         match (found, read) {
             (Some(ltx), _) => Ok(Export {
+                mode: None,
                 len: Some(ltx.len() as u64),
                 bytes: Box::new(Cursor::new(ltx)),
             }),

@@ -67,6 +67,7 @@ impl NodeApi for Node {
         }
         let bytes: Vec<u8> = self.0.pages("a").values().flatten().copied().collect();
         Ok(Export {
+            mode: None,
             len: Some(bytes.len() as u64),
             bytes: Box::new(std::io::Cursor::new(bytes)),
         })

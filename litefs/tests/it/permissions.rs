@@ -200,3 +200,21 @@ fn a_copy_that_an_operator_made_private_stays_so() {
     assert_same(&primary, &replica, "a.db");
     assert_eq!(mode(&replica.path("a.db")), Some(0o600));
 }
+
+#[test]
+fn the_export_of_a_private_database_is_private() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    create_private(&node, "a.db");
+    let usual = dir.path().join("usual");
+    fs::write(&usual, "").unwrap();
+    for (of_database, expected) in [(0o600, Some(0o600)), (0o666, mode(&usual))] {
+        chmod(&node.path("a.db"), of_database);
+        let copy = dir.path().join(format!("{of_database:o}.db"));
+        let url = format!("http://127.0.0.1:{}", node.port);
+        let mut export = Command::new(env!("CARGO_BIN_EXE_litefs"));
+        export.args(["export", "-name", "a.db", "-url", &url]);
+        assert!(export.arg(&copy).output().unwrap().status.success());
+        assert_eq!(mode(&copy), expected);
+    }
+}

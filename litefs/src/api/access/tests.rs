@@ -89,6 +89,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
     let shared = Arc::new(Connections {
         lobby: Lobby::new(LOBBY),
         guards: Guards::default(),
+        names: crate::api::OwnNames::default(),
         router: axum::Router::new().fallback(async || ()),
         forwarded: Some(Arc::new(Program)),
         forwarding: Arc::new(Semaphore::new(100)),

@@ -85,6 +85,7 @@ impl Serving {
         );
         let server = Server::new(api, sender.clone(), for_winner)
             .with_forwarded(front.clone())
+            .with_names(crate::api::OwnNames::new(config.lease.host_names()))
             .with_net(dialer.clone(), listeners.local);
         let (stop_http, http_stopped) = oneshot::channel::<()>();
         let http = {
