@@ -228,6 +228,14 @@ pub trait Volume: Send + Sync + 'static {
         false
     }
 
+    /// Says whether programs may read or follow a symbolic link.
+    ///
+    /// # Errors
+    /// The errno for the program.
+    fn may_follow(&self, _link: &Path) -> Result<(), Errno> {
+        Ok(())
+    }
+
     /// Returns whether a removal of this name succeeds without an effect. The next lookup finds the
     /// same inode again, with its locks.
     fn outlives_removal(&self, _path: &Path) -> bool {

@@ -172,6 +172,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
 
     fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
         let link = self.shared.node(ino).and_then(|n| {
+            self.shared.volume.may_follow(&n.path())?;
             rustix::fs::readlinkat(&*self.shared.root, n.path(), Vec::new())
                 .map_err(|e| Errno::from_i32(e.raw_os_error()))
         });

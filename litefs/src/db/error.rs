@@ -57,7 +57,7 @@ pub enum DbError {
         path: PathBuf,
     },
     /// The name of a database leads to a link, a pipe or a device.
-    #[error("{} is a link or not a regular file, and a database needs its name: move it away", path.display())]
+    #[error("{} is a link or not a regular file, and a database needs its name: move it away; for a second disk, use a bind mount in place of a link", path.display())]
     SpecialFile {
         /// The file that is in the way.
         path: PathBuf,

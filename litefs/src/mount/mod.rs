@@ -15,8 +15,10 @@
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `changes` | the hooks before and after each change to a file |
 //! | `new_database` | the first open of an empty file or a wal-index |
+//! | `bound_files` | finds programs that have a database as a mount of its own |
 //! | `names` | tells databases, their companions and virtual files apart |
 
+mod bound_files;
 mod changes;
 mod commits;
 mod first_opens;
@@ -73,6 +75,7 @@ pub struct LiteVolume {
     lag: Arc<Lag>,
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
+    bound_files: bound_files::BoundFiles,
 }
 
 impl LiteVolume {
@@ -92,6 +95,7 @@ impl LiteVolume {
             lag,
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
+            bound_files: bound_files::BoundFiles::default(),
         }
     }
 
@@ -258,6 +262,13 @@ impl fuse::Volume for LiteVolume {
         }
     }
 
+    fn may_follow(&self, link: &Path) -> Result<(), Errno> {
+        match self.store.is_in_the_way(link) {
+            true => Err(Errno::EIO),
+            false => Ok(()),
+        }
+    }
+
     /// Start scripts remove what a killed program may have left. These two are litefs's own files.
     fn outlives_removal(&self, path: &Path) -> bool {
         let (Role::Wal(main) | Role::Shm(main)) = Role::of(path) else {
@@ -418,6 +429,12 @@ impl fuse::Volume for LiteVolume {
             db.end_orphans();
         }
         let answer = self.open_in_role(request)?;
+        if answer.mark != MARK_OWN
+            && let Some(db) = self.store.at(request.path)
+            && self.bound_files.has(request.caller.pid, request.path)
+        {
+            db.opened_as_bound_file(answer.mark == MARK_READER);
+        }
         if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
             db.wal_opened();
         }
@@ -554,6 +571,9 @@ impl fuse::Volume for LiteVolume {
         // Start the guard before the first request. If the daemon is killed while one request waits
         // for another, all programs in the mount would hang.
         let own = MountRecord::of(&self.node.dirs.mount, String::new(), 0);
+        if let Some(own) = &own {
+            self.bound_files.mounted(own);
+        }
         let connection = own.as_ref().and_then(MountRecord::connection);
         let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
         let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);

@@ -9,6 +9,7 @@
 
 pub mod data_dir;
 pub mod diverged;
+mod links;
 mod local;
 pub(crate) mod original;
 pub mod rekey;
@@ -16,7 +17,7 @@ mod removed;
 mod retire;
 mod unreplicated;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -59,6 +60,8 @@ pub struct Store {
     making: Mutex<()>,
     /// Databases that could not be opened.
     broken: RwLock<HashMap<DbName, Broken>>,
+    /// Databases that a link or another special file keeps from being opened. A leaf lock.
+    blocked: Mutex<HashSet<DbName>>,
     /// Databases of which nothing is left but where they ended.
     removed: Removed,
     /// Databases that only this node has.
@@ -75,6 +78,18 @@ pub struct Store {
 struct Broken {
     why: String,
     meta: PathBuf,
+    /// Its files went to quarantine. What it has made since then is not worth keeping.
+    is_reset: bool,
+}
+
+impl Broken {
+    fn new(why: String, meta: PathBuf) -> Broken {
+        Broken {
+            why,
+            meta,
+            is_reset: false,
+        }
+    }
 }
 
 impl Store {
@@ -91,6 +106,7 @@ impl Store {
             dbs: RwLock::default(),
             making: Mutex::default(),
             broken: RwLock::default(),
+            blocked: Mutex::default(),
             local: Mutex::default(),
             unsettled: Mutex::default(),
             unreplicated: Mutex::default(),
@@ -159,21 +175,26 @@ impl Store {
         Some(name)
     }
 
+    fn open_db(&self, name: &DbName, meta: &Path, trust: Trust) -> Result<Db, DbError> {
+        let opened = Db::open(self.node.clone(), name.clone(), meta.to_owned(), trust);
+        self.note_way(name, &opened);
+        opened
+    }
+
     fn open_one(&self, name: DbName, meta: PathBuf, trust: Trust) {
         // A start may have come between the making of its directory and that of its log.
         let begun = match self.removed.get(&name) {
             Some(ended) => Db::begin_after(&self.node, &name, &meta, &ended),
             None => Ok(()),
         };
-        let open = || Db::open(self.node.clone(), name.clone(), meta.clone(), trust);
-        match begun.and_then(|()| open()) {
+        match begun.and_then(|()| self.open_db(&name, &meta, trust)) {
             Ok(db) => {
                 self.dbs.write().insert(name, Arc::new(db));
             }
             Err(error) => {
                 let why = chain(&error);
                 tracing::error!(db = %name, error = why, "database cannot be opened; the others go on without it");
-                self.broken.write().insert(name, Broken { why, meta });
+                self.broken.write().insert(name, Broken::new(why, meta));
             }
         }
     }
@@ -243,16 +264,21 @@ impl Store {
     }
 
     /// Opens a database again that could not be opened, now that its primary sends it. If that
-    /// fails too, the database is reset, and its local files go to quarantine.
+    /// fails too, the database is reset once, and its local files go to quarantine.
     ///
     /// # Errors
     /// Disk; nothing is given up for what may pass, as a full one does.
     pub fn open_broken(&self, name: &DbName) -> Result<(), DbError> {
         let _making = self.making.lock();
-        let Some(Broken { why, meta }) = self.broken.read().get(name).cloned() else {
+        let Some(Broken {
+            why,
+            meta,
+            is_reset,
+        }) = self.broken.read().get(name).cloned()
+        else {
             return Ok(());
         };
-        let open = |trust| Db::open(self.node.clone(), name.clone(), meta.clone(), trust);
+        let open = |trust| self.open_db(name, &meta, trust);
         match open(Trust::Nothing) {
             Ok(db) => {
                 self.dbs.write().insert(name.clone(), Arc::new(db));
@@ -260,7 +286,9 @@ impl Store {
                 tracing::warn!(db = %name, why, "the database that could not be opened is open now");
                 return Ok(());
             }
-            Err(error) if PASSING.contains(&error.errno()) => return Err(error),
+            // A reset would not remove the cause.
+            Err(error @ DbError::SpecialFile { .. }) => return Err(error),
+            Err(error) if is_reset || PASSING.contains(&error.errno()) => return Err(error),
             Err(_) => {}
         }
         let kept = format!("quarantine/unopened-{}", crate::base::clock::wall_ms());
@@ -280,6 +308,9 @@ impl Store {
             disk.sync_dir(steps::GIVE_UP, &meta)
         };
         keep().map_err(DbError::io("keep aside", &meta))?;
+        if let Some(broken) = self.broken.write().get_mut(name) {
+            broken.is_reset = true;
+        }
         tracing::error!(
             db = %name, why, kept = %kept.display(),
             "the primary sends the database that could not be opened: the local files are kept; \
@@ -302,7 +333,7 @@ impl Store {
                 tracing::error!(db = %db.name(), error = why, "cannot finish the previous epoch of this database; the other databases continue without it");
                 let meta = db.paths().meta.clone();
                 self.dbs.write().remove(db.name());
-                let broken = Broken { why, meta };
+                let broken = Broken::new(why, meta);
                 self.broken.write().insert(db.name().clone(), broken);
             }
         }
@@ -335,7 +366,7 @@ impl Store {
             if let Some(ended) = self.removed.before(name, self.node.is_primary()) {
                 Db::begin_after(&self.node, name, &meta, &ended)?;
             }
-            Db::open(self.node.clone(), name.clone(), meta.clone(), trust)
+            self.open_db(name, &meta, trust)
         };
         let opened = open().inspect_err(|_| {
             // The next try makes another, and a start would find two.

@@ -367,30 +367,32 @@ fn ids_in(proc: &Path, mounts: &[MountRecord]) -> BTreeSet<u64> {
     ids
 }
 
-struct MountInfo<'a> {
+/// A line of `mountinfo`.
+pub(crate) struct MountInfo<'a> {
     id: u64,
-    device: &'a str,
+    pub(crate) device: &'a str,
+    /// The file or directory of the file system that the mount shows.
+    pub(crate) root: PathBuf,
     at: PathBuf,
     kind: &'a str,
 }
 
 /// Parses `mountinfo`; see proc(5).
-fn parse_mountinfo(table: &str) -> impl Iterator<Item = MountInfo<'_>> {
+pub(crate) fn parse_mountinfo(table: &str) -> impl Iterator<Item = MountInfo<'_>> {
     table.lines().filter_map(|line| {
         let (head, tail) = line.split_once(" - ")?;
         let mut head = head.split(' ');
         let id = head.next()?.parse().ok()?;
         let device = head.nth(1)?;
-        let at = head.nth(1)?;
-        let at = at
-            .replace("\\040", " ")
-            .replace("\\011", "\t")
-            .replace("\\012", "\n")
-            .replace("\\134", "\\");
+        let mut paths = head.map(|path| {
+            let path = path.replace("\\040", " ").replace("\\011", "\t");
+            PathBuf::from(path.replace("\\012", "\n").replace("\\134", "\\"))
+        });
         Some(MountInfo {
             id,
             device,
-            at: at.into(),
+            root: paths.next()?,
+            at: paths.next()?,
             kind: tail.split(' ').next()?,
         })
     })

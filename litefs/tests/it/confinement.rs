@@ -1,6 +1,7 @@
 //! A node keeps few capabilities, hides its own files, and writes only in its data directory.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::process::Command;
 
@@ -130,5 +131,46 @@ fn an_import_follows_no_link_out_of_the_mount() {
             answer.starts_with("HTTP/1.1 400") && answer.contains(why),
             "{answer}"
         );
+    }
+}
+
+#[test]
+fn programs_cannot_read_an_old_copy_behind_a_link_and_the_replica_keeps_its_log() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let mut replica = Node::replica(dir.path(), "replica", &primary, "");
+    create(&primary, "big/a.db");
+    assert_same(&primary, &replica, "big/a.db");
+    replica.stop();
+    let (link, disk) = (replica.data().join("files/big"), dir.path().join("disk"));
+    fs::rename(&link, &disk).unwrap();
+    symlink(&disk, &link).unwrap();
+    replica.spawn();
+    wait_for("the third try", || {
+        replica.log().contains("db=big/a.db failures=3")
+    });
+    let error = fs::read(replica.path("big/a.db")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert!(!replica.meta("big/a.db").join("quarantine").exists());
+    fs::remove_file(replica.path("big")).unwrap();
+    assert_same(&primary, &replica, "big/a.db");
+}
+
+#[test]
+fn a_web_page_can_neither_replace_nor_read_a_database() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    create(&node, "a.db");
+    for (route, headers, status) in [
+        ("POST /import", "Host: localhost\r\nOrigin: null", "403"),
+        ("GET /export", "Host: other.example", "403"),
+        ("GET /export", "Host: localhost", "200"),
+    ] {
+        let mut tcp = std::net::TcpStream::connect(("127.0.0.1", node.port)).unwrap();
+        let head = format!("{route}?name=a.db HTTP/1.1\r\nAccept: */*\r\n{headers}\r\n\r\n");
+        tcp.write_all(head.as_bytes()).unwrap();
+        let mut line = [0; 12];
+        tcp.read_exact(&mut line).unwrap();
+        assert!(line.ends_with(status.as_bytes()), "{route} {headers}");
     }
 }

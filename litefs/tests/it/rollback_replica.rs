@@ -236,8 +236,55 @@ fn with_replica_wal_avoid_replication_waits_for_a_long_reader() {
 fn with_replica_wal_always_the_first_open_makes_a_wal() {
     let dir = testkit::fixture!();
     let pair = Pair::start(dir.path(), ", replica-wal: always");
-    let _db = pair.replica.open("a.db");
+    let db = pair.replica.open("a.db");
     assert!(pair.has_wal());
+    assert_eq!(set_mode(&db, "wal"), "wal");
+}
+
+#[test]
+fn a_reader_that_has_the_file_as_a_mount_of_its_own_sees_each_commit_whole() {
+    struct Bound(std::path::PathBuf);
+    impl Drop for Bound {
+        fn drop(&mut self) {
+            let _ = rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH);
+        }
+    }
+    for keys in BOTH_PATHS {
+        let dir = testkit::fixture!();
+        let pair = Pair::start(dir.path(), keys);
+        let bound = Bound(dir.path().join("bound.db"));
+        fs::write(&bound.0, "").unwrap();
+        if rustix::mount::mount_bind(pair.replica.path("a.db"), &bound.0).is_err() {
+            testkit::skip!("needs bind mounts");
+        }
+        let is_done = AtomicBool::new(false);
+        let open = || {
+            let db = Connection::open(&bound.0).unwrap();
+            db.busy_timeout(Duration::from_secs(30)).unwrap();
+            db
+        };
+        std::thread::scope(|scope| {
+            let _stop = StopOnDrop(&is_done);
+            scope.spawn(|| {
+                let db = open();
+                while !is_done.load(Ordering::Relaxed) {
+                    db.execute_batch("PRAGMA shrink_memory").unwrap();
+                    row_len(&db);
+                    std::thread::sleep(Duration::from_micros(200));
+                }
+            });
+            (0..50).for_each(|_| pair.commit(GROW));
+        });
+        // It would never find a WAL, so replication waits for its long transaction.
+        let long = open();
+        long.execute_batch("BEGIN").unwrap();
+        assert_eq!(row_len(&long), 2050);
+        pair.writer.execute_batch(GROW).unwrap();
+        wait_for("the wait", || pair.replica.log().contains("SHARED lock"));
+        long.execute_batch("COMMIT").unwrap();
+        wait_for("the commit", || row_len(&long) == 2051);
+        assert!(!pair.has_wal());
+    }
 }
 
 #[test]

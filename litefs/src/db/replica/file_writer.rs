@@ -11,6 +11,9 @@
 //!                                └─yes─▶ open the gate, and try again
 //! ```
 //!
+//! A program that has the file as a mount of its own looks for the journal elsewhere. For such
+//! readers litefs also holds PENDING while it writes, and they need a busy timeout.
+//!
 //! INV-DB-8: the file changes only while no read transaction is past the gate, and its change
 //! counter only grows. Connections keep their cached pages while they find the same counter.
 
@@ -30,7 +33,6 @@ use super::apply::write_file;
 use super::pages::Pages;
 use super::wal_writer::{lock, open_backing};
 use crate::base::files::with_suffix;
-use crate::config::WalPolicy;
 use crate::db::files::DbFiles;
 use crate::db::write_access::lockless::Seal;
 use crate::db::{DbError, steps};
@@ -98,7 +100,7 @@ impl ReplicaFile {
     ///
     /// # Errors
     /// The disk fails. Nothing is written then.
-    pub(super) fn write(&mut self, pages: &dyn Pages) -> Result<Written, DbError> {
+    pub(super) fn write(&mut self, pages: &dyn Pages, locks_out: bool) -> Result<Written, DbError> {
         let DbFiles { node, paths, .. } = &self.files;
         let io = || DbError::io("write", &paths.main);
         let mut seal = self.seal;
@@ -107,7 +109,7 @@ impl ReplicaFile {
             .header()
             .is_some_and(|old| old.page_size != pages.page_size());
         let patience = READERS_PATIENCE * if is_resized { 4 } else { 1 };
-        let written = self.between_transactions(patience, || {
+        let written = self.between_transactions(patience, locks_out, || {
             if !self.is_sealed() {
                 return Ok(Written::Nothing);
             }
@@ -153,10 +155,12 @@ impl ReplicaFile {
             })
     }
 
-    /// Runs `change` behind the closed gate. Returns `None` if readers leave no moment for it.
+    /// Runs `change` behind the closed gate, and with `locks_out` also under PENDING. Returns `None`
+    /// if readers leave no moment for it.
     pub(super) fn between_transactions<T>(
         &self,
         patience: Duration,
+        locks_out: bool,
         mut change: impl FnMut() -> T,
     ) -> Result<Option<T>, DbError> {
         let DbFiles { node, paths, .. } = &self.files;
@@ -170,16 +174,14 @@ impl ReplicaFile {
         let mut wait = || loop {
             // Before the try, so that a process that was stopped tries once more.
             let waited = began.elapsed();
+            // As a writer does in SQLite: new readers stay out, and those inside finish.
+            let is_locked_out = !locks_out || locks.try_write(db::PENDING)?;
             let done = gate.closed(|| {
                 self.is_unread()
-                    .map(|is_unread| is_unread.then(&mut change))
+                    .map(|is_unread| (is_locked_out && is_unread).then(&mut change))
             })?;
             if done.is_some() || waited >= patience {
                 return io::Result::Ok(done);
-            }
-            if node.mount.replica_wal == WalPolicy::Avoid && waited > patience / 10 {
-                // As a writer does in SQLite: overlapping readers could go on for ever.
-                locks.try_write(db::PENDING)?;
             }
             std::thread::sleep(POLL);
         };

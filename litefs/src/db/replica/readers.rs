@@ -39,6 +39,8 @@ pub(in crate::db) struct Handles {
     /// Programs' handles, counted before the mount knows them.
     pub(in crate::db) count: u32,
     pub(in crate::db) serving: Serving,
+    /// A program may have it open as a mount of its own (`mount::bound_files`).
+    pub(in crate::db) has_bound_reader: bool,
     /// Empty files that the database did not arrive in. Their locks keep programs from writing.
     pub(in crate::db) left_behind: Vec<File>,
     /// Removed files that programs may still read without a WAL.
@@ -194,6 +196,7 @@ impl Db {
             if handles.count > 0 {
                 return Ok(false);
             }
+            handles.has_bound_reader = false;
             handles.serving = Serving::Nothing; // opens wait for `inner` from here on
         }
         let old_file = self.old_file.lock().take();

@@ -68,6 +68,25 @@ impl Db {
             && (!self.is_writable() || self.files.handle_count("-wal") == 0)
     }
 
+    /// Notes a program that finds neither the gate nor a WAL, until all programs have closed the
+    /// database. For a reader of a read-only database, this waits for the pages that are being
+    /// written: call it from a thread that serves no requests of the mount then.
+    pub fn opened_as_bound_file(&self, is_read_only: bool) {
+        let was_known = std::mem::replace(&mut self.handles.lock().has_bound_reader, true);
+        if is_read_only && self.lock().replica_wal().is_some() && !was_known {
+            tracing::warn!(
+                db = %self.name,
+                "a program has this database as a mount of its own, where it cannot find the WAL \
+                 and reads wrong data: mount the directory instead of the file"
+            );
+        }
+    }
+
+    /// Returns whether litefs takes SQLite's locks as a writer does, and waits for long readers.
+    fn locks_readers_out(&self) -> bool {
+        self.node.mount.replica_wal == WalPolicy::Avoid || self.handles.lock().has_bound_reader
+    }
+
     /// Writes pages for the readers of the file, if there are such. After `false` there are none,
     /// and the pages are still to be written.
     pub(in crate::db) fn write_for_file_readers(
@@ -78,6 +97,7 @@ impl Db {
         let Readers::File(file) = &mut inner.read_only().readers else {
             return Ok(false);
         };
+        let locks_out = self.locks_readers_out();
         let mut first_page = Vec::new();
         match pages.pgnos().next() {
             None => return Ok(true),
@@ -88,7 +108,7 @@ impl Db {
         }
         let cause = match DbHeader::parse(&first_page) {
             Some(header) if header.is_wal() => Cause::WalMode,
-            Some(header) if file.is_noticed(&header) => match file.write(pages)? {
+            Some(header) if file.is_noticed(&header) => match file.write(pages, locks_out)? {
                 Written::All => return Ok(true),
                 Written::Nothing if !file.is_sealed() => Cause::ForeignWrite,
 
@@ -106,7 +126,7 @@ impl Db {
         if self.release_readers_locked(inner)? {
             return Ok(false);
         }
-        if cause == Cause::LongReader && self.node.mount.replica_wal == WalPolicy::Avoid {
+        if cause == Cause::LongReader && self.locks_readers_out() {
             return Err(self.busy(match self.files.is_dotfile_locked() {
                 true => Busy::Dotfile,
                 false => Busy::Lock("SHARED"),
@@ -136,7 +156,8 @@ impl Db {
             tracing::warn!(
                 db = %self.name, why,
                 "programs read this database through a WAL until all have closed it; meanwhile \
-                 `PRAGMA journal_mode=DELETE` and SQLite without locks fail on this node"
+                 `PRAGMA journal_mode=DELETE` and SQLite without locks fail on this node, and \
+                 programs that have the file as a mount of its own read wrong data"
             );
         }
         Ok(())
@@ -153,7 +174,10 @@ impl Db {
             Cause::LongReader => Duration::ZERO,
             _ => READERS_PATIENCE,
         };
-        if let Some(shown) = file.between_transactions(patience, || wal.show(&self.paths))? {
+        let locks_out = self.locks_readers_out();
+        if let Some(shown) =
+            file.between_transactions(patience, locks_out, || wal.show(&self.paths))?
+        {
             return shown.map(|()| None);
         }
         let index = stop_checkpoints(&self.files)?;
