@@ -143,7 +143,7 @@ fn programs_cannot_read_an_old_copy_behind_a_link_and_the_replica_keeps_its_log(
     assert_same(&primary, &replica, "big/a.db");
     replica.stop();
     let (link, disk) = (replica.data().join("files/big"), dir.path().join("disk"));
-    fs::rename(&link, &disk).unwrap();
+    rustix::fs::rename(&link, &disk).unwrap();
     symlink(&disk, &link).unwrap();
     replica.spawn();
     wait_for("the third try", || {
