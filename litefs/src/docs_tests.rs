@@ -341,8 +341,9 @@ fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
                 .map(|(at, _)| shape(&line[at..]))
         })
         .collect();
-    // `it::cli_cluster` runs this one, which starts a cluster of its own.
+    // `it::cli_cluster` runs these, which start clusters of their own.
     run.push(shape("litefs bench failover --kills --handoffs"));
+    run.push(shape("litefs bench start --starts --mib --dir"));
     let mut missing: Vec<String> = pages.iter().flat_map(commands).collect();
     missing.retain(|command| {
         let wanted = shape(command);

@@ -55,6 +55,7 @@ pub(super) const ROUTES: &[(&str, &str, Need)] = &[
     ("POST", "/halt", Need::Node),
     ("DELETE", "/halt", Need::Node),
     ("POST", "/tx", Need::Node),
+    ("POST", "/v1/illness", Need::Node),
     ("POST", "/v1/cluster/standby", Need::Node),
     ("POST", "/v1/cluster/fence", Need::Node),
     ("POST", "/v1/cluster/join", Need::Node),

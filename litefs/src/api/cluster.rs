@@ -39,6 +39,7 @@ use tokio::io::AsyncReadExt as _;
 
 use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
+use crate::base::illness::Illness;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
 use crate::net::Dialer;
 use crate::store::data_dir::Witnessed;
@@ -110,6 +111,9 @@ pub struct Overview {
     /// `exec`, or `litefs run -promote`.
     #[serde(default)]
     pub is_in_setup: bool,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
     /// The databases that it has from LiteFS 0.5, until it has met its first primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<super::status::DbStanding>,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{Answering, Peer};
 use super::error::NodeError;
+use crate::base::illness::Illness;
 
 /// How the primary is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +126,9 @@ pub struct NodeStatus {
     /// Its lease, if it takes part in elections.
     #[serde(default)]
     pub lease_length: Option<LeaseLength>,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
     /// Newest epoch it knows of.
     pub epoch: u64,
     /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
@@ -192,6 +196,9 @@ pub struct ReplicaSeen {
     pub hostname: String,
     /// Whether it follows now.
     pub is_connected: bool,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
     /// How long ago it was last heard.
     pub heard_ms_ago: u64,
     /// The shortest round trip of its stream, in milliseconds.
@@ -298,6 +305,9 @@ pub struct NodeRow {
     pub protection: Option<Protection>,
     /// How old its state is at most, in milliseconds.
     pub lag_ms: Option<u64>,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
     /// Why it is unreachable or a stranger.
     pub error: Option<String>,
     /// Databases that were copied to it while another was the primary, and that no other node has.

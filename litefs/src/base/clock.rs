@@ -1,4 +1,4 @@
-//! Wall time, read in one place.
+//! Wall time and the time since the boot, read in one place.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,4 +20,12 @@ pub fn wall_ms() -> i64 {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Returns milliseconds since the boot. `CLOCK_BOOTTIME` is monotonic, and unlike the clock of
+/// `Instant` it counts the time for which the machine was suspended (clock_gettime(2)).
+#[must_use]
+pub fn boot_ms() -> i64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    now.tv_sec * 1000 + now.tv_nsec / 1_000_000
 }

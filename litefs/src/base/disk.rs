@@ -21,7 +21,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -223,6 +223,29 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
+static SYNC_COUNT: AtomicU64 = AtomicU64::new(0);
+static NO_ROOM_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// What [`RealDisk`] has done in this process so far.
+#[derive(Debug, Clone, Copy)]
+pub struct Activity {
+    /// Syncs of data that have begun.
+    pub sync_count: u64,
+    /// Writes that a full disk or a quota has refused.
+    pub no_room_count: u64,
+}
+
+impl Activity {
+    /// Returns the current counts.
+    #[must_use]
+    pub fn now() -> Activity {
+        Activity {
+            sync_count: SYNC_COUNT.load(Ordering::Relaxed),
+            no_room_count: NO_ROOM_COUNT.load(Ordering::Relaxed),
+        }
+    }
+}
+
 /// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
@@ -281,6 +304,10 @@ impl Disk for RealDisk {
                     offset += n as u64;
                 }
                 Err(rustix::io::Errno::INTR) => {}
+                Err(e @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => {
+                    NO_ROOM_COUNT.fetch_add(1, Ordering::Relaxed);
+                    return Err(e.into());
+                }
                 Err(e) => return Err(e.into()),
             }
         }
@@ -289,6 +316,7 @@ impl Disk for RealDisk {
 
     fn sync_data(&self, step: Step, file: &File) -> io::Result<()> {
         crash_point(step);
+        SYNC_COUNT.fetch_add(1, Ordering::Relaxed);
         file.sync_data()
     }
 

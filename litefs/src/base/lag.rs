@@ -1,47 +1,58 @@
 //! The replication lag of a node, and the name of its primary.
 
-use std::sync::atomic::{AtomicI64, Ordering};
-
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use crate::base::clock;
 
 /// The values that `.lag` and `.primary` show.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Lag {
-    /// Primary's clock when we last had everything, milliseconds since 1970; zero before the first
-    /// time.
-    level_ms: AtomicI64,
-    /// Our clock then.
-    level_here_ms: AtomicI64,
-    /// Primary's clock, as last heard.
-    primary_ms: AtomicI64,
+    times: Mutex<Times>,
     hostname: RwLock<Option<String>>,
 }
 
 /// The value of `.lag` before the first synchronisation, as in LiteFS.
 const UNKNOWN_MS: i64 = 2_147_483_647;
+/// A replica that has caught up and heard its primary so recently is not behind: heartbeats come
+/// each second.
+const HEARTBEAT_MS: i64 = 1500;
 
-impl Default for Lag {
-    fn default() -> Self {
-        Lag {
-            level_ms: AtomicI64::new(0),
-            level_here_ms: AtomicI64::new(0),
-            primary_ms: AtomicI64::new(0),
-            hostname: RwLock::new(None),
-        }
+#[derive(Debug, Default)]
+struct Times {
+    /// When this node last had everything, by [`clock::boot_ms`].
+    current_at_ms: Option<i64>,
+    /// The primary's clock at that moment, unless this node was the primary itself.
+    current_primary_ms: Option<i64>,
+    /// The primary's clock as last heard, milliseconds since 1970.
+    primary_ms: i64,
+}
+
+impl Times {
+    fn lag_ms(&self, now_ms: i64) -> Option<i64> {
+        let silent = now_ms - self.current_at_ms?;
+        let silent = if silent <= HEARTBEAT_MS { 0 } else { silent };
+        // The primary's clock can only add to the lag, so setting it back hides nothing.
+        let behind = (self.current_primary_ms).map_or(0, |at| self.primary_ms.saturating_sub(at));
+        Some(behind.max(silent).min(UNKNOWN_MS - 1))
     }
 }
 
 impl Lag {
     /// Takes a heartbeat: the primary's clock, and whether everything it then had is applied here.
     pub fn heard(&self, primary_ms: i64, caught_up: bool) {
-        self.primary_ms.store(primary_ms, Ordering::Relaxed);
+        let mut times = self.times.lock();
+        times.primary_ms = primary_ms;
         if caught_up {
-            self.level_ms.store(primary_ms, Ordering::Relaxed);
-            self.level_here_ms
-                .store(clock::wall_ms(), Ordering::Relaxed);
+            times.current_at_ms = Some(clock::boot_ms());
+            times.current_primary_ms = Some(primary_ms);
         }
+    }
+
+    /// Notes that this node is the primary right now. Its lag counts from the last such moment.
+    pub fn led(&self) {
+        let mut times = self.times.lock();
+        times.current_at_ms = Some(clock::boot_ms());
+        times.current_primary_ms = None;
     }
 
     /// Sets the name of the primary; `None` if it is unknown.
@@ -58,7 +69,7 @@ impl Lag {
     /// Returns the primary's clock as last heard, milliseconds since 1970.
     #[must_use]
     pub fn primary_ms(&self) -> i64 {
-        self.primary_ms.load(Ordering::Relaxed)
+        self.times.lock().primary_ms
     }
 
     /// Returns how old our state is at most, in milliseconds: zero on the primary.
@@ -73,19 +84,38 @@ impl Lag {
     /// Returns the same, or nothing before the first synchronisation.
     #[must_use]
     pub fn known_ms(&self, is_primary: bool) -> Option<i64> {
-        if is_primary {
-            return Some(0);
+        match is_primary {
+            true => Some(0),
+            false => self.times.lock().lag_ms(clock::boot_ms()),
         }
-        if self.level_ms.load(Ordering::Relaxed) == 0 {
-            return None;
-        }
-        let silent = clock::wall_ms() - self.level_here_ms.load(Ordering::Relaxed);
-        let behind = self.primary_ms() - self.level_ms.load(Ordering::Relaxed);
-        let silent = if silent <= HEARTBEAT_MS { 0 } else { silent };
-        Some(behind.max(silent).clamp(0, UNKNOWN_MS - 1))
     }
 }
 
-/// A replica that has caught up and heard its primary so recently is not behind: heartbeats come
-/// each second.
-const HEARTBEAT_MS: i64 = 1500;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(lag: &Lag, ms: i64) -> Option<i64> {
+        let times = lag.times.lock();
+        times.lag_ms(times.current_at_ms.unwrap_or(0) + ms)
+    }
+
+    #[test]
+    fn a_primarys_clock_that_is_set_back_hides_no_lag() {
+        let lag = Lag::default();
+        assert_eq!(after(&lag, 0), None);
+        lag.heard(9_000_000, true);
+        assert_eq!(after(&lag, 1000), Some(0));
+        lag.heard(5_000_000, false);
+        assert_eq!(after(&lag, 7000), Some(7000));
+    }
+
+    #[test]
+    fn the_lag_of_a_former_primary_counts_from_the_end_of_its_role() {
+        let lag = Lag::default();
+        lag.heard(1000, true);
+        lag.led();
+        lag.heard(9_000_000, false);
+        assert_eq!(after(&lag, 2500), Some(2500));
+    }
+}

@@ -9,6 +9,7 @@ pub mod disk;
 mod error_text;
 pub mod files;
 pub mod history;
+pub mod illness;
 pub mod lag;
 pub(crate) mod mutants;
 pub(crate) mod parallel;

@@ -180,7 +180,9 @@ impl Election {
                 Some(_) if self.is_witness => witness::pass_lead_on(&self).await,
                 Some(lease) if !self.is_primary_in(lease.epoch) => {
                     let (epoch, early) = (lease.epoch, early.take(lease.epoch));
-                    takeover = self.take_over(takeover, clock, epoch, view, early).await;
+                    if !self.passes_lead_on(epoch).await {
+                        takeover = self.take_over(takeover, clock, epoch, view, early).await;
+                    }
                 }
                 Some(_) => {}
                 None if view.is_candidate && !self.is_witness => early.send(&self, &view),

@@ -244,6 +244,7 @@ impl ClusterApi for Cluster {
             },
             peers: (!election.cluster.is_initialized()).then(|| self.joining.named()),
             is_in_setup: is_primary && election.holds.any(),
+            illness: election.ports.condition().illness(),
             adopted: super::bootstrap::adopted(&election.ports),
         }
     }
@@ -539,6 +540,14 @@ impl ClusterApi for Cluster {
                 };
                 let what = "this node does not vote in its cluster".to_owned();
                 return Err(conflict(what, remedy));
+            }
+            // `litefs run -promote` holds the role. It may be the very program that keeps failing.
+            if !election.holds.any() {
+                election.ports.condition().pardon_programs();
+            }
+            if let Some(illness) = election.ports.condition().illness() {
+                let what = format!("this node is ill: {}", illness.why);
+                return Err(conflict(what, illness.cause.remedy()));
             }
             let Some((_, leader)) = view.leader else {
                 return Err(NodeError::NotReady("no primary is known".to_owned()));

@@ -88,6 +88,9 @@ impl Election {
                 let transferred = self.give_up(epoch, transfer).await;
                 transferred.context("transfer the lead")
             }
+            Err(error) if self.is_fault_of_disk(&error) => {
+                self.hand_over_what_is_logged(epoch, to).await
+            }
             Err(error) => Err(error),
         };
         node.role.is_draining.store(false, Ordering::Release);
@@ -157,9 +160,15 @@ impl Election {
                 "node {} does not follow this one",
                 show_id(to)
             );
+            if let Some(illness) = self.ports.condition().illness_of(to) {
+                anyhow::bail!("node {} is ill: {illness}", show_id(to));
+            }
             return Ok(to);
         }
+        let is_well = |id: &NodeId| self.ports.condition().illness_of(*id).is_none();
         let others = view.voters.iter().filter(|(id, _)| connected.contains(id));
+        let is_any_well = others.clone().any(|(id, _)| is_well(id));
+        let others = others.filter(|(id, _)| is_well(id) || !is_any_well);
         let best = placement::best(others.map(|(id, member)| Voter {
             id: *id,
             preference: view.state.preference(member),

@@ -66,6 +66,9 @@ impl Election {
             self.roles
                 .open_left(epoch, || self.lease().map(|lease| lease.epoch));
             let lease = self.cluster.checked_lease();
+            if node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed) {
+                self.ports.lag.led();
+            }
             let wait = match lease.map(|lease| lease.until) {
                 // The next answer may say that another node is the primary.
                 Some(_) if lease.is_some_and(|lease| !lease.is_confirmed) => POLL,

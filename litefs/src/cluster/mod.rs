@@ -11,6 +11,7 @@ pub(crate) mod election;
 mod endpoints;
 mod fence;
 pub(crate) mod fetch;
+mod give_away;
 mod handoff;
 mod lease_guard;
 mod lock_holders;

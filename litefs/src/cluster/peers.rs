@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use crate::api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
+use crate::api::illness::{Receipt, Report};
 use crate::api::status::NodeStatus;
 use crate::net::{Dialer, Pool};
 
@@ -140,6 +141,14 @@ impl Peers {
 
     pub(crate) async fn accepted(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
         self.tell(url, "/v1/cluster/accepted", request).await
+    }
+
+    pub(crate) async fn report_illness(
+        &self,
+        url: &str,
+        report: &Report,
+    ) -> anyhow::Result<Receipt> {
+        self.post(url, "/v1/illness", report, ASK).await
     }
 
     async fn tell(&self, url: &str, path: &str, request: &FenceRequest) -> anyhow::Result<()> {

@@ -73,10 +73,12 @@ pub(super) async fn run(election: Arc<Election>) {
     }
 }
 
+/// Returns the replicas that follow this node, and are well.
 fn connected(election: &Election) -> Vec<NodeId> {
     let replicas = election.replicas.list().into_iter();
     replicas
         .filter(|r| r.is_connected)
+        .filter(|r| election.ports.condition().illness_of(r.node_id).is_none())
         .map(|r| r.node_id)
         .collect()
 }
@@ -102,8 +104,12 @@ async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
     let Some(member) = view.voters.get(&to.voter()) else {
         return Ok(false);
     };
-    if !election.peers.overview(&member.url).await?.candidate {
+    let overview = election.peers.overview(&member.url).await?;
+    if !overview.candidate {
         return Ok(false);
+    }
+    if let Some(illness) = overview.illness {
+        anyhow::bail!("it is ill: {illness}");
     }
     // Programs cannot write while a handoff waits for a voter that is far behind.
     election.until_close_behind(to.voter()).await?;

@@ -26,7 +26,11 @@ pub(crate) async fn take_role(election: Arc<Election>) {
     let mut why = "the role did not arrive".to_owned();
     let mut has_waited = false;
     while !election.ports.node.is_known_as_primary() {
-        if Instant::now() > deadline {
+        let illness = election.ports.condition().illness();
+        if let Some(illness) = &illness {
+            why = format!("this node is ill: {illness}");
+        }
+        if illness.is_some() || Instant::now() > deadline {
             tracing::warn!(error = why, "lease.promote: the primary keeps its role");
             return;
         }

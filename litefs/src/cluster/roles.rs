@@ -32,6 +32,8 @@ const HOLD: Duration = Duration::from_millis(300);
 const OPEN_AGAIN: Duration = Duration::from_secs(1);
 /// How long one try may take that no other waits for.
 const REVOKE_LONE_TRY: Duration = Duration::from_millis(250);
+/// How often the log repeats that the role cannot be left.
+const COMPLAIN_AGAIN: Duration = Duration::from_secs(30);
 
 /// The calls with which a change of the role ends write forwarding.
 pub(crate) trait Forwarding: Send + Sync {
@@ -60,6 +62,8 @@ pub(crate) struct Roles {
     pub(crate) changing: Mutex<()>,
     /// Whether programs are still in write transactions of a turn that has ended.
     pub(super) has_old_writers: AtomicBool,
+    /// When a failure to leave the role was last logged. The lease guard tries ten times a second.
+    complained_at: Mutex<Option<Instant>>,
     /// How often this node has become the primary.
     turns: AtomicU64,
     /// Programs that may have to be cut off.
@@ -91,6 +95,7 @@ impl Roles {
             doubtful: Mutex::default(),
             changing: Mutex::default(),
             has_old_writers: AtomicBool::new(false),
+            complained_at: Mutex::default(),
             turns: AtomicU64::new(0),
             holders: Arc::default(),
             closed: Mutex::default(),
@@ -140,7 +145,7 @@ impl Roles {
         let seen = self.ports.seen_epoch.read();
         if !epochs::may_open(epoch, *seen, leased_epoch(*seen)) {
             drop(seen);
-            self.say_replica()?;
+            self.say_replica(false)?;
             return Ok(false);
         }
         node.role.epoch.store(epoch, Ordering::Release);
@@ -148,6 +153,7 @@ impl Roles {
             |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
         let is_settling = self.ports.store.all().iter().any(has_unconfirmed);
         node.role.is_settling.store(is_settling, Ordering::Release);
+        self.ports.lag.led();
         node.role.is_primary.store(true, Ordering::Release);
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
@@ -403,8 +409,11 @@ impl Roles {
                 true
             }
         });
-        for (db, error) in failed {
-            tracing::error!(db = %db.name(), error = chain(&error), "cannot revoke writes to a database, will try again");
+        let is_quiet = !was_primary
+            && (self.complained_at.lock()).is_some_and(|at| at.elapsed() < COMPLAIN_AGAIN);
+        for (db, error) in failed.iter().filter(|_| !is_quiet) {
+            *self.complained_at.lock() = Some(Instant::now());
+            tracing::error!(db = %db.name(), error = chain(error), "cannot revoke writes to a database, will try again");
         }
         if was_primary {
             self.ports.change_role(|role| role.is_primary = false);
@@ -414,7 +423,10 @@ impl Roles {
                 "this node is no longer the primary"
             );
         }
-        if let Err(error) = self.say_replica() {
+        if let Err(error) = self.say_replica(is_quiet)
+            && !is_quiet
+        {
+            *self.complained_at.lock() = Some(Instant::now());
             tracing::error!(
                 error = format!("{error:#}"),
                 "cannot note that this node is a replica"
@@ -432,9 +444,11 @@ impl Roles {
 
     /// From now on a transaction is in the log before it is in the files: should this node die, the
     /// log is right.
-    fn say_replica(&self) -> anyhow::Result<()> {
+    fn say_replica(&self, is_quiet: bool) -> anyhow::Result<()> {
         for db in self.ports.store.all() {
-            if let Err(error) = db.sync_log() {
+            if let Err(error) = db.sync_log()
+                && !is_quiet
+            {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync the log");
             }
         }

@@ -143,7 +143,7 @@ impl Elected {
     }
 
     /// Returns the hook that lets other nodes have the role again.
-    pub(crate) fn after_setup(&self) -> impl Fn() + Send + 'static {
+    pub(crate) fn after_setup(&self) -> impl Fn() + Clone + Send + 'static {
         let setup = self.setup.clone();
         move || drop(setup.lock().take())
     }
@@ -163,6 +163,7 @@ impl Elected {
         tokio::spawn(self.election.clone().tell_accepted());
         tokio::spawn(super::warnings::run(self.election(), self.joining.clone()));
         tokio::spawn(super::placement::run(self.election()));
+        tokio::spawn(super::give_away::run(self.election()));
         if self.election.is_witness {
             tokio::spawn(super::witness::keep_notes(self.election()));
         }

@@ -128,6 +128,12 @@ fn show(status: &Status) -> String {
         show_times(status),
     );
     out.push_str(&show_nodes(status));
+    for row in &status.nodes {
+        if let Some(illness) = &row.illness {
+            let node = label(&row.node);
+            out.push_str(&format!("warning: {node} is ill: {illness}\n"));
+        }
+    }
     // Not in `litefs cluster list`, whose lines with "voter" scripts count.
     for warning in warnings(status) {
         out.push_str(&format!("warning: {warning}\n"));
@@ -380,6 +386,7 @@ mod tests {
             primary_round_trip_ms: None,
             version: Some("1".to_owned()),
             lag_ms: None,
+            illness: None,
             error: (role == NodeRole::Unreachable).then(|| "connection refused".to_owned()),
             local: match role {
                 NodeRole::Voter => vec!["copy.db".to_owned()],

@@ -31,6 +31,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
+use crate::base::illness::{ProgramEvent, STEADY};
 use crate::config::ExecCommand;
 use kept::Kept;
 
@@ -43,8 +44,6 @@ pub use signals::Signals;
 /// as long as the one before.
 const PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// A program that ran for so long has started well: the next pause is a short one.
-const STEADY: Duration = Duration::from_secs(60);
 /// How long what a program leaves behind may take to end. Its keeper kills it before that.
 const LEFTOVERS: Duration = Duration::from_secs(10);
 
@@ -83,8 +82,10 @@ pub struct Programs {
     pub is_candidate: bool,
     /// Says whether the node goes on although a program failed. Blocks for a moment at most.
     pub outlives: Box<dyn Fn() -> bool + Send>,
-    /// Is called when all commands but the last have ended, and whenever one has failed.
+    /// Is called when all commands but the last have ended.
     pub after_setup: Box<dyn Fn() + Send>,
+    /// Is told how each program fares.
+    pub report: Box<dyn Fn(ProgramEvent) + Send>,
     /// A file that stays open for as long as anything of the programs is left.
     pub lock: Option<File>,
 }
@@ -303,7 +304,7 @@ impl Runner {
                 tracing::info!(program = %program(command), "not a candidate, program skipped");
                 continue;
             }
-            let code = match self.run(command) {
+            let code = match self.run(command, is_last) {
                 Ok(Some(code)) => code,
                 Ok(None) => return Progress::Ended(0),
                 Err(error) => return Progress::Failed(error),
@@ -320,18 +321,29 @@ impl Runner {
 
     /// Runs a program to its end, again and again if it fails and the node goes on; nothing if we
     /// were told to stop meanwhile.
-    fn run(&self, command: &ExecCommand) -> Result<Option<i32>, ExecError> {
-        let mut pause = PAUSE;
+    fn run(&self, command: &ExecCommand, is_last: bool) -> Result<Option<i32>, ExecError> {
+        let (report, mut pause) = (&self.programs.report, PAUSE);
         loop {
             let began = Instant::now();
+            if is_last {
+                report(ProgramEvent::LastStarted);
+            }
             let end = self.run_once(command);
+            if self.shared.current.lock().is_ending() {
+                report(ProgramEvent::Stopped);
+                return end;
+            }
             let failure = match &end {
-                Ok(Some(0) | None) => return end,
+                Ok(Some(0) | None) => {
+                    report(ProgramEvent::Succeeded);
+                    return end;
+                }
                 Ok(Some(code)) => format!("exit code {code}"),
                 Err(error) => crate::base::chain(error),
             };
-            (self.programs.after_setup)();
-            if self.shared.current.lock().is_ending() || !(self.programs.outlives)() {
+            let why = format!("program `{}` keeps failing ({failure})", program(command));
+            report(ProgramEvent::Failed(why));
+            if !(self.programs.outlives)() {
                 return end;
             }
             if began.elapsed() >= STEADY {

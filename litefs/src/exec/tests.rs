@@ -36,6 +36,7 @@ fn start_on(commands: &[ExecCommand], is_candidate: bool, outlives: bool) -> Sup
         is_candidate,
         outlives: Box::new(move || outlives),
         after_setup: Box::new(|| {}),
+        report: Box::new(drop),
         lock: None,
     };
     Supervisor::start(programs).unwrap()

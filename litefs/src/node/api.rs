@@ -349,6 +349,7 @@ impl NodeApi for Api {
         let help = "How far behind the primary this node is.";
         text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);
         super::metrics::add(&self.ports.store, text);
+        super::metrics::add_condition(self.ports.condition(), text);
         super::diverged::metrics(&self.ports.store, text);
         #[expect(clippy::cast_precision_loss, reason = "a small count")]
         let connected = self.replicas.connected_count() as f64;

@@ -1,9 +1,11 @@
-//! Metrics of the databases and of the process, under the names that LiteFS 0.5 has for them.
+//! Metrics of the databases and of the process, under the names that LiteFS 0.5 has for them, and
+//! those of the node's condition.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::api::MetricKind::{self, Counter, Gauge};
 use crate::api::MetricsText;
+use crate::base::illness::{Cause, Condition};
 use crate::db::Db;
 use crate::store::Store;
 
@@ -36,7 +38,7 @@ const OF_DATABASES: [Family; 5] = [
     ),
 ];
 
-/// Adds all of them.
+/// Adds the metrics of the databases and of the process.
 pub(super) fn add(store: &Store, text: &mut MetricsText) {
     let databases = store.all();
     for (name, kind, help, value) in OF_DATABASES {
@@ -67,6 +69,27 @@ pub(super) fn add(store: &Store, text: &mut MetricsText) {
         if let Some(value) = value {
             text.single(name, kind, help, value);
         }
+    }
+}
+
+/// Adds whether the node is ill, and the free space of its disk.
+pub(super) fn add_condition(condition: &Condition, text: &mut MetricsText) {
+    let cause = condition.illness().map(|illness| illness.cause);
+    text.family(
+        "litefs_ill",
+        Gauge,
+        "1 for the cause of this node's illness.",
+    );
+    for (each, name) in Cause::ALL {
+        text.sample(
+            "litefs_ill",
+            &[("cause", name)],
+            f64::from(cause == Some(each)),
+        );
+    }
+    if let Some(len) = condition.free_len() {
+        let help = "Free space on the disk of data.dir.";
+        text.single("litefs_disk_free_bytes", Gauge, help, len as f64);
     }
 }
 

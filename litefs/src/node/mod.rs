@@ -8,13 +8,16 @@
 
 mod api;
 mod bare_dir;
+mod disk_watch;
 mod diverged;
 mod encryption;
+mod first_sync;
 mod metrics;
 mod phases;
 mod privileges;
 mod programs;
 mod proxied;
+mod reports;
 mod security;
 mod status;
 mod upkeep;

@@ -1,11 +1,13 @@
-//! Runs the programs of `exec` once the node is ready, until it is time to stop.
+//! Runs the programs of `exec` once they may start, until it is time to stop.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 
+use super::first_sync;
 use super::phases::Joined;
+use crate::base::illness::ProgramEvent;
 use crate::cluster::roles::Roles;
 use crate::cluster::tasks::Elected;
 use crate::config::Resolved;
@@ -22,57 +24,78 @@ pub(super) async fn run(
     front: &crate::proxy::Front,
     lock: Option<std::fs::File>,
 ) -> anyhow::Result<i32> {
-    let Joined { roles, elected, .. } = joined;
-    let programs = Programs {
-        commands: config.exec.clone(),
-        is_candidate: config.is_candidate(),
-        outlives: match elected {
-            Some(elected) => Box::new(elected.vote_is_needed()),
-            None => Box::new(|| false),
-        },
-        after_setup: match elected {
-            Some(elected) => Box::new(elected.after_setup()),
-            None => Box::new(|| {}),
-        },
-        lock,
-    };
-    let promotion = elected.as_ref().and_then(Elected::promote);
+    let programs = programs(config, joined, lock);
+    let promotion = joined.elected.as_ref().and_then(Elected::promote);
     let asking = promotion
         .as_ref()
         .map(tokio::task::JoinHandle::abort_handle);
-    let code = supervise(config, signals, roles, front, programs, promotion).await;
+    let code = supervise(config, signals, joined, front, programs, promotion).await;
     if let Some(asking) = asking {
         asking.abort();
     }
     code
 }
 
-/// Waits for the node to be ready, runs the programs, and returns when it is time to stop.
+/// Connects the programs to the node.
+///
+/// A program that fails before the node has caught up may only lack a primary. Such a failure does
+/// not end the node, make it ill, or release the role that `lease.promote` holds for the setup.
+fn programs(config: &Resolved, joined: &Joined, lock: Option<std::fs::File>) -> Programs {
+    let (elected, ports) = (joined.elected.as_ref(), &joined.roles.ports);
+    let (ready, skips_sync) = (ports.ready.subscribe(), config.skip_sync);
+    let is_excused = move || !skips_sync && !*ready.borrow();
+    let vote_is_needed = elected.map(Elected::vote_is_needed);
+    let release_role = elected.map(Elected::after_setup);
+    let after_setup = move || release_role.iter().for_each(|release| release());
+    let outlives = {
+        let is_excused = is_excused.clone();
+        move || is_excused() || vote_is_needed.as_ref().is_some_and(|is_needed| is_needed())
+    };
+    let (condition, after_failure) = (ports.condition().clone(), after_setup.clone());
+    let report = move |event| match event {
+        ProgramEvent::Failed(_) if is_excused() => condition.note_program(ProgramEvent::Stopped),
+        ProgramEvent::Failed(_) => {
+            after_failure();
+            condition.note_program(event);
+        }
+        _ => condition.note_program(event),
+    };
+    Programs {
+        commands: config.exec.clone(),
+        is_candidate: config.is_candidate(),
+        outlives: Box::new(outlives),
+        after_setup: Box::new(after_setup),
+        report: Box::new(report),
+        lock,
+    }
+}
+
+/// Starts the proxy, waits for the node to catch up, and runs the programs until it is time to
+/// stop.
 async fn supervise(
     config: &Resolved,
     signals: &mut Signals,
-    roles: &Roles,
+    joined: &Joined,
     front: &crate::proxy::Front,
     programs: Programs,
     promotion: Option<tokio::task::JoinHandle<()>>,
 ) -> anyhow::Result<i32> {
-    let ports = &roles.ports;
-    let mut ready = ports.ready.subscribe();
-    if !config.skip_sync {
-        loop {
-            tokio::select! {
-                r = ready.wait_for(|r| *r) => { r?; break; }
-                signal = signals.recv() => if asks_to_stop(signal) { return Ok(0); },
-            }
+    let (roles, ports) = (&joined.roles, &joined.roles.ports);
+    front.start().await?;
+    let mut waiting = std::pin::pin!(first_sync::until_programs_may_start(config, joined));
+    loop {
+        tokio::select! {
+            () = &mut waiting => break,
+            signal = signals.recv() => if asks_to_stop(signal) { return Ok(0); },
         }
     }
-    tracing::info!(primary = ports.node.is_primary(), "ready");
-    front.start().await?;
+    front.programs_start();
     if config.exec.is_empty() {
         while !asks_to_stop(signals.recv().await) {}
         return Ok(0);
     }
-    if let Some(mut promotion) = promotion.filter(|_| !config.skip_sync) {
+    let has_caught_up = *ports.ready.borrow();
+    if let Some(mut promotion) = promotion.filter(|_| has_caught_up && !config.skip_sync) {
         loop {
             tokio::select! {
                 ended = &mut promotion => break ended?,

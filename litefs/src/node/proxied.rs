@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use crate::base::illness::Illness;
 use crate::base::{Changes, DbName, chain};
 use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
@@ -53,6 +54,11 @@ impl ProxyNode for Proxied {
     fn primary(&self) -> Primary {
         if self.ports.node.takes_writes() && !self.programs.holds_requests() {
             return Primary::Here;
+        }
+        if !self.ports.node.is_primary()
+            && let Some(url) = self.ports.condition().primary_url()
+        {
+            return Primary::At(url);
         }
         // During a handoff, the last known address of a primary may be this node's own.
         // A node that takes over still follows the former primary, which would refuse the request.
@@ -137,6 +143,14 @@ impl ProxyNode for Proxied {
 
     fn lag_ms(&self) -> Option<i64> {
         self.ports.lag.known_ms(self.ports.node.is_primary())
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.ports.node.is_primary() || *self.ports.ready.borrow()
+    }
+
+    fn illness(&self) -> Option<Illness> {
+        self.ports.condition().acute_illness()
     }
 
     fn databases(&self) -> Vec<DbName> {

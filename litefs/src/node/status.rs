@@ -12,6 +12,7 @@ use crate::api::status::{
     DbCopy, DbRow, DbStanding, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen,
     Status, StatusApi,
 };
+use crate::base::illness::Condition;
 use crate::cluster::dns::Resolver;
 use crate::cluster::election::{Election, peer};
 use crate::cluster::peers::Peers;
@@ -108,6 +109,7 @@ impl StatusApi for Desk {
                 None if is_primary => node.role.epoch.load(Ordering::Acquire),
                 None => self.ports.followed_epoch.load(Ordering::Acquire),
             },
+            illness: self.ports.condition().illness(),
             lag_ms: lag.map(i64::unsigned_abs),
             durability: state.map(|s| show_durability(s.durability)),
             database_durability: state
@@ -141,7 +143,7 @@ impl StatusApi for Desk {
                 .filter(|db| db.is_replaced_by_other())
                 .map(|db| db.name().to_string())
                 .collect(),
-            replicas: seen(self.replicas.list(), Instant::now()),
+            replicas: seen(self.replicas.list(), self.ports.condition(), Instant::now()),
         }
     }
 
@@ -208,7 +210,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn seen(replicas: Vec<ReplicaStatus>, now: Instant) -> Vec<ReplicaSeen> {
+fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Vec<ReplicaSeen> {
     let ago = |r: &ReplicaStatus| now.saturating_duration_since(r.heard_at);
     let shown = replicas
         .into_iter()
@@ -218,6 +220,7 @@ fn seen(replicas: Vec<ReplicaStatus>, now: Instant) -> Vec<ReplicaSeen> {
             id: show_id(r.node_id),
             hostname: r.hostname.clone(),
             is_connected: r.is_connected,
+            illness: condition.illness_of(r.node_id),
             heard_ms_ago: millis(ago(&r)),
             round_trip_ms: r.round_trip.map(millis),
             databases: r
@@ -353,6 +356,7 @@ fn members_of(
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
+                illness: status.illness.clone(),
                 error: None,
                 local: status.local.clone(),
                 replaced: status.replaced.clone(),
@@ -413,6 +417,8 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
             ..bare_row(node, NodeRole::Unreachable)
         },
     };
+    let illness = replica.illness.clone();
+    let row = NodeRow { illness, ..row };
     Found { row, databases }
 }
 
@@ -430,6 +436,7 @@ fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
         version: None,
         protection: None,
         lag_ms: None,
+        illness: None,
         error: None,
         local: Vec::new(),
         replaced: Vec::new(),
@@ -576,6 +583,7 @@ mod tests {
             lease_length: None,
             epoch: 4,
             lag_ms: Some(7),
+            illness: None,
             durability: Some("quorum".to_owned()),
             preferred_region: String::new(),
             database_durability: BTreeMap::from([("b.db".to_owned(), "async".to_owned())]),
@@ -704,6 +712,7 @@ mod tests {
             hostname: format!("node{n}"),
             is_connected,
             round_trip_ms: Some(80),
+            illness: None,
             heard_ms_ago: 61_000,
             databases: node(n, &[("a.db", 8, 0)]).databases,
         };
@@ -735,6 +744,7 @@ mod tests {
                 id: show_id(9),
                 hostname: "far".to_owned(),
                 is_connected,
+                illness: None,
                 heard_ms_ago: 0,
                 round_trip_ms: Some(201),
                 databases: Vec::new(),

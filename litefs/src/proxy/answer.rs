@@ -142,6 +142,15 @@ pub(super) fn no_primary(is_read: bool) -> Answer {
     }
 }
 
+/// Neither this node nor a primary could answer in time.
+pub(super) fn still_starting() -> Answer {
+    say(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "this node is starting, and reaches no primary that could answer in its place",
+        "send the request again in a moment; see the node's log if it lasts",
+    )
+}
+
 /// Nothing of the request was done, and its body cannot be sent again.
 pub(super) fn body_lost() -> Answer {
     say(

@@ -9,8 +9,8 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `current` has the waits of a read. `detour` and `home` have the other reasons for which a request
-//! goes to another node, and `relay` sends it there. `issue` makes the token.
+//! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which a
+//! request goes to another node, and `relay` sends it there. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
@@ -27,8 +27,10 @@ mod detour;
 mod home;
 mod issue;
 mod relay;
+mod start;
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
@@ -82,6 +84,9 @@ pub(super) struct Proxy {
     nodes: Arc<Nodes>,
     grpc_target: Link,
     health: Health,
+    have_programs_started: AtomicBool,
+    /// Whether this node's program has answered a request since the node's start.
+    has_program_answered: AtomicBool,
     learned: detour::Learned,
     split_session_warning: Once,
     wrong_name_warning: Once,
@@ -146,6 +151,8 @@ impl Proxy {
             nodes,
             grpc_target: Link::to_grpc_target(),
             health: Health::default(),
+            have_programs_started: AtomicBool::new(false),
+            has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
             split_session_warning: Once::new(),
             wrong_name_warning: Once::new(),
@@ -180,7 +187,13 @@ impl Proxy {
         let class = self.classify(&mut inbound, passthrough);
         let mut answer = match class {
             Class::Passthrough => self.pass_through(&mut inbound).await,
-            Class::Health => self.health.answer(&self.config, &*self.node).await,
+            Class::Health => {
+                let (node, query) = (&*self.node, path.query());
+                (self
+                    .health
+                    .answer(&self.config, node, self.progress(), query))
+                .await
+            }
             Class::Read | Class::Write => match self.wishes(&inbound) {
                 Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
                 Ok((token, level)) => self.read(&mut inbound, token, level).await,
@@ -323,6 +336,11 @@ impl Proxy {
     }
 
     async fn pass_through(&self, inbound: &mut Inbound) -> Answer {
+        if inbound.is_safe()
+            && let Some(answer) = self.answer_while_starting(inbound).await
+        {
+            return answer;
+        }
         match self.to_target(inbound, Reason::Passthrough).await {
             Local::Answered(answer) => upgrade::pass(inbound, answer, None),
             Local::Failed(answer) => answer,
@@ -336,6 +354,12 @@ impl Proxy {
             return self.forward(inbound, token, class, level).await;
         }
         if let Some(answer) = self.first_answer(inbound).await {
+            return answer;
+        }
+        if let Some(answer) = self.answer_while_starting(inbound).await {
+            return answer;
+        }
+        if let Some(answer) = self.answer_while_stale(inbound, level).await {
             return answer;
         }
         loop {
@@ -526,6 +550,7 @@ impl Proxy {
             }
             let error = match link.send(inbound.for_target(target)).await {
                 Ok(mut answer) => {
+                    self.has_program_answered.store(true, Ordering::Relaxed);
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
                     if let Some(in_flight) = in_flight {
@@ -540,7 +565,11 @@ impl Proxy {
                     return Local::Failed(Refusal::NoProgram.answer());
                 }
                 SendError::Refused(_) if Instant::now() < deadline => {
-                    if reason == Reason::Current
+                    // A page that the primary served needs its static files too.
+                    let is_early_passthrough = reason == Reason::Passthrough
+                        && inbound.is_safe()
+                        && !self.has_program_answered.load(Ordering::Relaxed);
+                    if (reason == Reason::Current || is_early_passthrough)
                         && let Some(answer) = self.detour(inbound).await
                     {
                         return Local::Failed(answer);

@@ -1,4 +1,7 @@
 //! Answers `GET /litefs/health`, by which a balancer chooses nodes.
+//!
+//! Only `ready` is 200 by default, because a rolling deploy takes 200 as the sign to stop the next
+//! node. `?accept=` lists further states that are good enough for the caller.
 
 use std::time::{Duration, Instant};
 
@@ -15,33 +18,113 @@ use crate::config;
 /// Checks within this time share one connection to the program.
 const REMEMBERED: Duration = Duration::from_millis(250);
 
+/// The header that names the state.
+const STATE: &str = "litefs-health";
+
+/// How a node stands to its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Neither its own program nor that of a primary can answer.
+    Starting,
+    /// The primary answers in the place of its program.
+    Forwarding,
+    /// Its own program answers, from current databases.
+    Ready,
+    /// Its databases are older than `proxy.max-lag`.
+    Behind,
+    Ill,
+}
+
+impl State {
+    fn name(self) -> &'static str {
+        match self {
+            State::Starting => "starting",
+            State::Forwarding => "forwarding",
+            State::Ready => "ready",
+            State::Behind => "behind",
+            State::Ill => "ill",
+        }
+    }
+
+    fn is_accepted_by(self, query: Option<&str>) -> bool {
+        let pairs = query.into_iter().flat_map(|query| query.split('&'));
+        let lists = pairs.filter_map(|pair| pair.strip_prefix("accept="));
+        let mut names = lists.flat_map(|list| list.split(','));
+        self == State::Ready || names.any(|name| name == self.name())
+    }
+}
+
+/// What the proxy knows of its node's start.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Progress {
+    pub(super) have_programs_started: bool,
+    /// Another node is the primary, and responds.
+    pub(super) can_forward: bool,
+}
+
 /// Knows when the program was last probed, and whether it listened.
 #[derive(Default)]
 pub(super) struct Health(tokio::sync::Mutex<Option<(Instant, bool)>>);
 
 impl Health {
-    pub(super) async fn answer(&self, config: &config::Proxy, node: &dyn ProxyNode) -> Answer {
-        let (status, text) = match self.fault(config, node).await {
-            Some(fault) => (StatusCode::SERVICE_UNAVAILABLE, fault),
-            None => (StatusCode::OK, "OK".to_owned()),
+    pub(super) async fn answer(
+        &self,
+        config: &config::Proxy,
+        node: &dyn ProxyNode,
+        progress: Progress,
+        query: Option<&str>,
+    ) -> Answer {
+        let (state, text) = match self.fault(config, node, progress).await {
+            Some((state, why)) => (state, format!("{}: {why}", state.name())),
+            None => (State::Ready, "OK".to_owned()),
+        };
+        let status = match state.is_accepted_by(query) {
+            true => StatusCode::OK,
+            false => StatusCode::SERVICE_UNAVAILABLE,
         };
         let mut answer = Response::new(AnswerBody::ours(text + "\n"));
         *answer.status_mut() = status;
         let headers = answer.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(STATE, HeaderValue::from_static(state.name()));
         answer
     }
 
-    async fn fault(&self, config: &config::Proxy, node: &dyn ProxyNode) -> Option<String> {
-        if let Some((limit, lag)) = config.max_lag.zip(node.lag_ms())
-            && u128::from(lag.unsigned_abs()) > limit.as_millis()
-        {
-            return Some(format!("lag is {lag} ms, more than proxy.max-lag"));
+    async fn fault(
+        &self,
+        config: &config::Proxy,
+        node: &dyn ProxyNode,
+        progress: Progress,
+    ) -> Option<(State, String)> {
+        if let Some(illness) = node.illness() {
+            return Some((State::Ill, illness.why));
+        }
+        let without_program = match progress.can_forward {
+            true => State::Forwarding,
+            false => State::Starting,
+        };
+        if !node.has_caught_up() && (progress.can_forward || !progress.have_programs_started) {
+            return Some((
+                without_program,
+                "this node has not caught up yet".to_owned(),
+            ));
+        }
+        match config.max_lag.map(|limit| (limit, node.lag_ms())) {
+            Some((_, None)) => {
+                let why = "this node has reached no primary since its start";
+                return Some((State::Behind, why.to_owned()));
+            }
+            Some((limit, Some(lag))) if u128::from(lag.unsigned_abs()) > limit.as_millis() => {
+                let why = format!("lag is {lag} ms, more than proxy.max-lag");
+                return Some((State::Behind, why));
+            }
+            _ => {}
         }
         let should_listen = !config.is_primary_only || node.primary() == Primary::Here;
+        let why = "the program does not listen at proxy.target";
         (should_listen && !self.probe(config.target.authority().as_str()).await)
-            .then(|| "the program does not listen at proxy.target".to_owned())
+            .then(|| (without_program, why.to_owned()))
     }
 
     async fn probe(&self, target: &str) -> bool {

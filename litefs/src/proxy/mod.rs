@@ -126,6 +126,13 @@ impl Front {
         Ok(())
     }
 
+    /// Learns that the node's programs start. Until then the primary answers in their place.
+    pub fn programs_start(&self) {
+        if let Some(proxy) = &self.proxy {
+            proxy.programs_start();
+        }
+    }
+
     /// Takes no more clients, and gives their requests a moment.
     pub async fn stop(self: Arc<Self>) {
         let running = self.running.lock().take();

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use super::token::Standing;
+use crate::base::illness::Illness;
 use crate::base::{Changes, DbName};
 
 /// Where writes go, as this node knows.
@@ -75,6 +76,14 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// How far this node is behind, in milliseconds; nothing before it was level once.
     fn lag_ms(&self) -> Option<i64>;
+    /// Whether this node has had everything that its primary had, since its start.
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+    /// Why this node is too ill to serve clients, if it is.
+    fn illness(&self) -> Option<Illness> {
+        None
+    }
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
     /// Where a database is; nothing if it is not there.

@@ -408,6 +408,11 @@ impl DataDir {
         )
     }
 
+    /// Returns the file by which the node finds out whether its disk takes writes.
+    pub(crate) fn probe(&self) -> PathBuf {
+        self.root.join("probe")
+    }
+
     pub(crate) fn raft(&self) -> PathBuf {
         self.root.join("raft")
     }

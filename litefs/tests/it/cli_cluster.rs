@@ -519,6 +519,18 @@ fn bench_failover_measures_and_leaves_nothing() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
+#[test]
+fn bench_start_gets_only_good_responses_from_empty_nodes_and_leaves_nothing() {
+    let dir = testkit::fixture!();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_litefs"));
+    command.args(["bench", "start", "--starts", "2", "--mib", "2", "--dir"]);
+    let output = command.arg(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(text.matches("ms: min").count(), 2, "{text}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
 /// Processes whose command line has a text.
 fn processes_of(text: &str) -> usize {
     let all = std::fs::read_dir("/proc").unwrap();

@@ -21,6 +21,7 @@ mod harness;
 mod held_commits;
 mod hidden;
 mod history;
+mod ill;
 mod killed_writers;
 mod kills;
 mod large;

@@ -91,7 +91,7 @@ impl Image {
     }
 
     /// Takes all free space but `left` bytes.
-    fn fill(&self, left: u64) {
+    pub(crate) fn fill(&self, left: u64) {
         let mut ballast = File::create(self.at.join("ballast")).unwrap();
         let chunk = vec![7; 64 << 10];
         loop {
@@ -107,7 +107,7 @@ impl Image {
         ballast.sync_all().unwrap();
     }
 
-    fn free(&self) {
+    pub(crate) fn free(&self) {
         fs::remove_file(self.at.join("ballast")).unwrap();
         // Blocks come back when the removal is committed.
         File::open(&self.at).unwrap().sync_all().unwrap();

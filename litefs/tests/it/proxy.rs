@@ -8,6 +8,7 @@ mod distance;
 mod primary_only;
 mod protocols;
 mod rolling;
+mod starts;
 mod tokens;
 
 use std::io::{Read, Write};
@@ -1033,11 +1034,11 @@ struct Sites {
 }
 
 fn three(dir: &Path, more: &str) -> Sites {
-    let proxies = free_ports(3);
-    let ports = free_ports(3);
     let apps: Vec<App> = (0..3)
         .map(|i| App::start(dir.join(format!("node{i}/mnt")), &format!("node{i}")))
         .collect();
+    let mut ports = free_ports(6);
+    let proxies = ports.split_off(3);
     let mut nodes: Vec<Node> = (0..3)
         .map(|i| {
             Node::elector(

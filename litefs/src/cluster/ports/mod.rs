@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::decide::epochs;
 use crate::base::files::with_suffix;
+use crate::base::illness::Condition;
 use crate::base::lag::Lag;
 use crate::base::{DatabaseFilter, DbName};
 use crate::db::{Db, IncomingSnapshot, NodeContext};
@@ -31,6 +32,7 @@ pub(crate) struct Ports {
     pub(crate) store: Arc<Store>,
     pub(crate) lag: Arc<Lag>,
     pub(crate) data_dir: DataDir,
+    condition: Arc<Condition>,
     cluster_id: Mutex<Option<String>>,
     /// The highest epoch seen. A thread holds the read lock while it applies data of an epoch, so
     /// nothing older arrives after a fence. Order: after `Roles::changing`, before `Lender::taking`
@@ -89,6 +91,7 @@ impl Ports {
             node,
             store,
             lag,
+            condition: Arc::default(),
             cluster_id: Mutex::new(cluster_id),
             seen_epoch: RwLock::new(data_dir.epoch()),
             followed_epoch: AtomicU64::new(0),
@@ -112,6 +115,11 @@ impl Ports {
             }),
             role_changes: AtomicU64::new(0),
         }))
+    }
+
+    /// Returns the record of whether this node is ill.
+    pub(crate) fn condition(&self) -> &Arc<Condition> {
+        &self.condition
     }
 
     /// Returns whether `lease.databases` lets this node follow a database.
@@ -175,10 +183,11 @@ impl Ports {
         }
     }
 
-    /// Returns the newest epoch that this node has seen. It does not queue behind a thread that
-    /// waits to raise the epoch, which can take as long as installing a snapshot.
+    /// Returns the newest epoch that this node has seen. It does not wait for a thread that raises
+    /// the epoch, which can take as long as installing a snapshot, or as a disk hangs.
     pub(crate) fn newest_epoch(&self) -> u64 {
-        *self.seen_epoch.read_recursive()
+        let seen = self.seen_epoch.try_read_recursive();
+        seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
     }
 
     /// Records on disk that this node has accepted an epoch, unless it has seen a newer one.

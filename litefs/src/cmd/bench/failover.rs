@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
 use super::load::{Rows, Writers};
-use super::nodes::{DB, Nodes, check_host};
+use super::nodes::{DB, Nodes, Setup, check_host};
 use super::report::Distribution;
 use super::{is_interrupted, stop_on_signals, wait_until};
 use crate::config::{DURABILITY_REMEDY, TTL_RANGE, parse_durability, parse_duration};
@@ -83,7 +83,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let parent =
         std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
     stop_on_signals()?;
-    let mut nodes = Nodes::start(&parent, usize::from(args.nodes), args.lease_ttl)?;
+    let setup = Setup {
+        ttl: args.lease_ttl,
+        ..Setup::default()
+    };
+    let mut nodes = Nodes::start(&parent, usize::from(args.nodes), setup)?;
     eprintln!("{} nodes in {}", args.nodes, nodes.dir().display());
     let mut outcome = Outcome::default();
     let end = measure(args, &mut nodes, &mut outcome);

@@ -4,6 +4,7 @@ mod failover;
 mod load;
 mod nodes;
 mod report;
+mod start;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -22,11 +23,13 @@ pub(super) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Failover(failover::Args),
+    Start(start::Args),
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     match &args.command {
         Command::Failover(args) => failover::run(args),
+        Command::Start(args) => start::run(args),
     }
 }
 

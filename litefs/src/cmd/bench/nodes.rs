@@ -29,9 +29,20 @@ const LOG_LINES: usize = 25;
 /// The database that is written.
 pub(super) const DB: &str = "bench.db";
 
+/// How a node differs from the default one.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Setup {
+    pub(super) ttl: Option<Duration>,
+    /// The node has a proxy in front of the program at this port.
+    pub(super) program_port: Option<u16>,
+    /// The node asks for no vote.
+    pub(super) is_follower: bool,
+}
+
 pub(super) struct Node {
     dir: PathBuf,
     url: NodeUrl,
+    proxy_port: u16,
     child: Option<Child>,
 }
 
@@ -43,23 +54,18 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Starts a cluster in a new directory in `parent`; returns once all nodes vote.
-    pub(super) fn start(
-        parent: &Path,
-        count: usize,
-        ttl: Option<Duration>,
-    ) -> anyhow::Result<Nodes> {
+    pub(super) fn start(parent: &Path, count: usize, setup: Setup) -> anyhow::Result<Nodes> {
         let dir = parent.join(format!("litefs-bench-{:016x}", rand::random::<u64>()));
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let mut nodes = Nodes {
             dir,
             nodes: Vec::new(),
         };
-        let urls: Vec<NodeUrl> = free_ports(count)?
-            .into_iter()
-            .map(|port| NodeUrl::new("127.0.0.1", port))
-            .collect();
-        for i in 0..count {
-            let node = Node::prepare(&nodes.dir.join(format!("node{i}")), i, &urls, ttl)?;
+        let ports = free_ports(2 * count)?;
+        let (ports, proxy_ports) = ports.split_at(count);
+        let urls: Vec<NodeUrl> = ports.iter().copied().map(local_url).collect();
+        for (i, proxy_port) in proxy_ports.iter().enumerate() {
+            let node = Node::prepare(&nodes.dir, i, &urls, *proxy_port, setup)?;
             nodes.nodes.push(node);
         }
         for node in &mut nodes.nodes {
@@ -67,6 +73,27 @@ impl Nodes {
         }
         wait_until("all nodes to vote", PATIENCE, || Ok(nodes.is_whole(true)))?;
         Ok(nodes)
+    }
+
+    /// Prepares one more node with an empty data directory. It is not started.
+    pub(super) fn add(&mut self, setup: Setup) -> anyhow::Result<&mut Node> {
+        let (ports, i) = (free_ports(2)?, self.nodes.len());
+        let urls = self.nodes.iter().map(|node| node.url.clone());
+        let urls: Vec<NodeUrl> = urls.chain([local_url(ports[0])]).collect();
+        let node = Node::prepare(&self.dir, i, &urls, ports[1], setup)?;
+        self.nodes.push(node);
+        Ok(&mut self.nodes[i])
+    }
+
+    /// Stops the node that was added last, and removes its files.
+    pub(super) fn remove_last(&mut self) -> anyhow::Result<()> {
+        let node = self.nodes.last_mut().context("there is no node")?;
+        node.signal(libc::SIGTERM);
+        node.end(Instant::now() + END);
+        anyhow::ensure!(node.unmount(), "a node's mount stays");
+        fs::remove_dir_all(&node.dir).with_context(|| format!("remove {}", node.dir.display()))?;
+        self.nodes.pop();
+        Ok(())
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -161,11 +188,13 @@ impl Drop for Nodes {
 
 impl Node {
     fn prepare(
-        dir: &Path,
+        parent: &Path,
         i: usize,
         urls: &[NodeUrl],
-        ttl: Option<Duration>,
+        proxy_port: u16,
+        setup: Setup,
     ) -> anyhow::Result<Node> {
+        let dir = parent.join(format!("node{i}"));
         let mount = dir.join("mnt");
         fs::create_dir_all(&mount).with_context(|| format!("create {}", mount.display()))?;
         let mut config = serde_json::json!({
@@ -174,13 +203,21 @@ impl Node {
             "http": { "addr": urls[i].authority() },
             "lease": {
                 "type": "raft",
+                "candidate": !setup.is_follower,
                 "hostname": format!("node{i}"),
                 "advertise-url": urls[i].to_string(),
                 "peers": urls.iter().map(ToString::to_string).collect::<Vec<_>>(),
             },
             "durability": "async",
         });
-        if let Some(ttl) = ttl {
+        if let Some(port) = setup.program_port {
+            config["proxy"] = serde_json::json!({
+                "addr": local_url(proxy_port).authority(),
+                "target": local_url(port).authority(),
+                "db": DB,
+            });
+        }
+        if let Some(ttl) = setup.ttl {
             config["lease"]["ttl"] = format!("{}ms", ttl.as_millis()).into();
         }
         // JSON is YAML.
@@ -188,8 +225,9 @@ impl Node {
         fs::write(&path, config.to_string())
             .with_context(|| format!("write {}", path.display()))?;
         Ok(Node {
-            dir: dir.to_owned(),
+            dir,
             url: urls[i].clone(),
+            proxy_port,
             child: None,
         })
     }
@@ -222,6 +260,10 @@ impl Node {
         }
         self.child = Some(command.spawn().context("start a node")?);
         Ok(())
+    }
+
+    pub(super) fn proxy_port(&self) -> u16 {
+        self.proxy_port
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -325,6 +367,10 @@ impl Node {
             }
         }
     }
+}
+
+fn local_url(port: u16) -> NodeUrl {
+    NodeUrl::new("127.0.0.1", port)
 }
 
 fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {

@@ -14,7 +14,7 @@ use crate::cluster::roles::Roles;
 use crate::cluster::standbys::Standbys;
 use crate::cluster::tasks::{Elected, Guard};
 use crate::config::{Resolved, Role};
-use crate::node::{api, bare_dir, diverged, upkeep};
+use crate::node::{api, bare_dir, disk_watch, diverged, reports, upkeep};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
 use crate::write_forwarding::{Borrower, LeasedEpoch, Lender};
@@ -147,6 +147,12 @@ impl Joined {
             }
         }
         self.lease_guard = self.elected.as_ref().map(Elected::run).transpose()?;
+        tokio::spawn(disk_watch::run(
+            ports.data_dir.probe(),
+            ports.condition().clone(),
+        ));
+        let target = self.target.subscribe();
+        tokio::spawn(reports::run(ports.clone(), self.election(), target));
         let (stop, stopped) = mpsc::channel();
         let (store, pace) = (ports.store.clone(), config.data.retention_monitor_interval);
         let attendance = upkeep::Attendance {

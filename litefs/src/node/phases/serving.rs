@@ -96,6 +96,7 @@ impl Serving {
                 .router()
                 .merge(desk)
                 .merge(diverged)
+                .merge(crate::api::illness::router(ports.clone()))
                 .merge(crate::api::loans::router(lender.clone()))
                 .merge(front.router());
             if let Some(elected) = elected {

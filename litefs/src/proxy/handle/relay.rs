@@ -32,7 +32,11 @@ impl Proxy {
         url: &str,
         detour: Option<Detour>,
     ) -> Result<Answer, String> {
-        let cluster = self.node.cluster_id().unwrap_or_default();
+        // A new node learns the id from its stream.
+        let cluster = self
+            .node
+            .cluster_id()
+            .ok_or("this node has no cluster yet")?;
         let peer = self.nodes.peer(url).ok_or("its address is not a URL")?;
         if peer.is_silent() {
             // A request that is held back can still go to the next primary.

@@ -1,0 +1,300 @@
+//! Whether a node is ill, and why. An ill node cannot do a primary's job.
+//!
+//! `node::disk_watch` reports the disk, and `exec` reports the programs. Health, the log, metrics
+//! and status show the result, and `cluster::give_away` acts on it.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// A program that fails so often in a row makes its node ill.
+const FAILURE_COUNT: u32 = 3;
+/// A program that failed has to run so long before its node is well, or twice as long as last time.
+const PROOF: Duration = Duration::from_secs(5);
+/// A program that ran for so long has started well, and its earlier failures do not count.
+pub const STEADY: Duration = Duration::from_secs(60);
+/// An `if-primary` program cannot run on a replica. Its node gets another try after this time.
+const PARDON: Duration = Duration::from_secs(3600);
+/// An ill node repeats its report every second. A report counts for this long.
+const REPORT_LIFE: Duration = Duration::from_secs(5);
+/// The most reports that a node keeps.
+const MAX_REPORT_COUNT: usize = 256;
+
+/// The kind of an illness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// A program of `exec` keeps failing.
+    Program,
+    /// The disk has no free space.
+    DiskFull,
+    /// The disk has no free inodes.
+    NoInodes,
+    /// The file system is read-only.
+    DiskReadOnly,
+    /// A write or a sync does not return.
+    DiskHung,
+    /// The disk fails in another way. A cause of a later release counts as this one.
+    #[serde(other)]
+    DiskError,
+}
+
+impl Cause {
+    /// All causes, with their names in JSON and in metrics.
+    pub const ALL: [(Cause, &'static str); 6] = [
+        (Cause::Program, "program"),
+        (Cause::DiskFull, "disk_full"),
+        (Cause::NoInodes, "no_inodes"),
+        (Cause::DiskReadOnly, "disk_read_only"),
+        (Cause::DiskHung, "disk_hung"),
+        (Cause::DiskError, "disk_error"),
+    ];
+
+    /// Returns whether the cause lies in the disk.
+    #[must_use]
+    pub fn is_of_disk(self) -> bool {
+        self != Cause::Program
+    }
+
+    /// Returns whether the node can be expected to write a vote, which takes a few bytes.
+    #[must_use]
+    pub fn can_vote(self) -> bool {
+        matches!(self, Cause::Program | Cause::DiskFull | Cause::NoInodes)
+    }
+
+    /// Says what the operator should do.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Cause::Program => {
+                "fix the program, then restart the node or run `litefs promote` on it"
+            }
+            Cause::DiskFull | Cause::NoInodes => "remove files from the volume, or enlarge it",
+            Cause::DiskReadOnly | Cause::DiskHung | Cause::DiskError => {
+                "see the kernel's log, and repair the volume or replace the node"
+            }
+        }
+    }
+}
+
+/// What is wrong with a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Illness {
+    /// The kind, for programs.
+    pub cause: Cause,
+    /// The details, for people.
+    pub why: String,
+}
+
+impl std::fmt::Display for Illness {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.why, self.cause.remedy())
+    }
+}
+
+/// What happened to a program of `exec`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProgramEvent {
+    /// The last entry is being started. It is meant to stay.
+    LastStarted,
+    /// An entry ended with success.
+    Succeeded,
+    /// An entry ended in a way that says nothing about it.
+    Stopped,
+    /// An entry failed, for this reason.
+    Failed(String),
+}
+
+/// The recent failures of the programs.
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    /// The reason and the time of the last failure, while the node is ill.
+    illness: Option<(String, Instant)>,
+    /// Since when the last entry runs.
+    running_since: Option<Instant>,
+    /// How long it ran the time before.
+    last_run: Duration,
+}
+
+impl Failures {
+    fn note(&mut self, event: ProgramEvent, now: Instant) {
+        self.settle(now);
+        let ran = self.running_since.take().map(|since| now - since);
+        match event {
+            ProgramEvent::LastStarted => self.running_since = Some(now),
+            ProgramEvent::Succeeded => *self = Failures::default(),
+            ProgramEvent::Stopped => {}
+            ProgramEvent::Failed(why) => {
+                self.count = self.count.saturating_add(1);
+                self.last_run = ran.unwrap_or_default();
+                self.illness = (self.count >= FAILURE_COUNT).then_some((why, now));
+            }
+        }
+    }
+
+    /// Applies what the mere passing of time changes.
+    fn settle(&mut self, now: Instant) {
+        let ran = self.running_since.map_or(Duration::ZERO, |at| now - at);
+        let is_pardoned = (self.illness.as_ref()).is_some_and(|(_, at)| now - *at >= PARDON);
+        if is_pardoned || ran >= STEADY {
+            self.count = 0;
+        }
+        if self.count == 0 || ran >= PROOF.max(self.last_run * 2) {
+            self.illness = None;
+        }
+    }
+
+    fn illness(&mut self, now: Instant) -> Option<Illness> {
+        self.settle(now);
+        let (cause, why) = (Cause::Program, self.illness.as_ref()?.0.clone());
+        Some(Illness { cause, why })
+    }
+}
+
+/// The condition of this node, and what other nodes have reported of theirs.
+#[derive(Debug, Default)]
+pub struct Condition(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    disk: Option<Illness>,
+    free_len: Option<u64>,
+    programs: Failures,
+    reports: HashMap<u64, (Illness, Instant)>,
+    primary_url: Option<String>,
+}
+
+impl Condition {
+    /// Returns why this node is ill. The disk goes first, because it makes programs fail too.
+    #[must_use]
+    pub fn illness(&self) -> Option<Illness> {
+        let mut state = self.0.lock();
+        (state.disk.clone()).or_else(|| state.programs.illness(Instant::now()))
+    }
+
+    /// Like [`illness`](Condition::illness), but not while a failing program runs again.
+    /// A request that crashes it on all nodes must not take all of them out of the balancer.
+    #[must_use]
+    pub fn acute_illness(&self) -> Option<Illness> {
+        let is_running = self.0.lock().programs.running_since.is_some();
+        (self.illness()).filter(|illness| illness.cause.is_of_disk() || !is_running)
+    }
+
+    /// Returns whether the disk is ill.
+    #[must_use]
+    pub fn has_ill_disk(&self) -> bool {
+        self.0.lock().disk.is_some()
+    }
+
+    /// Returns how many bytes were free on the disk at the last look.
+    #[must_use]
+    pub fn free_len(&self) -> Option<u64> {
+        self.0.lock().free_len
+    }
+
+    /// Sets the result of a look at the disk.
+    pub fn set_disk(&self, illness: Option<Illness>, free_len: Option<u64>) {
+        let mut state = self.0.lock();
+        if illness.is_none() {
+            state.primary_url = None;
+        }
+        (state.disk, state.free_len) = (illness, free_len);
+    }
+
+    /// Notes what happened to a program.
+    pub fn note_program(&self, event: ProgramEvent) {
+        self.0.lock().programs.note(event, Instant::now());
+    }
+
+    /// Forgets the failures of the programs.
+    pub fn pardon_programs(&self) {
+        self.0.lock().programs.count = 0;
+    }
+
+    /// Notes another node's report. `None` says that it is well again.
+    pub fn hear(&self, node: u64, illness: Option<Illness>) {
+        let reports = &mut self.0.lock().reports;
+        reports.retain(|id, (_, at)| *id != node && at.elapsed() < REPORT_LIFE);
+        if let Some(illness) = illness.filter(|_| reports.len() < MAX_REPORT_COUNT) {
+            reports.insert(node, (illness, Instant::now()));
+        }
+    }
+
+    /// Returns the illness that another node has reported.
+    #[must_use]
+    pub fn illness_of(&self, node: u64) -> Option<Illness> {
+        let state = self.0.lock();
+        let (illness, at) = state.reports.get(&node)?;
+        (at.elapsed() < REPORT_LIFE).then(|| illness.clone())
+    }
+
+    /// Notes which node answered a report as the primary.
+    pub fn set_primary_url(&self, url: String) {
+        let mut state = self.0.lock();
+        state.primary_url = state.disk.is_some().then_some(url);
+    }
+
+    /// Returns that node while the disk is ill. Raft and the stream need the disk to learn of it.
+    #[must_use]
+    pub fn primary_url(&self) -> Option<String> {
+        self.0.lock().primary_url.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plays events at their seconds, and returns whether the node is ill at `end`. `L` starts the
+    /// last entry, `F` is a failure, `S` a success, and `X` a stop.
+    fn is_ill(story: &str, end: u64) -> bool {
+        let (mut failures, began) = (Failures::default(), Instant::now());
+        for word in story.split(' ') {
+            let event = match &word[..1] {
+                "L" => ProgramEvent::LastStarted,
+                "S" => ProgramEvent::Succeeded,
+                "X" => ProgramEvent::Stopped,
+                _ => ProgramEvent::Failed("it fails".to_owned()),
+            };
+            failures.note(
+                event,
+                began + Duration::from_secs(word[1..].parse().unwrap()),
+            );
+        }
+        failures.illness(began + Duration::from_secs(end)).is_some()
+    }
+
+    #[test]
+    fn three_failures_in_a_row_are_an_illness_until_the_program_has_proved_itself() {
+        for (story, end, expected) in [
+            ("F0 F1", 2, false),
+            ("F0 F1 F3", 3000, true),
+            ("F0 F1 F3", 3603, false),
+            ("F100 F200 F300", 300, true),
+            ("F0 F1 S3 F4", 4, false),
+            ("F0 F1 F3 S7", 7, false),
+            ("L0 F0 L1 F1 L3 F3 L7", 11, true),
+            ("L0 F0 L1 F1 L3 F3 L7", 12, false),
+            ("L0 F0 L1 F1 L3 F3 L7 X8", 100, true),
+            ("L0 F0 L1 F1 L3 F3 L7 X20", 100, false),
+            ("L0 F0 L1 F1 L3 F3 L7 F20", 20, true),
+            ("L0 F0 L1 F1 L3 F3 L7 F67", 67, false),
+            ("L0 F20 L21 F41 L43 F63 L67", 106, true),
+            ("L0 F40 L41 F81 L83 F123 L127", 187, false),
+        ] {
+            assert_eq!(is_ill(story, end), expected, "{story} at {end}");
+        }
+    }
+
+    #[test]
+    fn causes_have_the_same_names_in_json_and_in_metrics_and_new_ones_are_understood() {
+        for (cause, name) in Cause::ALL {
+            assert_eq!(serde_json::to_value(cause).unwrap(), name);
+        }
+        let later: Cause = serde_json::from_str("\"on_fire\"").unwrap();
+        assert_eq!(later, Cause::DiskError);
+    }
+}

@@ -1,0 +1,255 @@
+//! An ill primary gives its role to a voter that is well.
+//!
+//! ```text
+//! ill, and a voter is well ─▶ handoff ─▶ done
+//!                               └─ the disk prevents it ─▶ end the lease, and name the successor
+//! ```
+//! The second way writes nothing on this node. The successor takes over as after a failover, so
+//! `async` commits that never left this node diverge.
+//!
+//! The role only ever moves from an ill node to a well one. So it stays where it is if no node is
+//! well. An ill node that wins an election passes the lead on in the same way.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context;
+use consensus::{NodeId, View};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::decide::timing::{DRAIN, GUARD_GRACE, HANDOFF_PATIENCE};
+use super::election::Election;
+use crate::api::cluster::{Overview, show_id};
+use crate::base::illness::{Cause, Illness};
+
+const LOOK: Duration = Duration::from_millis(250);
+/// The pause after a try that left the role here.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Runs until the process ends.
+pub(super) async fn run(election: Arc<Election>) {
+    let mut said = String::new();
+    loop {
+        tokio::time::sleep(LOOK).await;
+        // A program that runs again may only have lacked the role.
+        let illness = election.ports.condition().acute_illness();
+        let Some((illness, lease)) = illness.zip(election.lease()) else {
+            said.clear();
+            continue;
+        };
+        if let Err(error) = election.give_away(lease.epoch, &illness).await {
+            let error = format!("{error:#}");
+            if error != said && election.lease().is_some() {
+                tracing::warn!(
+                    error,
+                    "this node is ill, and keeps the primary's role for now"
+                );
+                said = error;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+/// The search for a successor among the voters that answer.
+struct Search<'a> {
+    view: &'a View,
+    /// The nodes that can write a vote.
+    voting: BTreeSet<NodeId>,
+    /// The candidates that are well, the nearest first.
+    well: Vec<NodeId>,
+}
+
+impl Search<'_> {
+    fn hear(&mut self, id: NodeId, illness: Option<Cause>, is_candidate: bool) {
+        if illness.is_none_or(Cause::can_vote) {
+            self.voting.insert(id);
+        }
+        if illness.is_none() && is_candidate && self.view.stays(id) {
+            self.well.push(id);
+        }
+    }
+
+    /// Returns a voter that is well, if a majority can elect it. Without that, a transfer would
+    /// leave no primary at all.
+    fn successor(&self) -> Option<NodeId> {
+        let first = self.well.first().copied();
+        first.filter(|_| self.view.is_quorum(&self.voting))
+    }
+}
+
+impl Election {
+    async fn give_away(self: &Arc<Self>, epoch: u64, illness: &Illness) -> anyhow::Result<()> {
+        let to = self.find_successor(illness.cause).await?;
+        let is_open = self.is_primary_in(epoch);
+        if !illness.cause.is_of_disk() {
+            // The election loop sees to an epoch that is not open yet.
+            if is_open {
+                let handed = self.hand_over_unless_held(Some(to)).await?;
+                handed.context("a command holds the role")?;
+            }
+            return Ok(());
+        }
+        if is_open && illness.cause != Cause::DiskHung {
+            let patience = DRAIN + self.roles.programs.handoff_delay() + self.peers.slack();
+            let handed = tokio::time::timeout(patience, self.hand_over(Some(to))).await;
+            if matches!(handed, Ok(Ok(_))) {
+                return Ok(());
+            }
+        }
+        let turn = self.roles.turn();
+        if self.lease().is_none_or(|lease| lease.epoch != epoch) {
+            return Ok(());
+        }
+        let is_draining = &self.ports.node.role.is_draining;
+        is_draining.store(true, Ordering::Release);
+        let left = self.transfer_undrained(epoch, to).await;
+        is_draining.store(false, Ordering::Release);
+        if self.lease().is_none() {
+            // The lease guard may be waiting for the disk, and so may this thread.
+            let roles = self.roles.clone();
+            tokio::task::spawn_blocking(move || {
+                if !roles.demote(turn, GUARD_GRACE).is_empty() {
+                    roles.has_old_writers.store(true, Ordering::Release);
+                }
+            });
+            self.ports.change_role(|role| role.is_primary = false);
+        }
+        left
+    }
+
+    /// Passes the lead on instead of taking over, if this node is ill. Returns whether it did.
+    pub(super) async fn passes_lead_on(&self, epoch: u64) -> bool {
+        let Some(illness) = self.ports.condition().illness() else {
+            return false;
+        };
+        let Ok(to) = self.find_successor(illness.cause).await else {
+            return false;
+        };
+        let _ = self.transfer_undrained(epoch, to).await;
+        self.lease().is_none()
+    }
+
+    async fn find_successor(&self, cause: Cause) -> anyhow::Result<NodeId> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        let others = view.voters.iter().filter(|(id, _)| **id != self.node_id());
+        let asked = others.map(|(id, member)| async {
+            let is_it = |overview: &Overview| overview.node.id == show_id(*id);
+            let overview = self.peers.overview(&member.url).await;
+            Some((*id, overview.ok().filter(is_it)?))
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut search = Search {
+            view: &view,
+            voting: BTreeSet::new(),
+            well: Vec::new(),
+        };
+        search.hear(self.node_id(), Some(cause), true);
+        while let Some(answer) = asked.next().await {
+            let Some((id, overview)) = answer else {
+                continue;
+            };
+            search.hear(id, overview.illness.map(|i| i.cause), overview.candidate);
+            if let Some(to) = search.successor() {
+                return Ok(to);
+            }
+        }
+        match search.well.is_empty() {
+            true => anyhow::bail!("no other voter is well"),
+            false => anyhow::bail!("too few voters are up to elect another primary"),
+        }
+    }
+
+    /// Returns whether the disk is the reason why writes could not be revoked for a handoff.
+    pub(super) fn is_fault_of_disk(&self, error: &anyhow::Error) -> bool {
+        let mut causes = error.chain().filter_map(|cause| {
+            let cause = cause.downcast_ref::<std::io::Error>()?;
+            cause.raw_os_error()
+        });
+        self.ports.condition().has_ill_disk()
+            || causes.any(|errno| matches!(errno, libc::ENOSPC | libc::EDQUOT | libc::EROFS))
+    }
+
+    /// Finishes a handoff that the disk has interrupted. The successor gets all that is logged.
+    pub(super) async fn hand_over_what_is_logged(
+        &self,
+        epoch: u64,
+        to: NodeId,
+    ) -> anyhow::Result<()> {
+        let store = self.ports.store.clone();
+        let revoking = tokio::task::spawn_blocking(move || {
+            for db in store.all() {
+                // The lease guard tries again, and logs the error.
+                let _ = db.revoke_writes(GUARD_GRACE);
+            }
+        });
+        let _ = tokio::time::timeout(HANDOFF_PATIENCE, revoking).await;
+        // A successor that stays behind fetches the rest from the other nodes.
+        let _ = self.until_close_behind(to).await;
+        self.transfer_undrained(epoch, to).await
+    }
+
+    /// Ends the lease, and has a voter stand for election at once.
+    async fn transfer_undrained(&self, epoch: u64, to: NodeId) -> anyhow::Result<()> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        let member = view.voters.get(&to).context("the node is not a voter")?;
+        tracing::warn!(
+            epoch,
+            to = member.hostname,
+            "this node cannot do a primary's job, and ends its lease"
+        );
+        let Err(error) = self.give_up(epoch, self.cluster.transfer(to)).await else {
+            return Ok(());
+        };
+        // Raft on this node learns of the next epoch only once it can write.
+        match self.peers.overview(&member.url).await {
+            Ok(overview) if overview.is_primary => Ok(()),
+            _ => Err(error).context("transfer the lead"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Cause::{DiskFull, DiskHung, DiskReadOnly, Program};
+    use super::*;
+
+    #[test]
+    fn the_role_goes_only_to_a_well_candidate_that_a_majority_can_elect() {
+        let view = View {
+            voter_sets: vec![BTreeSet::from([1, 2, 3])],
+            ..View::default()
+        };
+        for (own, others, expected) in [
+            (DiskHung, &[(2, None, true), (3, None, true)][..], Some(2)),
+            (DiskHung, &[(2, None, false), (3, None, true)], Some(3)),
+            (
+                DiskHung,
+                &[(2, Some(Program), true), (3, None, true)],
+                Some(3),
+            ),
+            (
+                DiskHung,
+                &[(2, Some(DiskReadOnly), true), (3, None, true)],
+                None,
+            ),
+            (DiskReadOnly, &[(3, None, true)], None),
+            (DiskFull, &[(3, None, true)], Some(3)),
+            (Program, &[(2, Some(Program), true), (3, None, false)], None),
+        ] {
+            let mut search = Search {
+                view: &view,
+                voting: BTreeSet::new(),
+                well: Vec::new(),
+            };
+            search.hear(1, Some(own), true);
+            for (id, illness, is_candidate) in others {
+                search.hear(*id, *illness, *is_candidate);
+            }
+            assert_eq!(search.successor(), expected, "{own:?} {others:?}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Tells the log and the other nodes that this node is ill.
+//!
+//! The reports go to the primary and to every voter, because any of them may have to choose the
+//! next primary. A node that is well sends nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::api::cluster::show_id;
+use crate::api::illness::Report;
+use crate::base::illness::Illness;
+use crate::cluster::election::Election;
+use crate::cluster::peers::Peers;
+use crate::cluster::ports::Ports;
+use crate::replication::Sink;
+
+const LOOK: Duration = Duration::from_millis(250);
+/// An unchanged report is repeated after so many looks.
+const REPEAT_LOOKS: u32 = 4;
+
+/// Runs until the process ends. `target` has the address of the node that this one follows.
+pub(super) async fn run(
+    ports: Arc<Ports>,
+    election: Option<Arc<Election>>,
+    target: watch::Receiver<Option<String>>,
+) {
+    let peers = (election.as_ref()).map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone());
+    let mut last = None;
+    for look_index in (0..REPEAT_LOOKS).cycle() {
+        tokio::time::sleep(LOOK).await;
+        let illness = ports.condition().illness();
+        if illness != last {
+            log(illness.as_ref());
+            last.clone_from(&illness);
+        } else if illness.is_none() || look_index > 0 {
+            continue;
+        }
+        let mut urls: Vec<String> = election.iter().flat_map(|e| e.voter_urls()).collect();
+        let followed = target.borrow().clone();
+        urls.extend(followed.filter(|url| !urls.contains(url)));
+        let report = Report {
+            cluster_id: Sink::cluster_id(&*ports),
+            node: show_id(ports.node.node_id),
+            illness,
+        };
+        for url in urls {
+            tokio::spawn(send(peers.clone(), ports.clone(), url, report.clone()));
+        }
+    }
+}
+
+fn log(illness: Option<&Illness>) {
+    match illness {
+        Some(illness) => tracing::error!("this node is ill: {illness}"),
+        None => tracing::info!("this node is well again"),
+    }
+}
+
+async fn send(peers: Peers, ports: Arc<Ports>, url: String, report: Report) {
+    match peers.report_illness(&url, &report).await {
+        Ok(receipt) if receipt.is_primary => ports.condition().set_primary_url(url),
+        Ok(_) => {}
+        // Release 0d54981 does not know the route.
+        Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot report the illness"),
+    }
+}
+
+impl crate::api::illness::IllnessApi for Ports {
+    fn hear(&self, node: u64, report: Report) -> bool {
+        if report.cluster_id != Sink::cluster_id(self) {
+            return false;
+        }
+        self.condition().hear(node, report.illness);
+        self.node.is_known_as_primary()
+    }
+}
