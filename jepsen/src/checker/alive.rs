@@ -170,7 +170,8 @@ pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
         for window in &evidence.faults.windows {
             let extra = SYNCS * window.slowest_sync + window.travel;
             let extra = u64::try_from(extra.as_micros()).unwrap_or(0);
-            if window.end - window.begin >= MAJORITY + extra
+            // On a narrow link, one large commit may take longer than the rest of the window.
+            if window.end - window.begin >= (MAJORITY + extra).max(TAKEOVER + 2 * extra)
                 && !is_written(window.begin + TAKEOVER + extra, window.end)
             {
                 let secs = (window.end - window.begin) / 1_000_000;
@@ -244,6 +245,8 @@ mod tests {
         assert_eq!(far(7_000_000, MAJORITY + 2_000_000, 2_000_000), 0);
         assert_eq!(far(5_000_000, MAJORITY + 2_000_000, 2_000_000), 1);
         assert_eq!(far(1_000_100, MAJORITY, 2_000_000), 0);
+        assert_eq!(far(5_000_000, MAJORITY + 9_000_000, 9_000_000), 0);
+        assert_eq!(far(5_000_000, TAKEOVER + 18_000_000, 9_000_000), 1);
         assert_eq!(run(5_000_000, MAJORITY), 0);
         assert_eq!(run(1_000_100, MAJORITY), 1); // it was under way when the fault came
         assert_eq!(run(1_000_100, MAJORITY - 1), 0);
