@@ -154,7 +154,10 @@ class Site:
 
         def all_vote() -> bool:
             state = self.api(self.primary(), "/v1/cluster")
-            return len(state.get("voters", [])) == len(self.layout.voters)
+            count = len(self.layout.voters)
+            voters, standbys = state.get("voters", []), state.get("learners", [])
+            # Of an even number of candidates, one stands by.
+            return len(voters) + len(standbys) == count and len(standbys) <= 1 - count % 2
 
         def are_healthy() -> bool:
             return all(self.ask(name, "/litefs/health").status == 200 for name in self.regions)

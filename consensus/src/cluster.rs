@@ -25,6 +25,7 @@ use crate::lease::{Lease, Leases};
 use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
 use crate::network::{Members, Network};
+use crate::presence::Noticed;
 use crate::promise::Promise;
 use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, Vote, term_of};
 use crate::state_machine::{Applied, StateMachine};
@@ -91,6 +92,7 @@ pub(crate) struct Inner {
     pub(crate) view: watch::Receiver<View>,
     pub(crate) promise: Arc<Promise>,
     pub(crate) turns: Turns,
+    pub(crate) noticed: Noticed,
     /// The last epoch that a drained leader has handed to its successor.
     handed_epoch: AtomicU64,
     pub(crate) network: Network,
@@ -138,6 +140,7 @@ impl Cluster {
             promise: promise.clone(),
             log: found.log.clone(),
             is_drained: Arc::default(),
+            is_expelled: watch::Sender::new(false),
             told: Arc::default(),
         };
         let snapshot = found.snapshot;
@@ -176,6 +179,7 @@ impl Cluster {
                 view,
                 promise,
                 turns: Turns::default(),
+                noticed: Noticed::default(),
                 handed_epoch: AtomicU64::new(0),
                 network,
                 #[cfg(test)]
@@ -195,13 +199,18 @@ impl Cluster {
     /// Watches the leader as a follower, and the followers as a leader, until Raft stops.
     async fn keep_watch(self, asked: mpsc::Receiver<()>) {
         let mut closing = self.inner.closing.subscribe();
+        let mut is_expelled = self.inner.network.is_expelled.subscribe();
         tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => {}
+            _ = is_expelled.changed() => {}
             // The view says why Raft has stopped.
             _ = self.watch_leader() => {}
             () = self.send_heartbeats(asked) => {}
             () = self.probe_voters() => {}
+        }
+        if self.is_expelled() {
+            self.shutdown().await;
         }
     }
 
@@ -496,14 +505,22 @@ impl Cluster {
     async fn check(&self, request: &wire::Request) -> Result<(), Refusal> {
         let inner = &self.inner;
         let node_id = inner.node_id;
+        let ours = self.cluster_id();
+        // INV-RAFT-5. The sender may know this address only as that of a former member.
+        if ours == request.cluster_id && inner.view.borrow().state.expelled.contains(&request.from)
+        {
+            return Err(Refusal::Expelled);
+        }
         if request.to != node_id {
+            if request.to_hostname.as_ref() == Some(&inner.me.hostname) {
+                *inner.noticed.misdirected_at.lock() = Some(TypeConfig::now());
+            }
             return Err(Refusal::WrongNode {
                 ours: node_id,
                 theirs: request.to,
             });
         }
         // INV-RAFT-3
-        let ours = self.cluster_id();
         if ours != request.cluster_id && (!ours.is_empty() || request.cluster_id.is_empty()) {
             return Err(Refusal::WrongCluster {
                 ours,
@@ -631,6 +648,9 @@ fn raft_config() -> Result<Arc<Config>, Error> {
         enable_leader_restore: Some(mutated!(LeaderRestored)),
         // Otherwise openraft transfers by itself, and the lease would not be surrendered first.
         removed_leader_step_down: StepDownPolicy::Never,
+        // Otherwise a member whose disk was restored never gets the log again from this leader
+        // (`update_conflicting` in openraft's progress/entry/update.rs).
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(256),
         max_in_snapshot_log_to_keep: 64,
         purge_batch_size: 64,

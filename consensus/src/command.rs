@@ -49,7 +49,14 @@ pub enum Command {
         /// Whether it has the mark.
         is_removed: bool,
     },
+    /// Notes that a member is about to be dropped without an operator, so that it may return.
+    SetDeparted(NodeId, Member),
+    /// Shuts nodes out for good: the cluster goes on without their votes.
+    Expel(BTreeSet<NodeId>),
 }
+
+/// How many departed members are remembered. An older one counts as removed.
+const MAX_DEPARTED: usize = 100;
 
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +73,12 @@ pub struct ClusterState {
     /// Nodes that an operator has removed, or has begun to remove.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<NodeId>,
+    /// Former members that left or fell silent, oldest first. They may have returned since.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub departed: Vec<(NodeId, Member)>,
+    /// Nodes that a [`Reform`](crate::Reform) has shut out.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub expelled: BTreeSet<NodeId>,
     /// Commands of a later version, oldest first. They are kept as they came, and done by the first
     /// version that knows them, so that all nodes end with the same state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -84,6 +97,18 @@ impl ClusterState {
     pub fn preference(&self, member: &Member) -> (bool, u32) {
         let is_there = !self.preferred_region.is_empty() && member.region == self.preferred_region;
         (is_there, member.priority)
+    }
+
+    /// Says whether a former member may join again without an operator.
+    #[must_use]
+    pub fn may_return(&self, node: NodeId) -> bool {
+        self.departed.iter().any(|(id, _)| *id == node) && !self.is_shut_out(node)
+    }
+
+    /// Says whether an operator has removed or expelled a node.
+    #[must_use]
+    pub fn is_shut_out(&self, node: NodeId) -> bool {
+        self.removed.contains(&node) || self.expelled.contains(&node)
     }
 
     /// Says how many replicated commands this version does not know; it should be upgraded if there are any.
@@ -135,12 +160,19 @@ impl ClusterState {
                     false => self.removed.remove(&node),
                 };
             }
+            Command::SetDeparted(node, member) => {
+                self.departed.retain(|(id, _)| *id != node);
+                self.departed.push((node, member));
+                let excess = self.departed.len().saturating_sub(MAX_DEPARTED);
+                self.departed.drain(..excess);
+            }
+            Command::Expel(nodes) => self.expelled.extend(nodes),
         }
     }
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 3;
+pub(crate) const COMMAND_VERSION: u32 = 4;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +186,7 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::SetDeparted(..) | Command::Expel(_) => 4,
                 Command::SetRemoved { .. } => 3,
                 _ => 2,
             },
@@ -233,6 +266,19 @@ mod tests {
     }
 
     #[test]
+    fn a_departed_member_may_return_until_it_is_removed_or_forgotten() {
+        let mut state = ClusterState::default();
+        for node in (0..=100).chain([1]) {
+            apply(&mut state, &Command::SetDeparted(node, Member::default()));
+        }
+        let (node, is_removed) = (2, true);
+        apply(&mut state, &Command::SetRemoved { node, is_removed });
+        apply(&mut state, &Command::Expel([3].into()));
+        let may_return = [0, 1, 2, 3, 4].map(|node| state.may_return(node));
+        assert_eq!(may_return, [false, true, false, false, true]);
+    }
+
+    #[test]
     fn the_preferred_region_comes_before_the_priority() {
         let member = |region: &str, priority| Member {
             region: region.into(),
@@ -261,10 +307,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 4 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 5 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 3 }
+            Outcome::Unknown { version: 4 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown_count()), ("", 2));
 

@@ -21,11 +21,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A file of the raft directory is not what was written, so what this node promised is not known any more.
-    #[error(
-        "{} at byte {offset}: {fault}; move this node's data directory away and start it again: \
-         it then joins under a new id, in place of the old one",
-        path.display()
-    )]
+    #[error("{} at byte {offset}: {fault}", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,

@@ -157,7 +157,12 @@ impl Cluster {
         let inner = &self.inner;
         let peer = inner.network.peer(to).at_place(self.place_of(to));
         let patience = inner.distances.timing().promise * 2;
-        match peer.call(rpc, patience).await {
+        let answer = peer.call(rpc, patience).await;
+        // A heartbeat names only an entry that the member has acknowledged.
+        if let Ok(Answer::Append(AppendEntriesResponse::Conflict)) = answer {
+            inner.noticed.reverted.lock().insert(to);
+        }
+        match answer {
             Ok(Answer::Append(AppendEntriesResponse::Success)) | Err(_) => {}
             // The member has a newer vote, or another log. Raft learns that by a heartbeat of its
             // own. If Raft has stopped, the view says why.

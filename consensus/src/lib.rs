@@ -21,6 +21,7 @@
 //! | INV-RAFT-4 | a leader's heartbeats, and the answers to them, wait for no disk | `storage::store`, `cluster` |
 //! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `campaign`, `cluster` |
 //! | INV-RAFT-3 | a message of another cluster, or for another node, changes nothing | `wire`, `cluster` |
+//! | INV-RAFT-5 | an expelled node changes nothing, and stops when it hears so | `reform` |
 
 mod campaign;
 mod cluster;
@@ -37,8 +38,10 @@ mod membership;
 mod mutation;
 mod network;
 mod pause;
+mod presence;
 mod promise;
 mod raft;
+mod reform;
 mod runtime;
 #[cfg(test)]
 mod sim;
@@ -56,7 +59,8 @@ pub use distance::PROBE_INTERVAL;
 pub use error::Error;
 pub use lease::Lease;
 pub use member::{Member, NodeId};
-pub use storage::Fault;
+pub use reform::Reform;
+pub use storage::{Fault, Stored, inspect};
 pub use timing::Timing;
 pub use transport::{BoxFuture, Transport};
 pub use view::View;

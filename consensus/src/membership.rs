@@ -60,21 +60,59 @@ impl Cluster {
             self.check_removable(&view, old)?;
         }
         check_url(&view, id, &member, replaces)?;
-        self.confirm().await?;
-        if known(&view, id).is_none_or(|have| *have != member) {
-            self.set_node(&view, id, member.clone()).await?;
+        let (mut voters, mut learners) = (view.voters, view.learners);
+        for gone in [Some(id), replaces].into_iter().flatten() {
+            voters.remove(&gone);
+            learners.remove(&gone);
         }
-        self.catch_up(id, &member).await?;
-        let mut voters: BTreeSet<NodeId> = self.view().voters.into_keys().collect();
-        voters.insert(id);
-        if let Some(old) = replaces.filter(|old| *old != id) {
-            voters.remove(&old);
-            if view.learners.contains_key(&old) {
-                self.change(Change::RemoveNodes(BTreeSet::from([old])))
-                    .await?;
+        voters.insert(id, member);
+        self.set_members(voters, learners).await
+    }
+
+    /// Makes these nodes the members, and drops all others. New voters get the log first, and the
+    /// voters then change in one go.
+    ///
+    /// # Errors
+    /// `NotLeader`; `NoQuorum` if the present voters could not agree to it; `NotCaughtUp`;
+    /// `RemoveLeader` if this node is not among the voters; `Refused` if a lone voter gets more
+    /// than one other, which its lease does not allow; `ChangeInProgress`; `Unknown`.
+    pub async fn set_members(
+        &self,
+        voters: BTreeMap<NodeId, Member>,
+        learners: BTreeMap<NodeId, Member>,
+    ) -> Result<(), Error> {
+        self.leading()?;
+        let (view, id) = (self.view(), self.inner.node_id);
+        if !voters.contains_key(&id) {
+            return Err(Error::RemoveLeader { id });
+        }
+        if view.voters.len() == 1 && voters.len() > 2 {
+            return Err(refused(&"a lone voter takes one other voter at a time"));
+        }
+        self.confirm().await?;
+        for (id, member) in voters.iter().chain(&learners) {
+            if known(&view, *id) != Some(member) {
+                self.set_node(&view, *id, member.clone()).await?;
             }
         }
-        self.change(Change::ReplaceAllVoters(voters)).await
+        for (id, member) in voters.iter().filter(|(id, _)| !view.stays(**id)) {
+            self.catch_up(*id, member).await?;
+        }
+        let is_kept = |id: &NodeId| voters.contains_key(id) || learners.contains_key(id);
+        // Former voters stay as learners if any of them is to stay.
+        let retain = learners.keys().any(|id| view.voters.contains_key(id));
+        let ids: BTreeSet<NodeId> = voters.keys().copied().collect();
+        if view.voter_sets != [ids.clone()] {
+            self.change_as(Change::ReplaceAllVoters(ids), retain)
+                .await?;
+        }
+        let former = view.voters.keys().filter(|_| retain);
+        let dropped = view.learners.keys().chain(former).filter(|id| !is_kept(id));
+        let dropped: BTreeSet<NodeId> = dropped.copied().collect();
+        match dropped.is_empty() {
+            true => Ok(()),
+            false => self.change(Change::RemoveNodes(dropped)).await,
+        }
     }
 
     /// Takes a member out of the cluster.
@@ -151,11 +189,16 @@ impl Cluster {
 
     /// Makes a change of the members. It is seen through even if the caller loses interest.
     async fn change(&self, change: Change) -> Result<(), Error> {
+        self.change_as(change, false).await
+    }
+
+    /// With `retain`, a voter that loses its vote stays as a learner.
+    async fn change_as(&self, change: Change, retain: bool) -> Result<(), Error> {
         self.until_writable().await?;
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move {
             let inner = &cluster.inner;
-            let result = inner.raft.change_membership(change, false).await;
+            let result = inner.raft.change_membership(change, retain).await;
             let result = result.map(|_| ()).map_err(|e| cluster.write_error(e));
             // The next change, and the lease, go by the metrics. If this fails, Raft has stopped.
             let _ = cluster.metrics_are_current().await;

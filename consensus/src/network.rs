@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use openraft::type_config::TypeConfigExt;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 
 use crate::distance::Distances;
 use crate::lease::{Grant, Leases};
@@ -47,6 +48,8 @@ pub(crate) struct Network {
     pub(crate) log: LogStore,
     /// Whether the transfer that this node has begun last is a drained one.
     pub(crate) is_drained: Arc<AtomicBool>,
+    /// Whether another node has said that this one is expelled.
+    pub(crate) is_expelled: watch::Sender<bool>,
     /// Refusals that stay until somebody changes a configuration, by who refused: each is logged once.
     pub(crate) told: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
@@ -151,11 +154,17 @@ impl Peer {
         (request.asked_ms, request.place) = (epoch.map(|_| millis(asked)), self.place);
         request.is_drained = matches!(request.rpc, Rpc::Transfer(_))
             && self.network.is_drained.load(Ordering::Relaxed);
+        let is_refused = self.network.told.lock().contains_key(&self.to);
+        request.to_hostname = (is_refused || epoch.is_none()).then(|| member.hostname.clone());
         let request = wire::encode_request(&request)?;
         let sent = TypeConfig::now();
         let bytes = transport.call(self.to, &member, request, timeout).await?;
         distances.answered(self.to, TypeConfig::now() - sent);
-        Ok(wire::decode_reply(&bytes).map(|(answer, granted)| {
+        let reply = wire::decode_reply(&bytes);
+        if matches!(reply, Err(Refusal::Expelled)) {
+            self.network.is_expelled.send_replace(true);
+        }
+        Ok(reply.map(|(answer, granted)| {
             let granted = match answer {
                 Answer::Append(AppendEntriesResponse::HigherVote(_)) => None,
                 Answer::Append(_) if mutated!(LeaseAsAsked) => Some(asked),

@@ -42,6 +42,9 @@ pub(crate) struct Request {
     /// Of a transfer: the next leader has everything that the sender has written.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_drained: bool,
+    /// The receiver's host name. Heartbeats have it only after a refusal, to save bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) to_hostname: Option<String>,
     pub(crate) rpc: Rpc,
 }
 
@@ -111,7 +114,9 @@ pub(crate) enum Refusal {
          the configuration"
     )]
     WrongCluster { ours: String, theirs: String },
-    #[error("this is node {ours}, the message is for node {theirs}; did an address change hands?")]
+    #[error(
+        "this is node {ours:016X}, the message is for node {theirs:016X}; did an address change hands?"
+    )]
     WrongNode { ours: NodeId, theirs: NodeId },
     #[error("node {node_id} has just started and must wait until its earlier promises expire")]
     Bound { node_id: NodeId },
@@ -128,9 +133,12 @@ pub(crate) enum Refusal {
     #[error("node {node_id} has no log, so it does not vote")]
     NoLog { node_id: NodeId },
     #[error(
-        "node {node_id} is a voter and has lost its raft log; start it under a new id and replace the old one"
+        "node {node_id:016X} is a voter and has lost its raft log; remove its file node-id, and \
+         restart it"
     )]
     LostLog { node_id: NodeId },
+    #[error("the cluster has gone on without the sender")]
+    Expelled,
     #[error("node {node_id} did not handle the request in time; is its disk stuck?")]
     Busy { node_id: NodeId },
     #[error("node {node_id} has stopped: {why}")]
@@ -175,6 +183,7 @@ impl Request {
             asked_ms: None,
             place: None,
             is_drained: false,
+            to_hostname: None,
             rpc,
         }
     }

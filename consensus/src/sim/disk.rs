@@ -94,6 +94,12 @@ impl SimDisk {
         inner.files.retain(|_, file| !file.bytes.is_empty());
     }
 
+    /// Returns a function that puts the files back as they are now.
+    pub(crate) fn snapshot(self: &Arc<Self>) -> impl Fn() + use<> {
+        let (disk, files) = (self.clone(), self.inner.lock().files.clone());
+        move || disk.inner.lock().files = files.clone()
+    }
+
     /// Loses everything.
     pub(crate) fn wipe(&self) {
         self.inner.lock().files.clear();

@@ -28,9 +28,9 @@ use tokio::sync::watch;
 pub use frame::Fault;
 pub(crate) use store::LogStore;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, RealDisk};
 use crate::error::Error;
-use crate::member::NodeId;
+use crate::member::{Member, NodeId};
 use crate::raft::{SnapshotData, SnapshotMeta, TypeConfig, term_of};
 use crate::timing::{DEFAULT_LEASE, millis};
 use log::LogImage;
@@ -87,6 +87,34 @@ pub(crate) struct Found {
     pub(crate) snapshot: Option<StoredSnapshot>,
     /// The longest lease that this node may have granted.
     pub(crate) longest_lease: Duration,
+}
+
+/// What a node's directory says before the node starts.
+#[derive(Debug)]
+pub struct Stored {
+    /// The node as its own log lists it, if that does.
+    pub me: Option<Member>,
+}
+
+/// Reads the directory of a node that does not run. Returns `None` if it has no files. Blocks.
+///
+/// # Errors
+/// As [`Cluster::open`](crate::Cluster::open).
+pub fn inspect(path: &Path, node_id: NodeId) -> Result<Option<Stored>, Error> {
+    let dir = Dir {
+        disk: Arc::new(RealDisk),
+        path: path.to_owned(),
+        trouble: Arc::new(watch::Sender::new(None)),
+        closing: watch::channel(false).1,
+    };
+    if dir.read("identity")?.is_none() && dir.read("log")?.is_none() {
+        return Ok(None);
+    }
+    let found = dir.load(node_id)?;
+    let in_snapshot = || Some(found.snapshot?.meta.last_membership.membership().clone());
+    let members = found.log.last_membership().or_else(in_snapshot);
+    let me = members.and_then(|members| members.get_node(&node_id).cloned());
+    Ok(Some(Stored { me }))
 }
 
 impl Dir {

@@ -19,13 +19,13 @@ use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, Membership, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Dir;
 use super::log::{Change, LogImage};
-use crate::member::NodeId;
+use crate::member::{Member, NodeId};
 use crate::mutation::mutated;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
 
@@ -115,7 +115,21 @@ impl LogStore {
 
     /// Says whether this node has never been part of a cluster.
     pub(crate) fn is_empty(&self) -> bool {
-        self.memory.lock().image.last_log_id().is_none()
+        self.last_log_id().is_none()
+    }
+
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.memory.lock().image.last_log_id()
+    }
+
+    /// Returns the newest members that the entries name.
+    pub(super) fn last_membership(&self) -> Option<Membership<NodeId, Member>> {
+        let memory = self.memory.lock();
+        let mut entries = memory.image.entries.values().rev();
+        entries.find_map(|entry| match &entry.payload {
+            EntryPayload::Membership(membership) => Some(membership.clone()),
+            _ => None,
+        })
     }
 
     /// Says whether the log has an entry, and everything before it, on disk.

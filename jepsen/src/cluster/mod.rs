@@ -208,10 +208,14 @@ impl Cluster {
         let Some(primary) = overviews.iter().flatten().find(|o| o.is_primary) else {
             return false;
         };
+        let members = || primary.voters.iter().chain(&primary.learners);
+        // Of four or six nodes, one stands by.
+        let may_stand_by = usize::from(self.nodes.len() > 2 && self.nodes.len().is_multiple_of(2));
         overviews.iter().all(|overview| {
             let id = overview.as_ref().map(|o| &o.node.id);
-            primary.voters.iter().any(|voter| Some(&voter.id) == id)
-        }) && primary.voters.len() == self.nodes.len()
+            members().any(|member| Some(&member.id) == id)
+        }) && members().count() == self.nodes.len()
+            && primary.learners.len() <= may_stand_by
     }
 
     /// Returns the node that takes writes.

@@ -68,6 +68,7 @@ pub(crate) struct Overview {
     pub(crate) node: Peer,
     pub(crate) is_primary: bool,
     pub(crate) voters: Vec<Peer>,
+    pub(crate) learners: Vec<Peer>,
 }
 
 impl Node {

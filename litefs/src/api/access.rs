@@ -45,6 +45,7 @@ pub(super) const ROUTES: &[(&str, &str, Need)] = &[
     ("POST", "/v1/cluster/hold", Need::Role(Role::Admin)),
     ("POST", "/v1/cluster/add", Need::Role(Role::Admin)),
     ("POST", "/v1/cluster/remove", Need::Role(Role::Admin)),
+    ("POST", "/v1/cluster/recover", Need::Role(Role::Admin)),
     ("POST", "/v1/cluster/durability", Need::Role(Role::Admin)),
     (
         "POST",
@@ -60,6 +61,7 @@ pub(super) const ROUTES: &[(&str, &str, Need)] = &[
     ("POST", "/v1/cluster/fence", Need::Node),
     ("POST", "/v1/cluster/join", Need::Node),
     ("POST", "/v1/cluster/invite", Need::Node),
+    ("POST", "/v1/cluster/leave", Need::Node),
     ("POST", "/v1/cluster/opened", Need::Node),
     ("POST", "/v1/cluster/accepted", Need::Node),
     ("POST", "/v1/raft", Need::NodeOrRemoved),

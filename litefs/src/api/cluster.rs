@@ -3,12 +3,14 @@
 //! | route | what |
 //! |---|---|
 //! | `POST /v1/raft` | one message of Raft's, bytes both ways |
-//! | `GET /v1/cluster` | who is there, as this node knows |
+//! | `GET /v1/cluster` | who is there, as this node knows; with `?node=`, whether that former member may return |
 //! | `POST /v1/cluster/fence` | the winner of an election: take nothing from older epochs, and say what you have |
 //! | `POST /v1/cluster/join` | take me in, or learn my new address |
 //! | `POST /v1/cluster/add?url=` | take the node there in, unless it belongs to another cluster |
 //! | `POST /v1/cluster/invite` | to a node: join the cluster of whoever says so |
 //! | `POST /v1/cluster/remove?node=` | take a node out; the primary hands its role over first |
+//! | `POST /v1/cluster/leave` | to the primary: I stop, or am no candidate; take my vote if you can |
+//! | `POST /v1/cluster/recover?survivors=` | go on without the majority; the nodes with these ids must answer |
 //! | `POST /v1/cluster/opened` | the primary: writes are open, follow me |
 //! | `POST /v1/cluster/accepted` | to the primary: I have, on disk, all that your epoch began with |
 //! | `POST /v1/cluster/durability?value=&db=` | when commits return: `async`, `bounded` or `quorum`; of one database, or of all |
@@ -91,7 +93,7 @@ pub struct Overview {
     pub is_primary: bool,
     /// Members that vote.
     pub voters: Vec<Peer>,
-    /// Members that do not vote yet.
+    /// Members that stand by, or do not vote yet.
     pub learners: Vec<Peer>,
     /// Whether voters are being changed: until that is done, it takes a majority of the old ones
     /// too.
@@ -117,6 +119,51 @@ pub struct Overview {
     /// The databases that it has from LiteFS 0.5, until it has met its first primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<super::status::DbStanding>,
+    /// The sum of the TXIDs of its databases. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txid_sum: Option<u64>,
+    /// Its process. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Process>,
+    /// Whether the former member that the request names may join again without an operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_return: bool,
+}
+
+impl Overview {
+    /// Returns the newest epoch that the node knows of, by Raft or by its databases.
+    #[must_use]
+    pub fn newest_epoch(&self) -> u64 {
+        let seen = self.process.as_ref().map(|process| process.seen_epoch);
+        self.epoch.max(seen.unwrap_or(self.accepted_epoch))
+    }
+
+    /// Returns how far its databases have come. Higher is newer.
+    #[must_use]
+    pub fn progress(&self) -> Option<(u64, u64)> {
+        Some((self.accepted_epoch, self.txid_sum?))
+    }
+}
+
+/// The process of a node, from its start to its end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Process {
+    /// A random number of each start, 16 hex digits.
+    pub instance: String,
+    /// How long it has run, in milliseconds.
+    pub uptime_ms: u64,
+    /// Whether it takes part in its cluster. A node at a new address must first show that it is no
+    /// copy.
+    pub is_settled: bool,
+    /// Whether it has had everything that its primary had, once.
+    pub is_ready: bool,
+    /// Whether it is stopping.
+    pub is_leaving: bool,
+    /// The newest epoch that its databases have seen.
+    pub seen_epoch: u64,
+    /// The term and the index of the last entry in its Raft log.
+    pub log_end: Option<(u64, u64)>,
 }
 
 /// A node that another one names in its `lease.peers`.
@@ -219,6 +266,12 @@ pub type Answering<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeError>> + 
 pub trait ClusterApi: Send + Sync + 'static {
     /// Says what this node knows.
     fn overview(&self) -> Overview;
+    /// Says whether a former member may join again without an operator.
+    fn may_return(&self, node: u64) -> bool;
+    /// Takes the votes of members that stop or are no candidates, where others remain.
+    fn leave(&self, request: FenceRequest) -> Answering<'_, ()>;
+    /// Makes the nodes that answer the voters. Those with these ids must be among them.
+    fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()>;
     /// Answers a message of Raft's.
     fn raft(&self, request: Bytes) -> Answering<'_, Bytes>;
     /// Ends older epochs here, and says what this node has.
@@ -277,6 +330,8 @@ pub fn router(node: Node, dialer: Dialer) -> Router {
         .route("/v1/cluster/fence", post(fence))
         .route("/v1/cluster/join", post(join))
         .route("/v1/cluster/invite", post(invite))
+        .route("/v1/cluster/leave", post(leave))
+        .route("/v1/cluster/recover", post(recover))
         .route("/v1/cluster/opened", post(opened))
         .route("/v1/cluster/accepted", post(accepted))
         .route("/promote", post(promote))
@@ -326,8 +381,38 @@ async fn raft(State(node): State<Node>, body: Bytes) -> Result<Bytes, NodeError>
     node.raft(body).await
 }
 
-async fn overview(State(node): State<Node>) -> Json<Overview> {
-    Json(node.overview())
+async fn overview(
+    State(node): State<Node>,
+    Query(query): Query<NodeQuery>,
+) -> Result<Json<Overview>, NodeError> {
+    Ok(Json(Overview {
+        may_return: query.id()?.is_some_and(|id| node.may_return(id)),
+        ..node.overview()
+    }))
+}
+
+async fn leave(
+    State(node): State<Node>,
+    Json(request): Json<FenceRequest>,
+) -> Result<Json<serde_json::Value>, NodeError> {
+    node.leave(request).await?;
+    Ok(Json(serde_json::json!({})))
+}
+
+#[derive(Deserialize)]
+struct SurvivorsQuery {
+    survivors: Option<String>,
+}
+
+async fn recover(
+    State(node): State<Node>,
+    Query(query): Query<SurvivorsQuery>,
+) -> Result<Json<serde_json::Value>, NodeError> {
+    let list = query.survivors.filter(|list| !list.is_empty());
+    let list = list.ok_or(NodeError::MissingParameter("survivors"))?;
+    let ids = list.split(',').map(|id| parse_id(id).map(show_id));
+    node.recover(ids.collect::<Result<_, _>>()?).await?;
+    Ok(Json(serde_json::json!({})))
 }
 
 async fn fence(

@@ -80,6 +80,37 @@ pub fn without_vote(names: &[String], voter_count: usize) -> String {
     )
 }
 
+/// The warning of `litefs status` and of the log for voters that do not answer.
+#[must_use]
+pub fn silent_voters_warning(names: &str, margin: i64) -> String {
+    let margin = match margin {
+        ..=0 => "writes stop if one more fails".to_owned(),
+        _ => format!("{margin} more may fail"),
+    };
+    format!(
+        "voters do not answer: {names}; {margin}. Start them again, or start a new node: it takes \
+         the vote of a silent one"
+    )
+}
+
+/// Says what to do about a node of another cluster. The counts are of databases.
+#[must_use]
+pub fn two_clusters(theirs: &str, their_count: u64, own_count: u64) -> String {
+    let remedy = match (their_count, own_count) {
+        (0, 1..) => "give that node an empty data directory",
+        (1.., 0) => "give this node an empty data directory, and leave that one as it is",
+        _ => {
+            "keep the one whose data you need. Export the databases of the other, and only then \
+             give its nodes empty data directories"
+        }
+    };
+    format!(
+        "it belongs to cluster {theirs} and has {their_count} databases; this node is of another \
+         cluster and has {own_count}. If the two clusters are meant to be apart, correct \
+         lease.peers. If not, {remedy}"
+    )
+}
+
 /// The warning of `litefs status` and of the log for a `lease.ttl` that is too short.
 #[must_use]
 pub fn ttl_too_short(ttl: Duration, needed: Duration) -> String {
@@ -170,6 +201,9 @@ pub struct NodeStatus {
     /// Who follows it, or did a moment ago.
     #[serde(default)]
     pub replicas: Vec<ReplicaSeen>,
+    /// Of the primary: warnings about other clusters and other primaries among its peers.
+    #[serde(default)]
+    pub rivals: Vec<String>,
 }
 
 /// A database on a node.
@@ -262,6 +296,16 @@ pub struct Status {
     /// Addresses in `lease.peers` that are not those of members, and do not answer.
     #[serde(default)]
     pub silent_peers: Vec<String>,
+    /// How many more voters may fail before no majority is left; negative without a majority.
+    /// Nothing with a static lease.
+    #[serde(default)]
+    pub failure_tolerance: Option<i64>,
+    /// Former members that left or fell silent. They join again by themselves.
+    #[serde(default)]
+    pub departed: Vec<Peer>,
+    /// Warnings about other clusters and other primaries among the primary's peers.
+    #[serde(default)]
+    pub rivals: Vec<String>,
     /// The node that was asked.
     pub asked: String,
     /// The primary, if one answers.
@@ -283,6 +327,9 @@ pub struct NodeRow {
     pub role: NodeRole,
     /// Whether it votes, also while it cannot be reached.
     pub votes: bool,
+    /// Whether it is a member without a vote, which gets one when it is needed.
+    #[serde(default)]
+    pub stands_by: bool,
     /// Whether it votes without storing databases.
     #[serde(default)]
     pub is_witness: bool,

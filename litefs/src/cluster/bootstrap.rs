@@ -2,23 +2,33 @@
 //! chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Command, Durability};
+use consensus::{Command, Durability, Reform};
 
-use super::membership::Members;
+use super::election::Election;
+use super::membership::{Answer, Members};
 use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
 use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
 use crate::cluster::ports::Ports;
 use crate::replication::Sink;
 
+/// How long a node that finds no other listens before it begins a cluster. It may be a member's
+/// machine with a new disk, and then that cluster calls it.
+const LISTEN: Duration = Duration::from_secs(1);
+/// How long such a call keeps it waiting.
+const CALLED: Duration = Duration::from_secs(10);
+
 impl Members {
     /// Begins a cluster, if that is this node's to do (INV-BEGIN-1).
-    pub(crate) async fn begin(
-        &self,
-        overviews: Vec<(String, anyhow::Result<Overview>)>,
-    ) -> anyhow::Result<()> {
+    pub(crate) async fn begin(&self, overviews: Vec<Answer>) -> anyhow::Result<()> {
+        let election = &self.election;
+        if overviews.is_empty() && election.roster.identity.uptime() < LISTEN {
+            return Ok(());
+        }
         let mut peers = Vec::new();
         for (url, overview) in overviews {
             let overview = overview.with_context(|| {
@@ -30,7 +40,8 @@ impl Members {
         }
         let me = show_id(self.election.node_id());
         let own = Newcomer {
-            is_candidate: self.is_candidate,
+            is_candidate: election.is_candidate(),
+            progress: Some(progress(&election.ports)),
             databases: self.election.ports.positions().len() as u64,
             has_cluster_id: Sink::cluster_id(&*self.election.ports).is_some(),
             adopted: by_name(&adopted(&self.election.ports)),
@@ -42,8 +53,14 @@ impl Members {
             .map(|(id, o)| (id.clone(), newcomer(o)))
             .collect();
         all.insert(me.clone(), own);
+        let seen = found.values().map(Overview::newest_epoch).max();
+        let is_called = (election.cluster.since_misdirected()).is_some_and(|ago| ago < CALLED);
         match beginner(&me, &all) {
-            Beginner::This => self.begin_here().await,
+            Beginner::This if is_called => anyhow::bail!(
+                "a cluster has a member with this node's address and host name, so this node begins \
+                 no cluster, and waits for an invitation of that primary"
+            ),
+            Beginner::This => election.begin_cluster(seen.unwrap_or_default()).await,
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(
                 "{} has a newer copy of {db} from LiteFS 0.5, so this node begins no cluster. \
@@ -75,7 +92,10 @@ impl Members {
                 // If a direct peer knew a primary, this node would follow it already.
                 let next = match node.primary {
                     Some(_) => "this node joins it once one of its lease.peers has joined",
-                    None => "it has no primary now: start more of its nodes",
+                    None => {
+                        "it has no primary now: start more of its nodes, or run `litefs cluster \
+                         recover` if they are gone for good"
+                    }
                 };
                 anyhow::bail!("{} is a member of a cluster; {next}", node.node.url);
             }
@@ -112,28 +132,46 @@ impl Members {
         }
         Ok(found)
     }
+}
 
-    async fn begin_here(&self) -> anyhow::Result<()> {
-        let election = &self.election;
-        let id = match Sink::cluster_id(&*election.ports) {
+impl Election {
+    /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
+    pub(super) async fn begin_cluster(&self, seen: u64) -> anyhow::Result<()> {
+        let id = match Sink::cluster_id(&*self.ports) {
             Some(id) => id,
             None => {
                 let id = format!("LFSC{:016X}", rand::random::<u64>());
-                election.ports.adopt_cluster_id(&id)?;
+                self.ports.adopt_cluster_id(&id)?;
                 id
             }
         };
         tracing::info!(cluster = id, "beginning a cluster");
-        election.cluster.initialize(id).await?;
-        if self.durability != Durability::Async {
+        self.cluster.initialize(id).await?;
+        if self.roster.first_durability != Durability::Async {
             let set = Command::SetDurability {
                 db: None,
-                value: Some(self.durability),
+                value: Some(self.roster.first_durability),
             };
-            election.cluster.propose(set).await?;
+            self.cluster.propose(set).await?;
+        }
+        // Raft begins with epoch 1, and databases refuse an epoch older than one they have seen.
+        let epoch = seen.max(self.ports.newest_epoch());
+        if epoch > 1 {
+            let reform = Reform {
+                epoch,
+                ..Reform::default()
+            };
+            self.cluster.reform(reform).await?;
         }
         Ok(())
     }
+}
+
+/// Returns how far a node's databases have come: its accepted epoch, and the sum of their TXIDs.
+pub(super) fn progress(ports: &Ports) -> (u64, u64) {
+    let txids = ports.positions().into_iter().map(|(_, pos)| pos.txid.0);
+    let accepted = ports.accepted_epoch.load(Ordering::Acquire);
+    (accepted, txids.fold(0, u64::saturating_add))
 }
 
 /// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5.
@@ -170,6 +208,7 @@ fn newcomer(overview: &Overview) -> Newcomer {
     };
     Newcomer {
         is_candidate: overview.candidate,
+        progress: overview.progress(),
         databases: overview.database_count,
         has_cluster_id: overview.cluster_id.is_some(),
         adopted: by_name(&overview.adopted),

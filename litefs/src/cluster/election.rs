@@ -8,11 +8,11 @@
 //! ```
 //! `takeover`, `fence`, `lease_guard` and `handoff` have the steps.
 //!
-//! INV-ELECT-3: a node votes only after it has caught up with the primary on disk (`membership`).
+//! INV-ELECT-3: a node votes only after it has caught up with the primary on disk (`voters`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -26,17 +26,20 @@ use super::decide::timing::{FENCE_PATIENCE, RETRY};
 use super::decide::witness::may_change_voters;
 use super::decide::{epochs, members};
 use super::fence::read_reply;
+use super::identity::Identity;
 use super::peers::Peers;
 use super::placement::Holds;
 use super::ports::Ports;
 use super::quorum::Quorum;
 use super::quorum_metrics::Measured;
 use super::roles::Roles;
+use super::roster::Roster;
 use super::takeover::EarlyFences;
 use super::witness;
 use crate::api::cluster::{FenceRequest, Peer, show_id};
 use crate::api::{MetricKind, MetricsText};
 use crate::base::DbName;
+use crate::config::{Resolved, Role};
 use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
 
@@ -50,8 +53,8 @@ pub(super) const POLL: Duration = Duration::from_millis(1);
 pub(crate) struct Election {
     pub(crate) cluster: Cluster,
     pub(crate) me: Member,
-    /// This node votes, and stores no databases.
-    pub(crate) is_witness: bool,
+    role: Role,
+    pub(super) roster: Roster,
     pub(crate) roles: Arc<Roles>,
     pub(crate) ports: Arc<Ports>,
     pub(crate) peers: Peers,
@@ -62,15 +65,13 @@ pub(crate) struct Election {
     pub(crate) target: watch::Sender<Option<String>>,
     /// The last epoch in which this node gave its role away, or began to.
     given_up: AtomicU64,
-    /// Raft says nothing to this node any more: it was removed, and follows without a vote.
-    pub(crate) outsider: AtomicBool,
     /// The commands that need the role on this node.
     pub(super) holds: Holds,
     /// Announces the epoch each time that this node opens writes.
     pub(crate) opened: watch::Sender<u64>,
-    /// The addresses of the voters, as the primary last listed them to this node without a vote.
+    /// The addresses of the voters, as the primary last listed them.
     listed_voters: Mutex<Vec<String>>,
-    /// Allows one change of the voters at a time. Order: first.
+    /// Allows one change of the voters at a time. Order: after `review`.
     changing_voters: tokio::sync::Mutex<()>,
 }
 
@@ -78,8 +79,8 @@ impl Election {
     /// Connects Raft to this node. From now on commits wait as their durability demands.
     pub(super) fn new(
         cluster: Cluster,
-        me: Member,
-        is_witness: bool,
+        config: &Resolved,
+        identity: Identity,
         roles: Arc<Roles>,
         peers: Peers,
         replicas: Arc<Replicas>,
@@ -93,8 +94,9 @@ impl Election {
         let listed_voters = Mutex::new(ports.data_dir.voters());
         Arc::new(Election {
             cluster,
-            me,
-            is_witness,
+            me: member_of(config),
+            role: config.lease.role,
+            roster: Roster::new(config, identity),
             roles,
             ports,
             peers,
@@ -103,7 +105,6 @@ impl Election {
             waits,
             target,
             given_up: AtomicU64::new(0),
-            outsider: AtomicBool::new(false),
             holds: Holds::default(),
             opened: watch::Sender::new(0),
             listed_voters,
@@ -113,6 +114,30 @@ impl Election {
 
     pub(crate) fn node_id(&self) -> NodeId {
         self.ports.node.node_id
+    }
+
+    /// Returns whether this node votes, and stores no databases.
+    pub(crate) fn is_witness(&self) -> bool {
+        self.role == Role::Witness
+    }
+
+    /// Returns whether this node may be the primary.
+    pub(super) fn is_candidate(&self) -> bool {
+        self.role == Role::Candidate
+    }
+
+    pub(super) fn wants_vote(&self) -> bool {
+        self.is_candidate() || self.is_witness()
+    }
+
+    /// Returns what an operator must know of other clusters and other primaries.
+    pub(crate) fn rivals(&self) -> Vec<String> {
+        self.roster.rivals.lock().clone()
+    }
+
+    /// Returns why this node has stopped by itself, and what to do.
+    pub(crate) fn barred(&self) -> Option<String> {
+        self.roster.identity.barred()
     }
 
     pub(super) fn is_primary_in(&self, epoch: u64) -> bool {
@@ -161,6 +186,15 @@ impl Election {
             "Databases that are read-only until it is known whether a quorum has their last commit.",
             f64::from(u32::try_from(doubtful.max(kept)).unwrap_or(u32::MAX)),
         );
+        let margin = self.margin(&self.cluster.view());
+        if let Some(margin) = margin.filter(|_| self.ports.node.is_primary()) {
+            text.single(
+                "litefs_failure_tolerance",
+                MetricKind::Gauge,
+                "On the primary: how many more voters may fail before no majority is left.",
+                f64::from(i32::try_from(margin).unwrap_or(0)),
+            );
+        }
         self.waits.metrics(text);
     }
 
@@ -168,6 +202,7 @@ impl Election {
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut takeover, clock) = (Takeover::default(), Instant::now());
         let (mut views, mut early) = (self.cluster.watch(), EarlyFences::default());
+        let mut said = String::new();
         loop {
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
             let lease = self.lease();
@@ -177,15 +212,17 @@ impl Election {
                 _ => LOOK,
             };
             match lease {
-                Some(_) if self.is_witness => witness::pass_lead_on(&self).await,
+                _ if !self.roster.identity.is_settled() => {}
+                Some(_) if !self.is_candidate() => witness::pass_lead_on(&self, &mut said).await,
                 Some(lease) if !self.is_primary_in(lease.epoch) => {
+                    *self.roster.opened_at.lock() = Instant::now();
                     let (epoch, early) = (lease.epoch, early.take(lease.epoch));
                     if !self.passes_lead_on(epoch).await {
                         takeover = self.take_over(takeover, clock, epoch, view, early).await;
                     }
                 }
                 Some(_) => {}
-                None if view.is_candidate && !self.is_witness => early.send(&self, &view),
+                None if view.is_candidate && self.is_candidate() => early.send(&self, &view),
                 None => self.follow(&view),
             }
             tokio::select! {
@@ -223,9 +260,9 @@ impl Election {
         }
     }
 
-    /// Returns whether this node was removed, which makes its view of Raft outdated.
+    /// Returns whether this node is no member any more, which makes its view of Raft outdated.
     pub(crate) fn is_outsider(&self) -> bool {
-        self.outsider.load(Ordering::Acquire)
+        self.roster.outsider.load(Ordering::Acquire)
     }
 
     fn follow(&self, view: &View) {
@@ -241,7 +278,7 @@ impl Election {
     }
 
     pub(crate) fn follow_url(&self, url: &str) {
-        if self.roles.is_changing() {
+        if self.roles.is_changing() || !self.roster.identity.is_settled() {
             return;
         }
         self.target.send_if_modified(|target| {
@@ -284,7 +321,9 @@ impl Election {
             true => self.listed_voters.lock().clone(),
             false => view.voters.into_values().map(|voter| voter.url).collect(),
         };
-        urls.retain(|url| !url.is_empty() && *url != self.me.url);
+        urls.retain(|url| {
+            !url.is_empty() && *url != self.me.url && self.roster.identity.is_settled()
+        });
         urls
     }
 
@@ -378,6 +417,16 @@ impl Election {
             epoch,
             node: show_id(self.node_id()),
         }
+    }
+}
+
+/// Describes this node to the others.
+pub(super) fn member_of(config: &Resolved) -> Member {
+    Member {
+        hostname: config.lease.hostname.clone(),
+        url: config.lease.advertise_url.to_string(),
+        region: config.lease.election.region.clone(),
+        priority: config.lease.election.priority,
     }
 }
 

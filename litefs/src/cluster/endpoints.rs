@@ -12,7 +12,8 @@ use consensus::View;
 use super::decide::timing::ELECTION_NEWS;
 use super::election::{Election, peer};
 use super::fence::write_reply;
-use super::membership::Joining;
+use super::identity::are_twins;
+use super::voters::Occasion;
 use crate::api::NodeError;
 use crate::api::client::{Client, ClientError};
 use crate::api::cluster::{
@@ -21,6 +22,7 @@ use crate::api::cluster::{
 };
 use crate::config::NodeUrl;
 use crate::replication::Sink;
+use crate::store::identity::NEW_NODE;
 
 /// How long this node may take to apply an agreed setting.
 const SETTLE: Duration = Duration::from_millis(500);
@@ -29,8 +31,6 @@ const PROMOTE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Cluster {
     pub(crate) election: Arc<Election>,
-    pub(crate) joining: Arc<Joining>,
-    pub(crate) is_candidate: bool,
 }
 
 fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
@@ -40,8 +40,9 @@ fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
 fn another_cluster(node: &str, theirs: &str, ours: &str) -> NodeError {
     NodeError::Conflict {
         what: format!("{node} belongs to cluster {theirs}, but the request is from cluster {ours}"),
-        remedy: "two clusters are never merged: to move the node, stop it, move its data directory away, and start it \
-                 with a node of the other cluster in lease.peers"
+        remedy: "two clusters are never merged: to move the node, export the databases that you \
+                 need from it, and start it on an empty data directory, with a node of the other \
+                 cluster in lease.peers"
             .to_owned(),
     }
 }
@@ -166,11 +167,11 @@ impl Cluster {
         }
     }
 
-    /// Tells all members whether to refuse a node. Without a secret a node has no identity.
+    /// Tells all members whether to refuse a node.
     async fn mark(&self, node: u64, is_removed: bool) -> Result<(), NodeError> {
         let cluster = &self.election.cluster;
         let is_known = cluster.view().state.removed.contains(&node) == is_removed;
-        if is_known || self.election.ports.dialer.security().is_none() {
+        if is_known {
             return Ok(());
         }
         let mark = consensus::Command::SetRemoved { node, is_removed };
@@ -196,7 +197,44 @@ impl Cluster {
         }
     }
 
+    /// Refuses a node that has the id of a member which still runs elsewhere.
+    async fn check_is_no_copy(&self, found: &Overview, view: &View) -> Result<(), NodeError> {
+        let id = parse_id(&found.node.id)?;
+        let conflict = |what: String| NodeError::Conflict {
+            what,
+            remedy: NEW_NODE.to_owned(),
+        };
+        let (name, url) = (&found.node.hostname, &found.node.url);
+        if view.state.expelled.contains(&id) {
+            let what = format!("`litefs cluster recover` has shut {name} at {url} out");
+            return Err(conflict(what));
+        }
+        if are_twins(found, &self.overview()) {
+            let what = format!("{name} at {url} runs on a copy of the primary's data directory");
+            return Err(conflict(what));
+        }
+        let Some(listed) = view.voters.get(&id).or(view.learners.get(&id)) else {
+            return Ok(());
+        };
+        let checked = self.election.check_is_no_copy(found, listed).await;
+        checked.map_err(|error| NodeError::Conflict {
+            what: format!("{error:#}"),
+            remedy: "then add it again".to_owned(),
+        })
+    }
+
+    /// INV-COPY-1
+    fn check_is_settled(&self) -> Result<(), NodeError> {
+        match self.election.roster.identity.is_settled() {
+            true => Ok(()),
+            false => Err(NodeError::NotReady(
+                "this node has another address than before, and may be a copy".to_owned(),
+            )),
+        }
+    }
+
     fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
+        self.check_is_settled()?;
         match Sink::cluster_id(&*self.election.ports) {
             Some(ours) if ours == cluster_id => Ok(()),
             ours => Err(NodeError::Conflict {
@@ -227,8 +265,8 @@ impl ClusterApi for Cluster {
         Overview {
             cluster_id: Sink::cluster_id(&*election.ports),
             node: me,
-            candidate: self.is_candidate,
-            is_witness: election.is_witness,
+            candidate: self.election.is_candidate(),
+            is_witness: election.is_witness(),
             is_member: election.cluster.is_initialized(),
             epoch: view.epoch,
             accepted_epoch: election.ports.accepted_epoch.load(Ordering::Acquire),
@@ -242,15 +280,57 @@ impl ClusterApi for Cluster {
                 true => election.ports.unheld(),
                 false => Vec::new(),
             },
-            peers: (!election.cluster.is_initialized()).then(|| self.joining.named()),
+            peers: (!election.cluster.is_initialized())
+                .then(|| self.election.roster.joining.named()),
             is_in_setup: is_primary && election.holds.any(),
             illness: election.ports.condition().illness(),
             adopted: super::bootstrap::adopted(&election.ports),
+            txid_sum: Some(super::bootstrap::progress(&election.ports).1),
+            process: Some(election.process()),
+            may_return: false,
         }
     }
 
+    fn may_return(&self, node: u64) -> bool {
+        self.election.cluster.view().state.may_return(node)
+    }
+
+    fn leave(&self, request: FenceRequest) -> Answering<'_, ()> {
+        Box::pin(async move {
+            self.check(&request.cluster_id)?;
+            self.check_primary()?;
+            let election = self.election.clone();
+            // A change of the voters goes on even if the node that asked has stopped.
+            let reviewing = tokio::spawn(async move {
+                let mut review = election.roster.review.lock().await;
+                (election.review_members(&mut review, Occasion::Leaving)).await
+            });
+            let reviewed = reviewing.await.map_err(|e| failed("leave")(e.into()))?;
+            reviewed.map_err(failed("leave"))
+        })
+    }
+
+    fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()> {
+        Box::pin(async move {
+            let election = &self.election;
+            let recovered = async {
+                match election.recover(self.overview(), &survivors).await? {
+                    Some(url) => election.peers.recover(&url, &survivors).await,
+                    None => Ok(()),
+                }
+            };
+            recovered.await.map_err(|error| NodeError::Conflict {
+                what: format!("the cluster is not recovered: {error:#}"),
+                remedy: "see `litefs status`".to_owned(),
+            })
+        })
+    }
+
     fn raft(&self, request: Bytes) -> Answering<'_, Bytes> {
-        Box::pin(async move { Ok(self.election.cluster.handle(request).await) })
+        Box::pin(async move {
+            self.check_is_settled()?;
+            Ok(self.election.cluster.handle(request).await)
+        })
     }
 
     fn fence(&self, request: FenceRequest) -> Answering<'_, FenceReply> {
@@ -275,7 +355,7 @@ impl ClusterApi for Cluster {
             tracing::info!(epoch, winner = request.node, "fenced for a new epoch");
             self.expect_primary(&request);
             let mut reply = write_reply(&report);
-            if self.election.is_witness {
+            if self.election.is_witness() {
                 let note = self.election.ports.data_dir.witnessed();
                 reply.witnessed = Some(note.map_err(failed("fence"))?);
             }
@@ -284,7 +364,7 @@ impl ClusterApi for Cluster {
     }
 
     fn join(&self, request: JoinRequest) -> Answering<'_, JoinReply> {
-        Box::pin(async move { self.joining.ask(&self.election, &request) })
+        Box::pin(async move { self.election.roster.joining.ask(&self.election, &request) })
     }
 
     fn add(&self, url: String) -> Answering<'_, Added> {
@@ -302,7 +382,9 @@ impl ClusterApi for Cluster {
                 is_candidate: found.candidate || found.is_witness,
             };
             let id = parse_id(&found.node.id)?;
-            if election.cluster.view().voters.contains_key(&id) {
+            let view = election.cluster.view();
+            self.check_is_no_copy(&found, &view).await?;
+            if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
                 return Ok(added);
             }
             let ours = Sink::cluster_id(&*election.ports).unwrap_or_default();
@@ -354,7 +436,7 @@ impl ClusterApi for Cluster {
             by = invitation.url,
             "told to join"
         );
-        self.joining.invited(invitation);
+        self.election.roster.joining.invited(invitation);
         Ok(())
     }
 
@@ -376,6 +458,10 @@ impl ClusterApi for Cluster {
             self.check_primary()?;
             let view = self.election.cluster.view();
             if !view.voters.contains_key(&node) && !view.learners.contains_key(&node) {
+                if view.state.departed.iter().any(|(id, _)| *id == node) {
+                    self.election.roster.joining.forget(node);
+                    return self.mark(node, true).await;
+                }
                 return Err(NodeError::Conflict {
                     what: format!("node {} is not a member of this cluster", show_id(node)),
                     remedy:
@@ -388,11 +474,15 @@ impl ClusterApi for Cluster {
                 return self.leave_for_good().await;
             }
             self.mark(node, true).await?;
-            self.joining.forget(node);
+            self.election.roster.joining.forget(node);
             let election = self.election.clone();
             // The removal goes on even if the client disconnects.
             let removing = tokio::spawn(async move {
+                let _review = election.roster.review.lock().await;
                 let view = election.cluster.view();
+                if !view.voters.contains_key(&node) && !view.learners.contains_key(&node) {
+                    return Ok(()); // a review has dropped it meanwhile
+                }
                 if !view.voters.contains_key(&node) {
                     return Ok(election.cluster.remove(node).await?);
                 }
@@ -456,7 +546,7 @@ impl ClusterApi for Cluster {
         Box::pin(async move {
             let cluster = &self.election.cluster;
             let view = cluster.view();
-            let regions: BTreeSet<&str> = (view.voters.values())
+            let regions: BTreeSet<&str> = (view.voters.values().chain(view.learners.values()))
                 .map(|member| member.region.as_str())
                 .filter(|known| !known.is_empty())
                 .collect();
@@ -522,7 +612,7 @@ impl ClusterApi for Cluster {
             if election.ports.node.is_primary() {
                 return Ok(me);
             }
-            if election.is_witness {
+            if election.is_witness() {
                 return Err(NodeError::Conflict {
                     what: "a witness has no databases, and is never the primary".to_owned(),
                     remedy: "promote a candidate".to_owned(),
@@ -533,8 +623,10 @@ impl ClusterApi for Cluster {
                 remedy: remedy.to_owned(),
             };
             let view = election.cluster.view();
-            if !view.voters.contains_key(&election.node_id()) {
-                let remedy = match self.is_candidate {
+            let id = election.node_id();
+            let is_member = view.voters.contains_key(&id) || view.learners.contains_key(&id);
+            if !is_member || !election.is_candidate() || election.is_outsider() {
+                let remedy = match self.election.is_candidate() {
                     true => "a node becomes a voter once it has caught up; see `litefs status`",
                     false => "it has `lease.candidate: false`; promote a candidate",
                 };

@@ -17,6 +17,7 @@ use ltx::{Checksum, Pos};
 use super::decide::placement::{self, Voter};
 use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL};
 use super::election::{Election, POLL, peer};
+use super::voters::{Occasion, Review};
 use crate::api::cluster::{Peer, show_id};
 use crate::db::range::Applied;
 
@@ -56,10 +57,11 @@ impl Election {
 
     /// The caller holds `Roles::handing_over`.
     async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        let view = self.cluster.watch().borrow().clone();
         let node = self.ports.node.clone();
         let turn = self.roles.turn();
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
+        let _seated = self.seat_standby(to).await?;
+        let view = self.cluster.view();
         let epoch = node.role.epoch.load(Ordering::Acquire);
         // The other node may still be connecting, after a recent change of the primary.
         let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
@@ -112,6 +114,31 @@ impl Election {
             "handed the primary's role over"
         );
         Ok(peer(to, &member))
+    }
+
+    /// Gives a vote to the next primary, if it stands by. No vote moves while the guard lives.
+    async fn seat_standby(
+        &self,
+        to: Option<NodeId>,
+    ) -> anyhow::Result<Option<tokio::sync::MutexGuard<'_, Review>>> {
+        // A review may wait for this node's disk, which may be the reason for the handoff.
+        let patience = FENCE_PATIENCE + self.peers.slack() * 2;
+        let Ok(mut review) = tokio::time::timeout(patience, self.roster.review.lock()).await else {
+            return Ok(None);
+        };
+        let Some(to) = to.filter(|to| self.cluster.view().learners.contains_key(to)) else {
+            return Ok(Some(review));
+        };
+        // After a recent change of the primary, the standby may not have caught up yet.
+        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
+        while !self.cluster.view().voters.contains_key(&to) && Instant::now() < deadline {
+            let seated = self
+                .review_members(&mut review, Occasion::Handoff(to))
+                .await;
+            seated.context("give the standby a vote")?;
+            tokio::time::sleep(20 * POLL).await;
+        }
+        Ok(Some(review))
     }
 
     /// Programs write again in an epoch that was not given away after all.

@@ -5,7 +5,7 @@
 //! A node with a static lease uses only `ports`, `roles` and `primary_programs`.
 
 mod bootstrap;
-mod decide;
+pub(crate) mod decide;
 pub(crate) mod dns;
 pub(crate) mod election;
 mod endpoints;
@@ -13,9 +13,13 @@ mod fence;
 pub(crate) mod fetch;
 mod give_away;
 mod handoff;
+mod identity;
+mod joining;
 mod lease_guard;
+mod leaving;
 mod lock_holders;
 mod membership;
+mod neighbours;
 pub(crate) mod peers;
 mod placement;
 pub(crate) mod ports;
@@ -23,11 +27,14 @@ pub(crate) mod primary_programs;
 mod promote_at_start;
 mod quorum;
 mod quorum_metrics;
+mod recovery;
 pub(crate) mod roles;
+mod roster;
 #[cfg(test)]
 mod sim;
 pub(crate) mod standbys;
 mod takeover;
 pub(crate) mod tasks;
+mod voters;
 mod warnings;
 mod witness;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -33,6 +34,8 @@ pub(crate) struct Peers {
     /// The longest round trip to a member.
     farthest: Arc<Mutex<Duration>>,
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
+    /// Whether this node may send messages of Raft's (INV-COPY-1).
+    is_settled: Arc<AtomicBool>,
 }
 
 /// A member's new address. If all members move, Raft needs these to elect the leader that updates
@@ -50,7 +53,13 @@ impl Peers {
             pool: Pool::new(dialer),
             farthest: Arc::default(),
             moved: Arc::default(),
+            is_settled: Arc::default(),
         }
+    }
+
+    /// Sends the messages of Raft's while this flag is set.
+    pub(super) fn with_raft(self, is_settled: Arc<AtomicBool>) -> Peers {
+        Peers { is_settled, ..self }
     }
 
     /// Sets the longest round trip to a member.
@@ -108,6 +117,27 @@ impl Peers {
         let url = format!("{}/v1/cluster", base(url));
         self.ask_for_json(Request::get(url), Bytes::new(), ASK)
             .await
+    }
+
+    /// Asks the primary whether a former member may join again without an operator.
+    pub(crate) async fn may_return(&self, url: &str, id: NodeId) -> anyhow::Result<bool> {
+        let url = format!("{}/v1/cluster?node={}", base(url), show_id(id));
+        let overview: Overview = (self.ask_for_json(Request::get(url), Bytes::new(), ASK)).await?;
+        Ok(overview.may_return)
+    }
+
+    /// Has the primary review its members, which may take a change of the voters.
+    pub(crate) async fn leave(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+        let patience = ASK * 2 + self.slack() * 3;
+        let left = self.post(url, "/v1/cluster/leave", request, patience).await;
+        left.map(|_: serde_json::Value| ())
+    }
+
+    /// Has another survivor recover the cluster.
+    pub(crate) async fn recover(&self, url: &str, expected: &[String]) -> anyhow::Result<()> {
+        let path = format!("/v1/cluster/recover?survivors={}", expected.join(","));
+        let recovered = self.post(url, &path, &(), ASK * 4).await;
+        recovered.map(|_: serde_json::Value| ())
     }
 
     /// Asks a node for its own status only.
@@ -222,6 +252,9 @@ impl Transport for Peers {
     ) -> BoxFuture<'_, io::Result<Bytes>> {
         let url = format!("{}/v1/raft", base(&self.address(to, member)));
         Box::pin(async move {
+            if !self.is_settled.load(Ordering::Acquire) {
+                return Err(io::Error::other("this node may be a copy"));
+            }
             let asking = self.ask(Request::post(url), request, timeout);
             let answer = tokio::time::timeout(timeout, asking).await?;
             answer.map_err(|error| io::Error::other(format!("{error:#}")))

@@ -58,7 +58,8 @@ enum Answer {
 async fn ask(election: &Election) -> anyhow::Result<Answer> {
     let (me, peers) = (election.node_id(), &election.peers);
     let view = peers.with_addresses(election.cluster.view());
-    anyhow::ensure!(view.voters.contains_key(&me), "this node has no vote");
+    let is_member = view.voters.contains_key(&me) || view.learners.contains_key(&me);
+    anyhow::ensure!(is_member, "this node has no vote");
     let (id, leader) = view.leader.context("no primary is known")?;
     if id == me {
         return Ok(Answer::Coming);

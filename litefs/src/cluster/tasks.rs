@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Member, Options, View};
+use consensus::{Options, View};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::dns::Resolver;
-use super::election::Election;
+use super::election::{Election, member_of};
 use super::endpoints::Cluster;
-use super::membership::{Joining, Members};
+use super::identity::Identity;
+use super::membership::Members;
 use super::peers::Peers;
 use super::placement::Hold;
 use super::roles::Roles;
@@ -22,12 +22,8 @@ use crate::replication::replicas::Replicas;
 use crate::security::Security;
 use crate::store::data_dir::DataDir;
 
-/// How long a node that stops tries to give its role away.
-const LEAVE: Duration = Duration::from_secs(10);
-
 pub(crate) struct Elected {
     election: Arc<Election>,
-    joining: Arc<Joining>,
     config: Resolved,
     /// Keeps the role here until the setup commands of `exec` have ended.
     setup: Arc<Mutex<Option<Hold>>>,
@@ -61,9 +57,7 @@ async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View
 /// A node is marked before its removal, which may fail. The mark counts once it is no member.
 fn removed(view: &View) -> BTreeSet<u64> {
     let is_member = |id: &u64| view.voters.contains_key(id) || view.learners.contains_key(id);
-    view.state
-        .removed
-        .iter()
+    (view.state.removed.union(&view.state.expelled))
         .copied()
         .filter(|id| !is_member(id))
         .collect()
@@ -82,22 +76,21 @@ impl Elected {
         replicas: Arc<Replicas>,
         target: watch::Sender<Option<String>>,
     ) -> anyhow::Result<Elected> {
-        let me = Member {
-            hostname: config.lease.hostname.clone(),
-            url: config.lease.advertise_url.to_string(),
-            region: config.lease.election.region.clone(),
-            priority: config.lease.election.priority,
-        };
-        let peers = Peers::new(&roles.ports.dialer);
+        let me = member_of(config);
+        let address = data_dir.address();
+        if address.is_none() {
+            data_dir.set_address(&me.url)?;
+        }
+        let identity = Identity::new(address.filter(|former| *former != me.url));
+        let peers = Peers::new(&roles.ports.dialer).with_raft(identity.settled_flag());
         let ports = roles.ports.clone();
-        let is_witness = config.lease.role == Role::Witness;
-        if is_witness {
+        if config.lease.role == Role::Witness {
             super::witness::check_is_empty(&ports)?;
         }
         let cluster = consensus::Cluster::open(Options {
             dir: data_dir.raft(),
             node_id: ports.node.node_id,
-            me: me.clone(),
+            me,
             ttl: config.lease.election.ttl,
             transport: Arc::new(peers.clone()),
         });
@@ -105,12 +98,11 @@ impl Elected {
         if let Some(security) = ports.dialer.security() {
             tokio::spawn(follow_members(security.clone(), cluster.watch()));
         }
-        let election = Election::new(cluster, me, is_witness, roles, peers, replicas, target);
+        let election = Election::new(cluster, config, identity, roles, peers, replicas, target);
         let has_setup = wants_role(config) && config.exec.len() > 1;
         Ok(Elected {
             setup: Arc::new(Mutex::new(has_setup.then(|| election.holds.take()))),
             election,
-            joining: Arc::new(Joining::new(&config.lease.election.peers)),
             config: config.clone(),
         })
     }
@@ -118,8 +110,6 @@ impl Elected {
     pub(crate) fn api(&self) -> Arc<dyn ClusterApi> {
         Arc::new(Cluster {
             election: self.election.clone(),
-            joining: self.joining.clone(),
-            is_candidate: self.is_candidate(),
         })
     }
 
@@ -161,44 +151,32 @@ impl Elected {
             .spawn(move || election.guard(&stopped))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
-        tokio::spawn(super::warnings::run(self.election(), self.joining.clone()));
+        tokio::spawn(super::warnings::run(self.election()));
+        let peers = self.config.lease.election.peers.clone();
+        tokio::spawn(super::neighbours::run(self.election(), peers));
+        // A copy that has the same litefs.yml advertises the address of its original.
+        let election = self.election();
+        tokio::spawn(async move { election.look_for_original(&election.me.url).await });
         tokio::spawn(super::placement::run(self.election()));
         tokio::spawn(super::give_away::run(self.election()));
-        if self.election.is_witness {
+        if self.election.is_witness() {
             tokio::spawn(super::witness::keep_notes(self.election()));
         }
         let members = Members {
             election: self.election.clone(),
             peers: self.config.lease.election.peers.clone(),
             resolver: Resolver::new(),
-            is_candidate: self.is_candidate(),
-            joining: self.joining.clone(),
-            durability: self.config.durability,
             followed_at: std::time::Instant::now(),
             asked_at: std::time::Instant::now(),
+            resigned_at: None,
         };
         tokio::spawn(members.run());
         Ok(Guard { stop, thread })
     }
 
-    /// Hands the role over, if this node has it. If that fails, the node stops Raft, so that the
-    /// others need not wait for its last request before they elect. The lease guard keeps running.
+    /// Gives the role and the vote of this node away, where the cluster can do without them.
     pub(crate) async fn leave(&self) {
-        let election = &self.election;
-        if !election.ports.node.is_primary() || election.cluster.view().voters.len() < 2 {
-            return;
-        }
-        match tokio::time::timeout(LEAVE, election.hand_over(None)).await {
-            Ok(Ok(_)) => return,
-            Ok(Err(error)) => {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "no node accepted the handoff; the others will elect a primary"
-                );
-            }
-            Err(_) => tracing::warn!("the handoff takes too long; the others will elect a primary"),
-        }
-        self.shutdown().await;
+        self.election.leave().await;
     }
 
     pub(crate) async fn shutdown(&self) {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consensus::View;
+
 use super::election::Election;
-use super::membership::Joining;
-use crate::api::status::{TWO_VOTERS, ttl_too_short, without_vote};
+use super::voters::names;
+use crate::api::status::{TWO_VOTERS, silent_voters_warning, ttl_too_short, without_vote};
 
 const LOOK: Duration = Duration::from_secs(1);
 /// A new cluster of three has two voters for a moment. Each round trip adds to that.
@@ -34,17 +36,30 @@ impl Lasting {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>, joining: Arc<Joining>) {
-    let [mut two, mut waiting, mut short] = [(); 3].map(|()| Lasting::default());
+pub(super) async fn run(election: Arc<Election>) {
+    let [mut two, mut waiting, mut short, mut silent] = [(); 4].map(|()| Lasting::default());
     loop {
         tokio::time::sleep(LOOK).await;
         let (cluster, view) = (&election.cluster, election.cluster.view());
         let has_two = (view.voters.len() == 2).then(|| TWO_VOTERS.to_owned());
         two.look(has_two, PASSING + election.peers.slack() * 4);
-        let names = joining.waiting(&view);
-        let lacks_votes = (!names.is_empty()).then(|| without_vote(&names, view.voters.len()));
+        let asking = election.roster.joining.waiting(&view);
+        let lacks_votes = (!asking.is_empty()).then(|| without_vote(&asking, view.voters.len()));
         waiting.look(lacks_votes, JOINING);
         let too_short = |needed| ttl_too_short(cluster.timing().lease, needed);
         short.look(cluster.needed_ttl().map(too_short), LOOK * 2);
+        silent.look(silent_voters(&election, &view), Duration::ZERO);
     }
+}
+
+/// Names the voters that the primary does not hear.
+fn silent_voters(election: &Election, view: &View) -> Option<String> {
+    let absent = view
+        .voters
+        .iter()
+        .filter(|(id, _)| election.is_absent(**id));
+    let absent = names(absent.map(|(_, member)| member));
+    let margin = election.margin(view)?;
+    (election.ports.node.is_primary() && !absent.is_empty())
+        .then(|| silent_voters_warning(&absent, margin))
 }

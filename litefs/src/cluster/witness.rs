@@ -54,8 +54,9 @@ async fn ask_primary(election: &Election) -> Option<Witnessed> {
     })
 }
 
-/// Gives the lead to a voter with data. The caller tries again as long as this node leads.
-pub(crate) async fn pass_lead_on(election: &Election) {
+/// Gives the lead to a candidate. The caller tries again as long as this node leads, and keeps the
+/// last warning in `said`.
+pub(crate) async fn pass_lead_on(election: &Election, said: &mut String) {
     let view = election.peers.with_addresses(election.cluster.view());
     let candidates = view.voters.iter().map(|(id, member)| {
         Box::pin(async move {
@@ -68,10 +69,17 @@ pub(crate) async fn pass_lead_on(election: &Election) {
         let (first, _) = futures_util::future::select_ok(candidates).await?;
         anyhow::Ok(election.cluster.transfer(first).await?)
     };
-    match passed.await {
-        Ok(()) => tracing::info!("this witness was elected, and passed the lead on"),
-        Err(error) => tracing::warn!(error = format!("{error:#}"), "pass the lead on"),
+    let what = match election.is_witness() {
+        true => "this witness was elected",
+        false => "this node was elected with lease.candidate: false",
+    };
+    let error = passed.await.err().map(|error| format!("{error:#}"));
+    match &error {
+        None => tracing::info!("{what}, and passed the lead on"),
+        Some(error) if error == said => {}
+        Some(error) => tracing::warn!(error, "{what}, and waits for a candidate to take the lead"),
     }
+    *said = error.unwrap_or_default();
 }
 
 /// Reads the note in a witness's answer to the winner of an election.

@@ -11,13 +11,15 @@ use super::NodeArgs;
 use super::status::{self, label};
 use crate::api::client::{Client, ClientError, path_with_query};
 use crate::api::cluster::{Added, Peer};
-use crate::api::status::{NodeRole, Protection, Status};
+use crate::api::status::{NodeRole, NodeRow, Protection, Status};
 use crate::config::NodeUrl;
 
 /// How long a new node has to catch up.
 const DEFAULT_WAIT: &str = "5m";
 /// How often it is looked at meanwhile.
 const POLL: Duration = Duration::from_millis(200);
+/// A new voter stands by for less than this, while it gets Raft's log.
+const SEATING: Duration = Duration::from_secs(5);
 /// While nobody is primary, a request is made again for so long.
 const ELECTION: Duration = Duration::from_secs(10);
 /// How long one request may take.
@@ -35,6 +37,7 @@ enum Command {
     List(ListArgs),
     Add(AddArgs),
     Remove(RemoveArgs),
+    Recover(super::recover::Args),
     Durability(DurabilityArgs),
     Prefer(PreferArgs),
 }
@@ -49,7 +52,7 @@ struct ListArgs {
     json: bool,
 }
 
-/// Add a node, and wait until it votes.
+/// Add a node, and wait until it votes or stands by.
 ///
 /// The node must run with `lease.type: raft` and belong to no other cluster: two clusters are never
 /// merged. A node joins by itself if its `lease.peers` names a member. A removed node rejoins only
@@ -120,6 +123,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
             Command::List(args) => list(args).await,
             Command::Add(args) => add(args).await,
             Command::Remove(args) => remove(args).await,
+            Command::Recover(args) => super::recover::run(args).await,
             Command::Durability(args) => durability(args).await,
             Command::Prefer(args) => prefer(args).await,
         }
@@ -147,9 +151,17 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
         return Ok(0);
     }
     let deadline = Instant::now() + args.wait;
-    loop {
-        let why = match status::ask(&client).await {
-            Ok(status) if votes(&status, &added.node) => break,
+    let mut stands_by_since = None;
+    let seat = loop {
+        let status = status::ask(&client).await;
+        let stands_by = |row: &NodeRow| row.node.id == added.node.id && row.stands_by;
+        stands_by_since = (status.as_ref().is_ok_and(|s| s.nodes.iter().any(stands_by)))
+            .then(|| stands_by_since.unwrap_or_else(Instant::now));
+        let why = match status {
+            Ok(status) if votes(&status, &added.node) => break "is a voter",
+            _ if stands_by_since.is_some_and(|since| since.elapsed() >= SEATING) => {
+                break "stands by: it gets a vote when the cluster needs one";
+            }
             Ok(status) => progress(&status, &added.node),
             Err(error) => format!("{error:#}"),
         };
@@ -162,8 +174,8 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
             );
         }
         tokio::time::sleep(POLL).await;
-    }
-    println!("{} is a voter", label(&added.node));
+    };
+    println!("{} {seat}", label(&added.node));
     Ok(0)
 }
 
@@ -194,7 +206,12 @@ fn progress(status: &Status, node: &Peer) -> String {
 async fn remove(args: &RemoveArgs) -> anyhow::Result<i32> {
     let client = Client::new(args.node.url.clone());
     let before = status::ask(&client).await?;
-    let node = &status::find(&before, &args.removed)?.node;
+    let is_it = |node: &&Peer| status::is_called(node, &args.removed);
+    let is_listed = before.nodes.iter().any(|row| is_it(&&row.node));
+    let node = match before.departed.iter().rfind(is_it) {
+        Some(departed) if !is_listed => departed,
+        _ => &status::find(&before, &args.removed)?.node,
+    };
     let path = path_with_query("/v1/cluster/remove", "node", &node.id);
     let _: serde_json::Value = post(&client, &path).await?;
     let fate = match status::primary(&before).and_then(|row| row.protection) {

@@ -53,7 +53,7 @@ pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
                     println!("{} is the primary already", label(&to.node));
                     return Ok(0);
                 }
-                if !to.votes {
+                if !to.votes && !to.stands_by {
                     bail!(
                         "{} does not vote in this cluster: name a voter",
                         label(&to.node)

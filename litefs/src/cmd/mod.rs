@@ -13,6 +13,7 @@ mod import;
 mod keep;
 mod lost;
 mod mount;
+mod recover;
 mod run;
 mod secret;
 mod status;

@@ -9,8 +9,8 @@ use super::table::table;
 use crate::api::client::{Client, ClientError};
 use crate::api::cluster::Peer;
 use crate::api::status::{
-    DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS, ttl_too_short,
-    without_vote,
+    DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS, silent_voters_warning,
+    ttl_too_short, without_vote,
 };
 
 const WAITING_WITNESS: &str =
@@ -59,16 +59,18 @@ pub(super) async fn ask(client: &Client) -> anyhow::Result<Status> {
     }
 }
 
+/// Returns whether a name is a node's identity, host name or address.
+pub(super) fn is_called(node: &Peer, name: &str) -> bool {
+    let wanted = name.trim_end_matches('/');
+    !node.id.is_empty()
+        && (node.id.eq_ignore_ascii_case(wanted)
+            || node.hostname == wanted
+            || node.url.trim_end_matches('/') == wanted)
+}
+
 /// Finds a node by its identity, host name or address.
 pub(super) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a NodeRow> {
-    let wanted = name.trim_end_matches('/');
-    let is_it = |row: &&NodeRow| {
-        let node = &row.node;
-        !node.id.is_empty()
-            && (node.id.eq_ignore_ascii_case(wanted)
-                || node.hostname == wanted
-                || node.url.trim_end_matches('/') == wanted)
-    };
+    let is_it = |row: &&NodeRow| is_called(&row.node, name);
     let found: Vec<&NodeRow> = status.nodes.iter().filter(is_it).collect();
     match found[..] {
         [row] => Ok(row),
@@ -153,11 +155,20 @@ fn show(status: &Status) -> String {
     out
 }
 
-/// Returns the lines of the primary's lease and of the round trips from the node that was asked.
+/// Returns the lines of the primary's lease, of the failures that the cluster survives, and of the
+/// round trips from the node that was asked.
 fn show_times(status: &Status) -> String {
     let mut out = String::new();
     if let Some(lease) = primary(status).and_then(|row| row.lease_length) {
         out.push_str(&format!("lease       {} ms\n", lease.ms));
+    }
+    if let Some(margin) = status.failure_tolerance.filter(|margin| *margin >= 0) {
+        let nodes = match margin {
+            0 => "no node".to_owned(),
+            1 => "1 more node".to_owned(),
+            _ => format!("{margin} more nodes"),
+        };
+        out.push_str(&format!("may fail    {nodes}\n"));
     }
     let trip = |row: &NodeRow| {
         let (ms, from) = match row.round_trip_ms {
@@ -184,7 +195,8 @@ fn show_times(status: &Status) -> String {
 /// Returns what keeps the cluster from surviving the failure of a node.
 fn warnings(status: &Status) -> Vec<String> {
     let voter_count = status.nodes.iter().filter(|row| row.votes).count();
-    let is_waiting = |row: &&NodeRow| row.candidate && row.role == NodeRole::Follower;
+    let is_waiting =
+        |row: &&NodeRow| row.candidate && row.role == NodeRole::Follower && !row.stands_by;
     let waiting = status.nodes.iter().filter(is_waiting);
     let mut waiting: Vec<String> = waiting.map(|row| row.node.hostname.clone()).collect();
     let has_waiting_witness = status.nodes.iter().any(|row| row.is_witness && !row.votes);
@@ -194,9 +206,25 @@ fn warnings(status: &Status) -> Vec<String> {
     if status.primary.is_none() && voter_count > 0 && there_count <= voter_count / 2 {
         warnings.push(format!(
             "this node reaches {there_count} of the {voter_count} members that vote, and a primary \
-             needs a majority: start the others, or mend the network"
+             needs a majority: start the others, or mend the network. If they are gone for good, run \
+             `litefs cluster recover`"
         ));
+    } else if there_count < voter_count {
+        let silent = status
+            .nodes
+            .iter()
+            .filter(|row| row.votes && !is_there(row));
+        let names: Vec<&str> = silent.map(|row| row.node.hostname.as_str()).collect();
+        let margin = status.failure_tolerance.unwrap_or_default();
+        warnings.push(silent_voters_warning(&names.join(", "), margin));
     }
+    // A stranger's row has the same advice.
+    let strangers = status
+        .nodes
+        .iter()
+        .filter(|row| row.role == NodeRole::Stranger);
+    let is_new = |warning: &&String| !strangers.clone().any(|row| warning.contains(&row.node.url));
+    warnings.extend(status.rivals.iter().filter(is_new).cloned());
     if voter_count == 1 {
         // With more voters, such an address is more often one that is out of date.
         waiting.extend(
@@ -250,6 +278,7 @@ pub(super) fn show_nodes(status: &Status) -> String {
             NodeRole::Unreachable if row.votes => "unreachable voter",
             NodeRole::Voter if row.is_witness => "witness",
             NodeRole::Follower if row.is_witness => "waiting witness",
+            NodeRole::Follower if row.stands_by => "standby",
             role => role.as_str(),
         };
         [
@@ -378,6 +407,7 @@ mod tests {
             },
             role,
             votes: role != NodeRole::Follower,
+            stands_by: false,
             protection: None,
             is_witness: false,
             candidate: true,
@@ -415,6 +445,9 @@ mod tests {
             is_changing: false,
             unheld: vec!["a.db".to_owned()],
             silent_peers: Vec::new(),
+            failure_tolerance: Some(0),
+            departed: Vec::new(),
+            rivals: Vec::new(),
             asked: format!("{:016X}", 10),
             primary: Some(format!("{:016X}", 11)),
             nodes: vec![
@@ -451,13 +484,15 @@ mod tests {
     #[test]
     fn the_lease_and_the_round_trips_are_shown_and_a_short_ttl_is_named() {
         let mut status = status();
-        assert_eq!(warnings(&status), [""; 0]);
+        let silent = "voters do not answer: twin; writes stop if one more fails";
+        assert!(matches!(&warnings(&status)[..], [only] if only.starts_with(silent)));
         let (ms, needed_ms) = (600, Some(1200));
         status.nodes[0].lease_length = Some(LeaseLength { ms, needed_ms });
         status.nodes[0].round_trip_ms = Some(236);
         status.nodes[2].round_trip_ms = Some(0);
         let text = show(&status);
-        let times = "lease       600 ms\nround trip  h11 236 ms, twin <1 ms\n\nNODE";
+        let times =
+            "lease       600 ms\nmay fail    no node\nround trip  h11 236 ms, twin <1 ms\n\nNODE";
         assert!(text.contains(times), "{text}");
         assert!(text.contains("warning: lease.ttl is 600ms"), "{text}");
         assert!(text.contains("need 1200ms"), "{text}");

@@ -89,6 +89,7 @@ pub(crate) struct Lease {
     pub(crate) region: Option<String>,
     pub(crate) priority: Option<u32>,
     pub(crate) witness: Option<Flag>,
+    pub(crate) if_copied: Option<String>,
     pub(crate) consul: Option<Consul>,
 }
 

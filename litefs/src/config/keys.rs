@@ -71,6 +71,7 @@ pub const KEYS: &[Key] = &[
     key("lease.region", Ours),
     key("lease.priority", Ours),
     key("lease.witness", Ours),
+    key("lease.if-copied", Ours),
     key("lease.demote-delay", Ignored),
     key("lease.consul.url", Ignored),
     key("lease.consul.key", Ignored),

@@ -193,6 +193,8 @@ pub struct Election {
     pub priority: u32,
     /// Asks for the primary's role once it has caught up.
     pub promote: bool,
+    /// What the node does with a data directory that was used at another address.
+    pub if_copied: super::IfCopied,
 }
 
 /// Section `log`.
@@ -403,6 +405,7 @@ impl Lease {
             region: file.region.unwrap_or_default(),
             priority: file.priority.unwrap_or_default(),
             promote: flag(file.promote, false),
+            if_copied: super::IfCopied::parse(file.if_copied.as_deref())?,
         };
         let hostname = file.hostname.filter(|hostname| !hostname.is_empty());
         let url = match file.advertise_url.filter(|url| !url.is_empty()) {

@@ -344,7 +344,7 @@ impl NodeApi for Api {
     }
 
     fn metrics(&self, text: &mut MetricsText) {
-        let is_witness = self.election.as_ref().is_some_and(|e| e.is_witness);
+        let is_witness = self.election.as_ref().is_some_and(|e| e.is_witness());
         let lag = self.ports.lag.ms(self.is_primary() || is_witness) as f64 / 1000.0;
         let help = "How far behind the primary this node is.";
         text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);

@@ -116,5 +116,8 @@ async fn run_joined(
     let code = running.await;
     tracing::info!("stopping");
     serving.stop(config, joined).await;
-    code
+    match joined.elected.as_ref().and_then(|e| e.election().barred()) {
+        Some(why) => Err(anyhow::anyhow!(why)),
+        None => code,
+    }
 }

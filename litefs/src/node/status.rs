@@ -10,9 +10,10 @@ use ltx::{Checksum, Pos};
 use crate::api::cluster::{Answering, Peer, show_id};
 use crate::api::status::{
     DbCopy, DbRow, DbStanding, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen,
-    Status, StatusApi,
+    Status, StatusApi, two_clusters,
 };
 use crate::base::illness::Condition;
+use crate::cluster::decide::seats::margin;
 use crate::cluster::dns::Resolver;
 use crate::cluster::election::{Election, peer};
 use crate::cluster::peers::Peers;
@@ -99,7 +100,7 @@ impl StatusApi for Desk {
             protection: crate::api::status::Protection::of(&self.ports.dialer),
             is_primary,
             candidate: self.is_candidate,
-            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness),
+            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness()),
             lease_length: self.election.as_ref().map(|election| LeaseLength {
                 ms: millis(election.cluster.timing().lease),
                 needed_ms: election.cluster.needed_ttl().map(millis),
@@ -144,6 +145,7 @@ impl StatusApi for Desk {
                 .map(|db| db.name().to_string())
                 .collect(),
             replicas: seen(self.replicas.list(), self.ports.condition(), Instant::now()),
+            rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
         }
     }
 
@@ -177,6 +179,11 @@ impl StatusApi for Desk {
             let mut status = put_together(own, answers);
             for row in &mut status.nodes {
                 row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
+            }
+            if let Some(view) = self.election.as_ref().map(|e| e.cluster.view()) {
+                let is_member = |id| view.voters.contains_key(id) || view.learners.contains_key(id);
+                let departed = view.state.departed.iter().filter(|(id, _)| !is_member(id));
+                status.departed = departed.map(|(id, member)| peer(*id, member)).collect();
             }
             Ok(status)
         })
@@ -308,7 +315,12 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     }
     let is_listed = |url: &str| (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url);
     let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !is_listed(url));
+    let answering = (nodes.iter()).filter(|row| row.votes && row.role != NodeRole::Unreachable);
+    let voter_count = newest.voters.len();
     Status {
+        failure_tolerance: (voter_count > 0).then(|| margin(voter_count, answering.count())),
+        departed: Vec::new(),
+        rivals: heard.iter().flat_map(|s| s.rivals.clone()).collect(),
         silent_peers: silent.map(|(url, _)| url.clone()).collect(),
         lease: own.lease,
         cluster_id: newest.cluster_id.clone().or_else(|| own.cluster_id.clone()),
@@ -348,6 +360,7 @@ fn members_of(
                 node: status.node.clone(),
                 role,
                 votes: is_voter,
+                stands_by: newest.learners.iter().any(|l| l.id == status.node.id),
                 is_witness: status.is_witness,
                 candidate: status.candidate,
                 lease_length: status.lease_length,
@@ -385,6 +398,7 @@ fn members_of(
         found.entry(member.id.clone()).or_insert_with(|| Found {
             row: NodeRow {
                 votes,
+                stands_by: !votes,
                 error: Some(error_of(&member.url)),
                 ..bare_row(member.clone(), NodeRole::Unreachable)
             },
@@ -428,6 +442,7 @@ fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
         node,
         role,
         votes: false,
+        stands_by: false,
         is_witness: false,
         candidate: false,
         lease_length: None,
@@ -473,9 +488,8 @@ fn outsider(
         }
         Ok(other) => match (&other.cluster_id, &own.cluster_id) {
             (Some(theirs), Some(ours)) if theirs != ours => {
-                let error = format!(
-                    "it belongs to cluster {theirs}: remove it from lease.peers, or start it on an empty data directory"
-                );
+                let count = |node: &NodeStatus| node.databases.len() as u64;
+                let error = two_clusters(theirs, count(other), count(own));
                 let version = Some(other.version.clone());
                 Some(row(other.node.clone(), NodeRole::Stranger, version, error))
             }
@@ -596,6 +610,7 @@ mod tests {
             replaced: Vec::new(),
             unreplicated: BTreeMap::new(),
             replicas: Vec::new(),
+            rivals: Vec::new(),
         }
     }
 

@@ -6,10 +6,11 @@
 //! process that connects again replaces its older connection, another process with the same id is
 //! refused while the first is heard from.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ltx::Pos;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,8 @@ pub struct Replicas {
     listener: OnceLock<Arc<dyn AckListener>>,
     /// Changes after the listener has heard of an acknowledgement.
     acks: watch::Sender<()>,
+    /// The replicas that came back with less than they had acknowledged. Order: after `entries`.
+    reverted: Mutex<BTreeSet<u64>>,
 }
 
 impl std::fmt::Debug for Replicas {
@@ -86,7 +89,9 @@ pub struct ReplicaStatus {
 
 /// The identity is in use by another process.
 #[derive(Debug, thiserror::Error)]
-#[error("node id {node_id:016x} is in use by {hostname:?}; give one of the two another id")]
+#[error(
+    "node id {node_id:016x} is in use by {hostname:?}: one of the two runs on a copy of the other's data directory"
+)]
 pub struct NodeIdTaken {
     node_id: u64,
     hostname: String,
@@ -101,6 +106,7 @@ impl Replicas {
             entries: Mutex::default(),
             listener: OnceLock::new(),
             acks: watch::Sender::new(()),
+            reverted: Mutex::default(),
         })
     }
 
@@ -113,6 +119,11 @@ impl Replicas {
     /// Returns a channel that announces the acknowledgements of all replicas.
     pub(super) fn watch_acks(&self) -> watch::Receiver<()> {
         self.acks.subscribe()
+    }
+
+    /// Returns the replicas that have lost acknowledged commits since the last call.
+    pub(crate) fn take_reverted(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.reverted.lock())
     }
 
     /// Lists all replicas, by identity.
@@ -231,6 +242,19 @@ pub(crate) struct Registration {
 impl Registration {
     pub(crate) fn heard(&self, now: Instant) {
         self.with(|entry| entry.heard_at = now);
+    }
+
+    /// Compares the positions of a new connection with what the replica had on disk before.
+    pub(crate) fn greeted(&self, positions: &[(DbName, Pos)]) {
+        self.with(|entry| {
+            let went_back = |(db, pos): &(DbName, Pos)| {
+                // A replica may begin before its last commit, if that was unconfirmed.
+                (entry.dbs.get(db)).is_some_and(|had| had.acked.durable.txid.0 > pos.txid.0 + 1)
+            };
+            if positions.iter().any(went_back) {
+                self.replicas.reverted.lock().insert(self.node_id);
+            }
+        });
     }
 
     pub(crate) fn measured(&self, round_trip: Option<Duration>) {

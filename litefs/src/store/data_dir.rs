@@ -86,6 +86,11 @@ impl DataDir {
         Ok(dir)
     }
 
+    /// Returns the path of one of the node's own files.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.root.join(name)
+    }
+
     pub(crate) fn files(&self) -> PathBuf {
         self.root.join("files")
     }
@@ -362,8 +367,8 @@ impl DataDir {
             Ok(text) => u64::from_str_radix(text.trim(), 16).with_context(|| {
                 format!(
                     "{} holds {:?}, which is not a node id: write into it the id that `litefs \
-                     status` on another node shows for this node, or empty this data directory to \
-                     join as a new node",
+                     status` on another node shows for this node, or remove the file to join as a \
+                     new node",
                     path.display(),
                     text.trim()
                 )
@@ -394,7 +399,7 @@ impl DataDir {
         self.write_durably(&self.root.join("witnessed"), &serde_json::to_vec(note)?)
     }
 
-    /// Returns the addresses of the voters that a node without a vote has heard of. They are only
+    /// Returns the addresses of the voters that this node has heard of. They are only
     /// hints, so a file that cannot be read counts as empty.
     pub(crate) fn voters(&self) -> Vec<String> {
         let text = fs::read_to_string(self.root.join("voters")).unwrap_or_default();
@@ -461,7 +466,7 @@ impl DataDir {
         }
     }
 
-    fn write_durably(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn write_durably(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         let write = || -> std::io::Result<()> {
             let tmp = path.with_extension("tmp");
             match RealDisk.write_synced(steps::WRITE, &tmp, bytes) {

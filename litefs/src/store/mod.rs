@@ -9,6 +9,7 @@
 
 pub mod data_dir;
 pub mod diverged;
+pub(crate) mod identity;
 mod links;
 mod local;
 pub(crate) mod original;

@@ -95,3 +95,20 @@ fn a_node_with_a_wrong_address_keeps_no_other_from_voting() {
     cluster.nodes[1].wait_until_ready();
     cluster.wait_until_all_vote();
 }
+
+#[test]
+fn a_node_without_peers_that_has_moved_is_found_by_the_peers_of_another() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
+    let ports = [free_ports(1)[0], cluster.nodes[1].port];
+    for node in &mut cluster.nodes {
+        node.stop();
+    }
+    cluster.nodes[0].elects_at(0, &ports[..1]);
+    cluster.nodes[1].elects_at(1, &ports);
+    for node in &mut cluster.nodes {
+        node.spawn();
+    }
+    write(&cluster.nodes[cluster.primary()], 1);
+    cluster.assert_same("a.db");
+}

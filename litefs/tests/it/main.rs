@@ -58,6 +58,8 @@ mod survivors;
 mod tools;
 mod unreplicated;
 mod upgrade;
+mod volumes;
+mod voters;
 mod witness;
 mod writeback;
 

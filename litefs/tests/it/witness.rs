@@ -154,10 +154,27 @@ fn beside_a_witness_a_dead_node_is_replaced_at_another_address() {
         options(false, "async"),
     ));
     cluster.nodes[3].launch();
-    cluster.wait_until_all_vote();
+    crate::voters::wait_for_voters(&cluster, &[0, WITNESS, 3]);
     succeeds(&cluster.nodes[0], &["cluster", "remove", "node1"]);
     cluster.nodes[0].kill();
     write(&cluster.nodes[3], INSERT);
+}
+
+#[test]
+fn a_third_full_node_takes_the_vote_of_the_witness() {
+    let dir = testkit::fixture!();
+    let mut cluster = start(dir.path(), "quorum");
+    let ports = cluster.nodes.iter().map(|node| node.port);
+    let ports: Vec<u16> = ports.chain(free_ports(1)).collect();
+    let mut third = Node::elector(dir.path(), 3, &ports, options(false, "quorum"));
+    third.launch();
+    wait_for("the witness to stand by", || {
+        let status = succeeds(&cluster.nodes[0], &["status"]);
+        status.contains("waiting witness") && !status.contains("being changed")
+    });
+    cluster.nodes[1].kill();
+    write(&cluster.nodes[0], INSERT);
+    assert_same(&cluster.nodes[0], &third, "a.db");
 }
 
 #[test]

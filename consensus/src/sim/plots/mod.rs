@@ -7,6 +7,7 @@ mod identity;
 mod lease_length;
 mod membership;
 mod pause;
+mod platform;
 mod restart;
 mod slow_disk;
 mod succession;

@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod members;
 mod mutation;
 pub(crate) mod placement;
+pub(crate) mod seats;
 pub(crate) mod takeover;
 pub(crate) mod timing;
 pub(crate) mod witness;

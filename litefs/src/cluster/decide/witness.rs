@@ -70,12 +70,6 @@ pub(crate) fn may_change_voters(caught_up: usize, witnesses: usize, voter_count:
     2 * (caught_up + witnesses) > voter_count && 2 * caught_up >= voter_count
 }
 
-/// Returns whether a witness may join `voter_count` other voters. Beside an odd number it would
-/// raise the majority, and the cluster would survive no more failures than before.
-pub(crate) fn is_useful_beside(voter_count: usize) -> bool {
-    voter_count.is_multiple_of(2)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

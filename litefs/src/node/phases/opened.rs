@@ -34,6 +34,10 @@ impl Opened {
     ) -> anyhow::Result<(Opened, Listeners)> {
         let (data_dir, outlived) = (claimed.data_dir.clone(), &claimed.outlived);
         let role = config.lease.role;
+        if role.is_elected() {
+            let url = config.lease.advertise_url.to_string();
+            data_dir.check_identity(&url, config.lease.election.if_copied)?;
+        }
         let key = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
         let listener = listen(&config.http.addr, "http.addr").await?;
         tracing::info!(addr = %listener.local_addr()?, "http api");

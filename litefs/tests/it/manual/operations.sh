@@ -27,3 +27,5 @@ eventually all_vote
 litefs cluster prefer region3
 eventually is_primary 3
 litefs cluster prefer --none
+
+if litefs cluster recover --yes; then exit 1; fi # this cluster has its majority

@@ -1,0 +1,108 @@
+//! A node that stops gives away what the cluster would miss: first the role, then its vote.
+//!
+//! The primary decides about the vote (`decide::seats`), and takes it only if three voters remain.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::{NodeId, View};
+use futures_util::future::join_all;
+
+use super::decide::placement::{self, Voter};
+use super::election::{Election, LOOK};
+
+/// How long a node tries to give its role away.
+const ROLE: Duration = Duration::from_secs(10);
+/// How long it tries to give its vote away, besides the round trips.
+const VOTE: Duration = Duration::from_secs(5);
+
+/// Returns whether the cluster has more members than it needs.
+fn has_spare_member(view: &View) -> bool {
+    view.voters.len() + view.learners.len() > 3
+}
+
+impl Election {
+    /// Hands the role over, if this node has it. If that fails, the node stops Raft, so that the
+    /// others need not wait for its last request before they elect. The lease guard keeps running.
+    pub(crate) async fn leave(self: &Arc<Self>) {
+        self.roster.identity.begin_to_leave();
+        if !self.roster.identity.is_settled() {
+            return;
+        }
+        if self.ports.node.is_primary() && self.cluster.view().voters.len() >= 2 {
+            let handing = async { self.hand_over(self.staying_voter().await).await };
+            match tokio::time::timeout(ROLE, handing).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "no node accepted the handoff; the others will elect a primary"
+                    );
+                    return self.cluster.shutdown().await;
+                }
+                Err(_) => {
+                    tracing::warn!("the handoff takes too long; the others will elect a primary");
+                    return self.cluster.shutdown().await;
+                }
+            }
+        }
+        let patience = VOTE + self.peers.slack() * 4;
+        if (tokio::time::timeout(patience, self.give_vote_up()).await).is_err() {
+            tracing::info!("no primary has taken this node's vote; one will when it is silent");
+        }
+    }
+
+    async fn give_vote_up(self: &Arc<Self>) {
+        loop {
+            let view = self.peers.with_addresses(self.cluster.view());
+            if !has_spare_member(&view) || self.is_outsider() {
+                return;
+            }
+            if self.ports.node.is_primary() {
+                // Another node that stops has handed the role to this one.
+                let Some(to) = self.staying_voter().await else {
+                    return;
+                };
+                // The next round tries again.
+                let _ = self.hand_over(Some(to)).await;
+            } else if let Some((_, leader)) = view.leader.filter(|(id, _)| *id != self.node_id())
+                && self.ask_to_be_dropped(&leader.url).await.is_ok()
+            {
+                return;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Has the primary review its members, and waits for the outcome.
+    pub(super) async fn ask_to_be_dropped(&self, url: &str) -> anyhow::Result<()> {
+        // A primary of release 0d54981 drops no member.
+        if self.peers.overview(url).await?.process.is_none() {
+            return Ok(());
+        }
+        let request = self.request(self.cluster.view().epoch);
+        self.peers.leave(url, &request).await
+    }
+
+    /// Returns the best voter that does not stop too. With three members, any voter will do.
+    async fn staying_voter(&self) -> Option<NodeId> {
+        let view = self.cluster.view();
+        if !has_spare_member(&view) {
+            return None;
+        }
+        let replicas = self.replicas.list();
+        let connected = replicas.iter().filter(|replica| replica.is_connected);
+        let asked = connected.map(async |replica| {
+            let (id, member) = (replica.node_id, view.voters.get(&replica.node_id)?);
+            let overview = self.peers.overview(&member.url).await.ok()?;
+            let stays = overview.candidate && overview.process.is_none_or(|p| !p.is_leaving);
+            stays.then(|| Voter {
+                id,
+                preference: view.state.preference(member),
+                to_majority: self.cluster.round_trip_to_majority(id),
+            })
+        });
+        let staying = join_all(asked).await.into_iter().flatten();
+        placement::best(staying).map(|voter| voter.id)
+    }
+}

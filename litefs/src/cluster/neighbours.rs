@@ -1,0 +1,93 @@
+//! The primary looks at the addresses where it expects a member and has none: those of
+//! `lease.peers` that Raft does not list, and those of absent members.
+//!
+//! It may find a second cluster there, or a second primary of its own cluster. Neither can be
+//! merged, so it warns. A member's machine that has come back with an empty disk gets an invitation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Member;
+use futures_util::future::join_all;
+
+use super::dns::Resolver;
+use super::election::Election;
+use crate::api::cluster::Overview;
+use crate::api::status::two_clusters;
+use crate::config::NodeUrl;
+use crate::replication::Sink;
+use crate::store::identity::NEW_NODE;
+
+/// The pause between two looks while nodes are starting, or a member is absent.
+const OFTEN: Duration = Duration::from_secs(1);
+/// Otherwise only one in so many looks takes place.
+const SELDOM: u32 = 15;
+/// Nodes that are started together take this long at most.
+const STARTING: Duration = Duration::from_secs(30);
+
+/// Runs until the process ends.
+pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
+    let (resolver, mut suspects) = (Resolver::new(), Vec::new());
+    for round in (0..SELDOM).cycle() {
+        tokio::time::sleep(OFTEN).await;
+        if !election.ports.node.is_primary() {
+            election.roster.rivals.lock().clear();
+            continue;
+        }
+        let view = election.cluster.view();
+        let members = || view.voters.iter().chain(&view.learners);
+        let absent = members().filter(|(id, _)| election.is_absent(**id));
+        let absent: Vec<&Member> = absent.map(|(_, member)| member).collect();
+        let mut urls: Vec<String> = absent.iter().map(|member| member.url.clone()).collect();
+        let is_quiet = absent.is_empty() && suspects.is_empty();
+        if round == 0 || election.roster.identity.uptime() < STARTING || !is_quiet {
+            // `membership` reports a name that cannot be resolved.
+            let named = join_all(peers.iter().map(|peer| resolver.nodes(peer))).await;
+            let named = named.into_iter().flatten().flatten();
+            let named = named.map(|url| url.to_string());
+            urls.extend(named.filter(|url| members().all(|(_, member)| member.url != *url)));
+        }
+        let answers = join_all(urls.iter().map(|url| election.peers.overview(url))).await;
+        let mut found = Vec::new();
+        for (url, node) in urls.iter().zip(answers) {
+            let Ok(node) = node else { continue };
+            let is_like = |m: &&Member| m.url == *url && m.hostname == node.node.hostname;
+            if absent.iter().any(is_like) && node.cluster_id.is_none() && node.database_count == 0 {
+                election.invite(url).await;
+            }
+            election.invite_if_moved(&node).await;
+            found.extend(rival(&election, &node));
+        }
+        found.sort_unstable();
+        found.dedup();
+        // A primary that was deposed a moment ago may not know it yet, so a rival must last.
+        let lasting = found.iter().filter(|warning| suspects.contains(*warning));
+        let lasting: Vec<String> = lasting.cloned().collect();
+        let before = std::mem::replace(&mut *election.roster.rivals.lock(), lasting.clone());
+        for warning in lasting.iter().filter(|warning| !before.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        suspects = found;
+    }
+}
+
+/// Returns a warning if this node belongs to another cluster, or is a second primary.
+fn rival(election: &Election, other: &Overview) -> Option<String> {
+    let (ours, theirs) = (
+        Sink::cluster_id(&*election.ports)?,
+        other.cluster_id.as_ref()?,
+    );
+    let name = format!("{} at {}", other.node.hostname, other.node.url);
+    if *theirs != ours {
+        let own_count = Sink::positions(&*election.ports).len() as u64;
+        let advice = two_clusters(theirs, other.database_count, own_count);
+        return Some(format!("{name}: {advice}"));
+    }
+    let is_another = other.node.url != election.me.url || election.is_twin(other);
+    (other.is_primary && is_another).then(|| {
+        format!(
+            "there are two primaries: {name} accepts writes too, probably on a copy of a volume. \
+             Stop one of the two, and export what you need from it. {NEW_NODE}"
+        )
+    })
+}

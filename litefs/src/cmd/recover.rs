@@ -1,0 +1,135 @@
+//! `litefs cluster recover`: shows what can be lost, asks, and makes the survivors the voters.
+
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use ltx::Pos;
+
+use super::NodeArgs;
+use super::status::{self, label};
+use crate::api::client::{Client, path_with_query};
+use crate::api::status::{DbCopy, LeaseType, NodeRole, NodeRow, Status};
+
+/// How long the survivors have to elect a primary.
+const ELECTION: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(200);
+
+/// Go on with the nodes that answer, when the majority of the voters is gone for good.
+///
+/// Commits that only the lost nodes had are lost, also with `quorum`. The lost nodes are shut out.
+/// The command shows both, and asks before it acts. Start all nodes that still have a disk first.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Do not ask.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    let client = Client::new(args.node.url.clone());
+    let before = status::ask(&client).await?;
+    check_is_needed(&before)?;
+    print!("{}", outlook(&before));
+    if !args.yes && !is_confirmed()? {
+        bail!("nothing was changed");
+    }
+    let ids: Vec<&str> = survivors(&before).map(|row| row.node.id.as_str()).collect();
+    let path = path_with_query("/v1/cluster/recover", "survivors", &ids.join(","));
+    let _: serde_json::Value = super::cluster::post(&client, &path).await?;
+    let deadline = Instant::now() + ELECTION;
+    while Instant::now() < deadline {
+        if let Some(primary) = status::primary(&status::ask(&client).await?) {
+            println!("recovered: the primary is {}", label(&primary.node));
+            return Ok(0);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    bail!(
+        "the survivors are the voters now, and have no primary after {ELECTION:?}: see their logs"
+    )
+}
+
+fn check_is_needed(status: &Status) -> anyhow::Result<()> {
+    if status.lease == LeaseType::Static {
+        bail!("the primary is fixed (lease.type: static): name another one in litefs.yml");
+    }
+    if let Some(primary) = status::primary(status) {
+        bail!(
+            "the cluster has a primary, {}, and needs no recovery",
+            label(&primary.node)
+        );
+    }
+    if status.failure_tolerance.is_some_and(|margin| margin >= 0) {
+        bail!("a majority of the voters answers, so they can elect a primary: see their logs");
+    }
+    Ok(())
+}
+
+fn survivors(status: &Status) -> impl Iterator<Item = &NodeRow> + Clone {
+    let answers = |row: &&NodeRow| matches!(row.role, NodeRole::Voter | NodeRole::Follower);
+    // A row without a version is known only by hearsay.
+    (status.nodes.iter().filter(answers)).filter(|row| row.version.is_some())
+}
+
+/// Describes what a recovery keeps, and what it can lose.
+fn outlook(status: &Status) -> String {
+    let list = |rows: Vec<&NodeRow>| match rows.is_empty() {
+        true => "none known".to_owned(),
+        false => (rows.iter().map(|row| label(&row.node)))
+            .collect::<Vec<_>>()
+            .join(", "),
+    };
+    let lost = (status.nodes.iter()).filter(|row| row.votes && row.role == NodeRole::Unreachable);
+    let mut out = format!(
+        "survivors   {}\nlost        {}\n\n",
+        list(survivors(status).collect()),
+        list(lost.collect())
+    );
+    let has_members = survivors(status).any(|row| row.votes || row.stands_by);
+    let counts = |copy: &&DbCopy| {
+        let is_source = |row: &NodeRow| row.votes || row.stands_by || !has_members && row.candidate;
+        survivors(status).any(|row| row.node.id == copy.node && is_source(row))
+    };
+    let txid = |copy: &DbCopy| Some(copy.pos.as_ref()?.parse::<Pos>().ok()?.txid);
+    for db in &status.databases {
+        let kept = db.copies.iter().filter(counts).filter_map(txid).max();
+        out.push_str(&match kept {
+            Some(kept) => format!("{} goes on after transaction {kept}", db.name),
+            None => format!("{} is on no surviving member", db.name),
+        });
+        let newer = db.copies.iter().filter(|copy| txid(copy) > kept);
+        if let Some(copy) = newer.max_by_key(|copy| txid(copy)) {
+            let name = &copy.hostname;
+            out.push_str(&format!(
+                "; {name} has later ones, and keeps them (litefs lost)"
+            ));
+        }
+        out.push('\n');
+    }
+    out.push_str(
+        "\nLater commits that only the lost nodes have are lost, also with `quorum`.\n\
+         If those nodes still run where this one cannot reach them, there will be two primaries.\n\
+         They can return only as new nodes.\n",
+    );
+    out
+}
+
+fn is_confirmed() -> anyhow::Result<bool> {
+    let is_terminal = std::io::stdin().is_terminal();
+    print!("Go on without the lost nodes? Type yes: ");
+    std::io::stdout().flush()?;
+    let mut line = String::new();
+    let len = std::io::stdin()
+        .read_line(&mut line)
+        .context("read the answer")?;
+    if !is_terminal {
+        println!();
+    }
+    if len == 0 {
+        bail!("no answer, so nothing was changed: run this in a terminal, or add --yes");
+    }
+    Ok(["yes", "y"].contains(&line.trim().to_ascii_lowercase().as_str()))
+}
