@@ -2,14 +2,16 @@
 //! heal.
 
 mod drills;
+mod platform;
 
 use std::collections::BTreeSet;
 
 use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
+use super::members::{FIRST_PLATFORM_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
-use super::world::{Counts, Id, MACHINE, MS, Us, World};
+use super::world::{Counts, Id, MACHINE, MS, Node, Us, World};
 use crate::base::DbName;
 
 /// The result of one run.
@@ -45,6 +47,8 @@ struct Chaos {
     has_everyday_faults: bool,
     /// Machines to start or to continue, and when.
     due: Vec<(Us, Id)>,
+    /// The highest number that a machine has had, as far as the platform has changed any.
+    last_machine: u64,
 }
 
 /// Starts the cluster of a seed.
@@ -70,6 +74,9 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
     world.raft_form(&(1..=n).collect(), &durabilities);
     world.net.short_logs = if world.one_in(3) { 4 } else { 25 };
     world.net.compactions = if world.one_in(3) { 2 } else { 10 };
+    if (FIRST_PLATFORM_SEED..FIRST_FAR_SEED).contains(&seed) {
+        *world.seating() = Some(Seating::default());
+    }
     // Slow disks leave time for fewer epochs and commits, so most seeds go without them.
     let has_everyday_faults = seed % 3 == 1;
     world.client.has_returning_values = has_everyday_faults;
@@ -80,6 +87,7 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
         is_peace: false,
         has_everyday_faults,
         due: Vec::new(),
+        last_machine: 0,
     }
 }
 
@@ -121,8 +129,8 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
     chaos.world.net.has_many_leases = seed % 6 == 3;
-    // The times of a drill are those of one place.
-    if seed % 3 == 2 && seed < FIRST_FAR_SEED {
+    // A drill needs the times of one place, and voters that stay.
+    if seed % 3 == 2 && seed < FIRST_PLATFORM_SEED {
         chaos.drill(seed / 3);
         chaos.make_peace();
     }
@@ -174,6 +182,9 @@ impl Chaos {
                 self.act();
                 if self.has_everyday_faults {
                     self.everyday_fault();
+                }
+                if self.world.seating().is_some() {
+                    self.platform_move();
                 }
             }
             self.make_peace();
@@ -439,18 +450,8 @@ impl Chaos {
         }
         self.world.note(|| format!("{id} loses its disk"));
         self.world.count("disks lost");
-        self.world.kill(id, false);
-        let node = self.world.nodes.remove(&id).expect("a node");
+        let node = self.take_away(id);
         let world = &mut self.world;
-        for copy in node.disk.dbs.values() {
-            let ids = copy
-                .log
-                .iter()
-                .map(|tx| tx.id)
-                .chain(copy.wal.iter().copied());
-            world.client.excused.extend(ids);
-        }
-        world.client.excused.extend(&node.disk.quarantine);
         let new = match is_on(Mutant::EmptyDiskKeepsId) {
             true => id,
             false => id + MACHINE,
@@ -463,10 +464,27 @@ impl Chaos {
         self.later(new, 5, 800);
     }
 
+    /// Removes a node and its disk for good.
+    fn take_away(&mut self, id: Id) -> Node {
+        self.world.kill(id, false);
+        let node = self.world.nodes.remove(&id).expect("a node");
+        let world = &mut self.world;
+        for copy in node.disk.dbs.values() {
+            let ids = copy
+                .log
+                .iter()
+                .map(|tx| tx.id)
+                .chain(copy.wal.iter().copied());
+            world.client.excused.extend(ids);
+        }
+        world.client.excused.extend(&node.disk.quarantine);
+        node
+    }
+
     fn remove_voter(&mut self) {
         let (on, id) = (self.victim(), self.any());
         let mut voters = self.world.nodes[&on].raft.voters();
-        if on == id || voters.len() < 3 || !voters.remove(&id) {
+        if on == id || voters.len() < 3 || !voters.remove(&id) || self.world.seating().is_some() {
             return;
         }
         self.world.begin_change(on, voters);

@@ -1,18 +1,35 @@
-//! Changes of the voters. The steps follow `cluster::membership`.
+//! Changes of the voters. The steps follow `cluster::voters`.
 //!
 //! A node becomes a voter once it has caught up. A machine with an empty disk replaces the node
-//! that it was before.
+//! that it was before. In the seeds of a platform, the shipped `decide::seats` chooses the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ltx::Pos;
 
+use super::distance::FIRST_FAR_SEED;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
-use super::world::{Id, MACHINE, World};
+use super::world::{Id, MACHINE, MS, Us, World};
 use crate::base::DbName;
 use crate::cluster::decide::members;
+use crate::cluster::decide::seats::{self, Fitness, Seat};
 use crate::cluster::decide::witness::may_change_voters;
+
+/// From this seed on a platform moves the machines, up to those across regions.
+pub(crate) const FIRST_PLATFORM_SEED: u64 = FIRST_FAR_SEED / 2;
+/// A node is absent after this silence. It is shorter than a node's, so that votes move more often.
+const SILENCE: Us = 400 * MS;
+
+/// What primaries know of the other nodes. Every node gets Raft's log here, as a standby does.
+#[derive(Debug, Default)]
+pub(super) struct Seating {
+    /// When a primary last reached each node.
+    heard: BTreeMap<Id, Us>,
+    /// The nodes that have been given a place.
+    members: BTreeSet<Id>,
+}
 
 /// A change of the voters on its way.
 #[derive(Debug, Clone)]
@@ -38,6 +55,14 @@ impl World {
         }
         let epoch = process.epoch;
         let voters = self.nodes[&id].raft.voters();
+        if let Some(mut seating) = self.seating().take() {
+            let goal = self.plan_seats(id, &voters, &mut seating);
+            *self.seating() = Some(seating);
+            if goal != voters && self.nodes[&id].raft.sets().len() == 1 {
+                self.begin_change(id, goal);
+            }
+            return;
+        }
         let newcomer = self.ids().into_iter().find(|other| {
             !voters.contains(other)
                 && self.can_reach(id, *other)
@@ -50,6 +75,40 @@ impl World {
             goal.insert(newcomer);
             self.begin_change(id, goal);
         }
+    }
+
+    fn plan_seats(&self, id: Id, voters: &BTreeSet<Id>, seating: &mut Seating) -> BTreeSet<Id> {
+        let epoch = self.nodes[&id].process.epoch;
+        let all: BTreeSet<Id> = voters.iter().copied().chain(self.ids()).collect();
+        let node = |other: Id| {
+            let answers = self.can_reach(id, other) && self.can_reach(other, id);
+            let heard = seating.heard.entry(other).or_insert(self.now);
+            *heard = if answers { self.now } else { *heard };
+            let silence = self.now - *heard;
+            seats::Node {
+                id: other,
+                seat: match () {
+                    () if voters.contains(&other) => Seat::Voter,
+                    () if seating.members.contains(&other) => Seat::Standby,
+                    () => Seat::Asking,
+                },
+                fitness: match () {
+                    () if other == id => Fitness::Fit,
+                    () if answers && self.nodes[&other].disk.accepted == epoch => Fitness::Fit,
+                    () if silence > SILENCE => Fitness::Absent,
+                    () => Fitness::Doubtful,
+                },
+                is_witness: false,
+                is_needed: other == id,
+                preference: (false, 0),
+                uptime: Duration::from_secs(MACHINE - other % MACHINE),
+                silence: Duration::from_micros(silence),
+            }
+        };
+        let nodes: Vec<seats::Node> = all.into_iter().map(node).collect();
+        let seats = seats::plan(&nodes);
+        seating.members = seats.voters.union(&seats.standbys).copied().collect();
+        seats.voters
     }
 
     pub(crate) fn begin_change(&mut self, id: Id, goal: BTreeSet<Id>) {

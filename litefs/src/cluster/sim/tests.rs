@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
+use super::members::FIRST_PLATFORM_SEED;
 use super::mutants::{ALL, Mutant, set};
 use super::world::{Counts, MS};
 
@@ -85,6 +86,19 @@ fn across_regions_the_invariants_hold() {
     for reached in ["commits of a quorum", "packets that are sent again"] {
         assert!(counts.contains_key(reached), "no {reached}");
     }
+}
+
+#[test]
+fn while_a_platform_replaces_machines_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_PLATFORM_SEED, 150);
+    for reached in ["machines destroyed", "changes of the voters"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn votes_that_move_without_a_barrier_are_found() {
+    assert!(run_seeds(FIRST_PLATFORM_SEED, 300, &[Mutant::NoBarrier]).is_err());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::client::Client;
 use super::distance::{MESSAGE_LEN, Wires};
 use super::fence::{Answering, Fence};
 use super::invariants::{self, Invariant};
-use super::members::Change;
+use super::members::{Change, Seating};
 use super::plots::{Moment, Plot, Relief};
 use super::raft::Raft;
 use super::role::{Demotion, Handoff};
@@ -273,6 +273,8 @@ pub(crate) struct World {
     pub(crate) long_writes_until: Us,
     /// Whether plots stop whole machines, and not only their processes.
     pub(crate) stops_machines: bool,
+    /// `None` unless the primary moves the votes by itself.
+    seating: Option<Seating>,
     pub(crate) client: Client,
     pub(crate) counts: Counts,
     invariants: Vec<Box<dyn Invariant>>,
@@ -337,6 +339,7 @@ impl World {
             reliefs: BTreeMap::new(),
             long_writes_until: 0,
             stops_machines: false,
+            seating: None,
             client: Client::default(),
             counts: Counts::new(),
             invariants: invariants::all(),
@@ -400,6 +403,10 @@ impl World {
 
     pub(crate) fn process(&mut self, id: Id) -> &mut Process {
         &mut self.node(id).process
+    }
+
+    pub(super) fn seating(&mut self) -> &mut Option<Seating> {
+        &mut self.seating
     }
 
     pub(crate) fn ids(&self) -> Vec<Id> {
