@@ -26,7 +26,7 @@ impl Members {
     /// Begins a cluster, if that is this node's to do (INV-BEGIN-1).
     pub(crate) async fn begin(&self, overviews: Vec<Answer>) -> anyhow::Result<()> {
         let election = &self.election;
-        if overviews.is_empty() && election.roster.identity.uptime() < LISTEN {
+        if overviews.is_empty() && self.started_at.elapsed() < LISTEN {
             return Ok(());
         }
         let mut peers = Vec::new();
@@ -154,16 +154,20 @@ impl Election {
             };
             self.cluster.propose(set).await?;
         }
-        // Raft begins with epoch 1, and databases refuse an epoch older than one they have seen.
-        let epoch = seen.max(self.ports.newest_epoch());
-        if epoch > 1 {
-            let reform = Reform {
-                epoch,
-                ..Reform::default()
-            };
-            self.cluster.reform(reform).await?;
+        match seen.max(self.ports.newest_epoch()) > 1 {
+            true => self.skip_epochs(seen).await,
+            false => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Takes a cluster of one past an epoch, and past this node's own. Raft begins with epoch 1, and
+    /// databases refuse an epoch older than one that they have seen.
+    pub(super) async fn skip_epochs(&self, seen: u64) -> anyhow::Result<()> {
+        let reform = Reform {
+            epoch: seen.max(self.ports.newest_epoch()),
+            ..Reform::default()
+        };
+        Ok(self.cluster.reform(reform).await?)
     }
 }
 

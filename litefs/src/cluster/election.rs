@@ -47,6 +47,8 @@ use crate::replication::replicas::Replicas;
 pub(super) const LOOK: Duration = Duration::from_millis(100);
 /// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
+/// How long the primary may take to make a member of a node that has caught up.
+const ADMISSION: Duration = Duration::from_secs(30);
 pub(super) const POLL: Duration = Duration::from_millis(1);
 
 /// This node's part in elections.
@@ -128,6 +130,15 @@ impl Election {
 
     pub(super) fn wants_vote(&self) -> bool {
         self.is_candidate() || self.is_witness()
+    }
+
+    /// Returns whether this node is a candidate that has caught up, and is about to become a member.
+    /// A node that is refused for long can serve its users all the same.
+    pub(crate) fn awaits_vote(&self) -> bool {
+        let is_new = self.is_candidate() && !self.cluster.is_initialized();
+        is_new
+            && *self.ports.ready.borrow()
+            && self.roster.ready_at.get_or_init(Instant::now).elapsed() < ADMISSION
     }
 
     /// Returns what an operator must know of other clusters and other primaries.
@@ -360,15 +371,18 @@ impl Election {
         let ids: BTreeSet<NodeId> = goal.keys().copied().collect();
         let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
         self.quorum.expect_voters(Some(ids.clone()));
-        let changed = async {
-            self.until_caught_up(epoch, &goal).await?;
-            change.await.context("change the voters")
+        let caught_up = self.until_caught_up(epoch, &goal).await;
+        let is_begun = caught_up.is_ok();
+        let changed = match caught_up {
+            Ok(()) => change.await.context("change the voters"),
+            Err(error) => Err(error),
         };
-        let changed = changed.await;
         // The view that commits use may show the change a little later.
         let mut views = self.cluster.watch();
         let known = views.wait_for(|view| view.voter_sets == [ids.clone()]);
-        let _ = tokio::time::timeout(CATCH_UP, known).await;
+        if is_begun {
+            let _ = tokio::time::timeout(CATCH_UP, known).await;
+        }
         self.quorum.expect_voters(None);
         changed
     }

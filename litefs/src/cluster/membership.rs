@@ -42,6 +42,8 @@ pub(crate) struct Members {
     pub(crate) election: Arc<Election>,
     pub(crate) peers: Vec<NodeUrl>,
     pub(crate) resolver: Resolver,
+    /// When other nodes could first reach this one.
+    pub(crate) started_at: Instant,
     /// When this node last had a stream, or was the primary.
     pub(crate) followed_at: Instant,
     /// When this node last asked other nodes.
@@ -89,6 +91,9 @@ impl Members {
             self.settled();
             election.look_after_members().await?;
             return self.remember_own_voters(&view).await;
+        }
+        if view.voters.keys().eq([&view.node_id]) && view.epoch < election.ports.newest_epoch() {
+            return election.skip_epochs(0).await; // the cluster's beginning was interrupted
         }
         if invitation.is_none() && self.is_content(&view).await? {
             return Ok(());

@@ -1,5 +1,5 @@
 //! The primary looks at the addresses where it expects a member and has none: those of
-//! `lease.peers` that Raft does not list, and those of absent members.
+//! `lease.peers` that Raft does not list, and those of absent and of departed members.
 //!
 //! It may find a second cluster there, or a second primary of its own cluster. Neither can be
 //! merged, so it warns. A member's machine that has come back with an empty disk gets an invitation.
@@ -12,16 +12,17 @@ use futures_util::future::join_all;
 
 use super::dns::Resolver;
 use super::election::Election;
-use crate::api::cluster::Overview;
+use crate::api::cluster::{Overview, parse_id};
 use crate::api::status::two_clusters;
 use crate::config::NodeUrl;
 use crate::replication::Sink;
-use crate::store::identity::NEW_NODE;
 
 /// The pause between two looks while nodes are starting, or a member is absent.
 const OFTEN: Duration = Duration::from_secs(1);
 /// Otherwise only one in so many looks takes place.
 const SELDOM: u32 = 15;
+/// How many of the members that departed last are looked for.
+const DEPARTED_COUNT: usize = 3;
 /// Nodes that are started together take this long at most.
 const STARTING: Duration = Duration::from_secs(30);
 
@@ -38,21 +39,36 @@ pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
         let members = || view.voters.iter().chain(&view.learners);
         let absent = members().filter(|(id, _)| election.is_absent(**id));
         let absent: Vec<&Member> = absent.map(|(_, member)| member).collect();
+        let departed = view.state.departed.iter().rev().take(DEPARTED_COUNT);
+        let departed: Vec<&Member> = departed.map(|(_, member)| member).collect();
         let mut urls: Vec<String> = absent.iter().map(|member| member.url.clone()).collect();
+        let mut unnamed: Vec<&Member> = Vec::new();
         let is_quiet = absent.is_empty() && suspects.is_empty();
         if round == 0 || election.roster.identity.uptime() < STARTING || !is_quiet {
             // `membership` reports a name that cannot be resolved.
             let named = join_all(peers.iter().map(|peer| resolver.nodes(peer))).await;
             let named = named.into_iter().flatten().flatten();
             let named = named.map(|url| url.to_string());
-            urls.extend(named.filter(|url| members().all(|(_, member)| member.url != *url)));
+            let mut named: Vec<String> = named.collect();
+            let is_other = |member: &&&Member| !named.contains(&member.url);
+            unnamed = departed.iter().filter(is_other).copied().collect();
+            named.extend(unnamed.iter().map(|member| member.url.clone()));
+            named.retain(|url| members().all(|(_, member)| member.url != *url));
+            urls.extend(named);
         }
         let answers = join_all(urls.iter().map(|url| election.peers.overview(url))).await;
         let mut found = Vec::new();
         for (url, node) in urls.iter().zip(answers) {
             let Ok(node) = node else { continue };
             let is_like = |m: &&Member| m.url == *url && m.hostname == node.node.hostname;
-            if absent.iter().any(is_like) && node.cluster_id.is_none() && node.database_count == 0 {
+            if unnamed.iter().any(|m| m.url == *url) && !unnamed.iter().any(is_like) {
+                continue; // the address of a former member has gone to another machine
+            }
+            let is_empty = node.cluster_id.is_none() && node.database_count == 0;
+            // Release 0d54981 takes the loss of its vote for a removal.
+            let is_old = node.process.is_none()
+                && parse_id(&node.node.id).is_ok_and(|id| view.state.may_return(id));
+            if is_empty && absent.iter().chain(&departed).any(is_like) || is_old {
                 election.invite(url).await;
             }
             election.invite_if_moved(&node).await;
@@ -87,7 +103,9 @@ fn rival(election: &Election, other: &Overview) -> Option<String> {
     (other.is_primary && is_another).then(|| {
         format!(
             "there are two primaries: {name} accepts writes too, probably on a copy of a volume. \
-             Stop one of the two, and export what you need from it. {NEW_NODE}"
+             Stop the one whose commits are to lose, and export what you need from it. To make it \
+             a replica, remove the file node-id from its data.dir, and name the other in its \
+             lease.peers"
         )
     })
 }

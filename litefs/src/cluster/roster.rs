@@ -1,5 +1,6 @@
 //! What a node knows of its own place among the members, and of theirs, besides Raft's state.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
@@ -24,6 +25,8 @@ pub(super) struct Roster {
     pub(super) rivals: Mutex<Vec<String>>,
     /// When this node last began to take over. A leaf lock.
     pub(super) opened_at: Mutex<Instant>,
+    /// When a health check first found this node caught up, and no member.
+    pub(super) ready_at: OnceLock<Instant>,
 }
 
 impl Roster {
@@ -34,6 +37,7 @@ impl Roster {
             outsider: AtomicBool::new(false),
             first_durability: config.durability,
             review: tokio::sync::Mutex::default(),
+            ready_at: OnceLock::new(),
             rivals: Mutex::default(),
             opened_at: Mutex::new(Instant::now()),
         }

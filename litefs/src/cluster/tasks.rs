@@ -166,6 +166,7 @@ impl Elected {
             election: self.election.clone(),
             peers: self.config.lease.election.peers.clone(),
             resolver: Resolver::new(),
+            started_at: std::time::Instant::now(),
             followed_at: std::time::Instant::now(),
             asked_at: std::time::Instant::now(),
             resigned_at: None,

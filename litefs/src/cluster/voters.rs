@@ -130,9 +130,11 @@ impl Election {
         let is_due = review.situation.as_ref() != Some(&situation)
             || review.again_at.is_some_and(|at| at <= Instant::now());
         if occasion != Occasion::Routine || has_choice && is_due {
-            (review.situation, review.again_at) = (Some(situation), Some(Instant::now() + AGAIN));
+            review.situation = Some(situation);
             let nodes = self.survey(review, &view, &newcomers, occasion).await;
-            self.reseat(&view, &newcomers, &seats::plan(&nodes)).await?;
+            let reseated = self.reseat(&view, &newcomers, &seats::plan(&nodes)).await;
+            review.again_at = Some(Instant::now() + AGAIN);
+            reseated?;
             let is_known =
                 |node: &Node| !matches!(node.fitness, Fitness::Doubtful | Fitness::Reverted);
             // A node that is absent only by its word may be back before it falls silent.

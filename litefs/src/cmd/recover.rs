@@ -109,11 +109,17 @@ fn outlook(status: &Status) -> String {
         }
         out.push('\n');
     }
-    out.push_str(
-        "\nLater commits that only the lost nodes have are lost, also with `quorum`.\n\
-         If those nodes still run where this one cannot reach them, there will be two primaries.\n\
-         They can return only as new nodes.\n",
-    );
+    out.push_str("\nLater commits that only the lost nodes have are lost, also with `quorum`.\n");
+    out.push_str(match has_members {
+        true => {
+            "If those nodes still run where this one cannot reach them, there will be two primaries.\n\
+             They can return only as new nodes.\n"
+        }
+        false => {
+            "No survivor was a member, so the lost nodes cannot be shut out.\n\
+             They must never run again: there would be two primaries.\n"
+        }
+    });
     out
 }
 

@@ -149,6 +149,10 @@ impl ProxyNode for Proxied {
         self.ports.node.is_primary() || *self.ports.ready.borrow()
     }
 
+    fn awaits_vote(&self) -> bool {
+        self.election.as_ref().is_some_and(|e| e.awaits_vote())
+    }
+
     fn illness(&self) -> Option<Illness> {
         self.ports.condition().acute_illness()
     }

@@ -110,6 +110,10 @@ impl Health {
                 "this node has not caught up yet".to_owned(),
             ));
         }
+        if node.awaits_vote() {
+            // A deploy must not stop the old voters before the new ones can take their place.
+            return Some((without_program, "this node has no vote yet".to_owned()));
+        }
         match config.max_lag.map(|limit| (limit, node.lag_ms())) {
             Some((_, None)) => {
                 let why = "this node has reached no primary since its start";

@@ -80,6 +80,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn has_caught_up(&self) -> bool {
         true
     }
+    /// Returns whether this node is a candidate that the primary has yet to make a member.
+    fn awaits_vote(&self) -> bool {
+        false
+    }
     /// Why this node is too ill to serve clients, if it is.
     fn illness(&self) -> Option<Illness> {
         None

@@ -134,8 +134,13 @@ fn a_node_that_returns_after_its_copy_has_moved_into_its_place_stops() {
 #[test]
 fn a_restored_voter_is_noticed_and_votes_again_once_it_has_caught_up() {
     let dir = testkit::fixture!();
-    let mut cluster = three(dir.path());
+    // Only the primary that knew the voter notices, so a busy machine must not cause an election.
+    let mut options = quorum();
+    options.lease_keys = ", ttl: 3s".into();
+    let mut cluster = Cluster::start(dir.path(), 3, &options);
     let primary = cluster.primary();
+    write(&cluster.nodes[primary], 2);
+    cluster.wait_until_level("a.db");
     let [restored, other] = cluster.others(primary)[..] else {
         panic!("three nodes")
     };

@@ -113,6 +113,14 @@ pub(crate) fn plan(nodes: &[Node]) -> Seats {
         }
         voters.extend(rest);
     }
+    // The next voters must be able to agree to the change.
+    if margin(
+        voters.len(),
+        voters.iter().filter(|node| node.may_vote()).count(),
+    ) < 0
+    {
+        voters = present().collect();
+    }
     let voters: BTreeSet<u64> = voters.iter().map(|node| node.id).collect();
     let others = nodes.iter().filter(|node| !voters.contains(&node.id));
     // A node that a lone voter cannot take yet keeps asking.
@@ -206,6 +214,7 @@ mod tests {
             // Nodes that must not vote.
             ("v v vx", "v v ."),
             ("v v v<", "v v s"),
+            ("v v- vx", "v v v"),
             ("v v v< s", "v v s v"),
         ] {
             let nodes = nodes(before);
@@ -238,7 +247,8 @@ mod tests {
                 prop_assert!(seats.voters.contains(&1));
                 for node in nodes.iter().filter(|node| seats.voters.contains(&node.id)) {
                     prop_assert!(node.seat == Seat::Voter || node.fitness == Fitness::Fit);
-                    prop_assert!(node.fitness >= Fitness::Absent);
+                    let is_unchanged = |n: &Node| seats.voters.contains(&n.id) == (n.seat == Seat::Voter);
+                    prop_assert!(node.fitness >= Fitness::Absent || nodes.iter().all(is_unchanged));
                 }
                 let now = |node: &Node| Some(node.seat).filter(|seat| *seat != Seat::Asking);
                 if nodes.iter().all(|node| seat_of(&seats, node.id) == now(node)) {
