@@ -26,18 +26,10 @@ pub struct Report {
     pub illness: Option<Illness>,
 }
 
-/// The response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Receipt {
-    /// Whether the node that got the report is the primary of the sender's cluster.
-    pub is_primary: bool,
-}
-
 /// What the route needs of a node.
 pub trait IllnessApi: Send + Sync + 'static {
-    /// Notes a report. Returns [`Receipt::is_primary`].
-    fn hear(&self, node: u64, report: Report) -> bool;
+    /// Notes a report, unless it comes from another cluster.
+    fn hear(&self, node: u64, report: Report);
 }
 
 /// Makes the route.
@@ -50,11 +42,11 @@ pub fn router(node: Arc<dyn IllnessApi>) -> Router {
 async fn hear(
     State(node): State<Arc<dyn IllnessApi>>,
     Json(mut report): Json<Report>,
-) -> Result<Json<Receipt>, NodeError> {
+) -> Result<(), NodeError> {
     if let Some(illness) = &mut report.illness {
         let printable = illness.why.chars().filter(|c| !c.is_control());
         illness.why = printable.take(MAX_WHY_LEN).collect();
     }
-    let is_primary = node.hear(parse_id(&report.node)?, report);
-    Ok(Json(Receipt { is_primary }))
+    node.hear(parse_id(&report.node)?, report);
+    Ok(())
 }

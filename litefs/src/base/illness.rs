@@ -231,7 +231,7 @@ impl Condition {
         (at.elapsed() < REPORT_LIFE).then(|| illness.clone())
     }
 
-    /// Notes which node answered a report as the primary.
+    /// Notes which node says that it is the primary.
     pub fn set_primary_url(&self, url: String) {
         let mut state = self.0.lock();
         state.primary_url = state.disk.is_some().then_some(url);

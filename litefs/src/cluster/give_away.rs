@@ -201,13 +201,18 @@ impl Election {
             to = member.hostname,
             "this node cannot do a primary's job, and ends its lease"
         );
-        let Err(error) = self.give_up(epoch, self.cluster.transfer(to)).await else {
-            return Ok(());
-        };
         // Raft on this node learns of the next epoch only once it can write.
-        match self.peers.overview(&member.url).await {
-            Ok(overview) if overview.is_primary => Ok(()),
-            _ => Err(error).context("transfer the lead"),
+        let has_taken_over = async {
+            let has_role = |overview: Overview| overview.is_primary && overview.epoch > epoch;
+            while !self.peers.overview(&member.url).await.is_ok_and(has_role) {
+                tokio::time::sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            transferred = self.give_up(epoch, self.cluster.transfer(to)) => {
+                transferred.context("transfer the lead")
+            }
+            () = has_taken_over => Ok(()),
         }
     }
 }

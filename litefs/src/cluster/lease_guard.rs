@@ -48,7 +48,9 @@ impl Election {
                     .roles
                     .has_old_writers
                     .swap(!left.is_empty(), Ordering::AcqRel);
-                if !left.is_empty() && reported_turn.replace(turn) != Some(turn) {
+                // An ill disk keeps databases too, and has its own line in the log.
+                let is_written = !left.is_empty() && !self.ports.condition().has_ill_disk();
+                if is_written && reported_turn.replace(turn) != Some(turn) {
                     let names: Vec<&str> = left.iter().map(|db| db.name().as_str()).collect();
                     tracing::error!(
                         databases = names.join(", "),

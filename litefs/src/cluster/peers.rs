@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use crate::api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
-use crate::api::illness::{Receipt, Report};
+use crate::api::illness::Report;
 use crate::api::status::NodeStatus;
 use crate::net::{Dialer, Pool};
 
@@ -173,15 +173,11 @@ impl Peers {
         self.tell(url, "/v1/cluster/accepted", request).await
     }
 
-    pub(crate) async fn report_illness(
-        &self,
-        url: &str,
-        report: &Report,
-    ) -> anyhow::Result<Receipt> {
-        self.post(url, "/v1/illness", report, ASK).await
+    pub(crate) async fn report_illness(&self, url: &str, report: &Report) -> anyhow::Result<()> {
+        self.tell(url, "/v1/illness", report).await
     }
 
-    async fn tell(&self, url: &str, path: &str, request: &FenceRequest) -> anyhow::Result<()> {
+    async fn tell(&self, url: &str, path: &str, request: &impl Serialize) -> anyhow::Result<()> {
         let url = format!("{}{path}", base(url));
         let body = serde_json::to_vec(request)?.into();
         self.ask(post_of_json(url), body, ASK).await.map(drop)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::api::cluster::show_id;
-use crate::api::illness::Report;
+use crate::api::illness::{IllnessApi, Report};
 use crate::base::illness::Illness;
 use crate::cluster::election::Election;
 use crate::cluster::peers::Peers;
@@ -59,20 +59,24 @@ fn log(illness: Option<&Illness>) {
 }
 
 async fn send(peers: Peers, ports: Arc<Ports>, url: String, report: Report) {
-    match peers.report_illness(&url, &report).await {
-        Ok(receipt) if receipt.is_primary => ports.condition().set_primary_url(url),
-        Ok(_) => {}
-        // Release 0d54981 does not know the route.
-        Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot report the illness"),
+    // Release 0d54981 does not know the route.
+    if let Err(error) = peers.report_illness(&url, &report).await {
+        tracing::debug!(error = format!("{error:#}"), "cannot report the illness");
+    }
+    // The proxy needs the primary, and Raft cannot learn of a new one without the disk.
+    if ports.condition().has_ill_disk()
+        && let Ok(overview) = peers.overview(&url).await
+        && overview.is_primary
+        && overview.cluster_id == report.cluster_id
+    {
+        ports.condition().set_primary_url(url);
     }
 }
 
-impl crate::api::illness::IllnessApi for Ports {
-    fn hear(&self, node: u64, report: Report) -> bool {
-        if report.cluster_id != Sink::cluster_id(self) {
-            return false;
+impl IllnessApi for Ports {
+    fn hear(&self, node: u64, report: Report) {
+        if report.cluster_id == Sink::cluster_id(self) {
+            self.condition().hear(node, report.illness);
         }
-        self.condition().hear(node, report.illness);
-        self.node.is_known_as_primary()
     }
 }

@@ -179,12 +179,17 @@ fn a_node_whose_migration_keeps_failing_gives_back_the_role_that_it_took() {
     node.stop();
     node.options.keys += "exec: [{cmd: 'false', if-candidate: true}, {cmd: sleep 1000}]\n";
     let lease = node.options.lease.as_mut().unwrap();
-    lease.insert_str(1, "promote: true, ");
+    lease.insert_str(1, "promote: true, priority: 1, ");
     node.launch();
     assert_ill(node, "program");
     let primary = assert_role_leaves_first(&cluster);
     let status = status(&cluster.nodes[primary]);
     assert!(status.contains("program `false` keeps failing"), "{status}");
+    // The ill node is the first to stand for election, because of its priority.
+    cluster.nodes[primary].kill();
+    wait_for("the last well node to be the primary", || {
+        cluster.nodes[3 - primary].is_primary()
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Nodes that start: the primary answers in their place, and health tells how far they are.
+//! Nodes that start or are ill: the primary answers in their place, and health names their state.
 
 use super::*;
 
@@ -75,4 +75,22 @@ fn a_node_that_wakes_alone_names_the_missing_voters_and_serves_reads() {
     nodes[1].spawn();
     assert_eq!(health(port, "ready"), 200);
     assert_eq!(ask(port, "POST", "/add", "", "x").status, 201);
+}
+
+#[test]
+fn the_health_of_a_fixed_primary_names_its_full_disk_until_there_is_room() {
+    let dir = testkit::fixture!();
+    let Some(image) = crate::power::Image::new(dir.path(), "disk", 16) else {
+        return;
+    };
+    let app = App::start(dir.path().join("primary/mnt"), "primary");
+    let port = free_ports(1)[0];
+    let mut options = options(&app, port, "");
+    options.data = Some(image.at.join("data"));
+    let _node = Node::primary_with(dir.path(), options);
+    image.fill(0);
+    assert_eq!(health(port, "ill"), 503);
+    assert!(get(port, "/litefs/health", "").body.contains("is full"));
+    image.free();
+    assert_eq!(health(port, "ready"), 200);
 }
