@@ -238,6 +238,20 @@ impl Client {
             .await
     }
 
+    /// Like [`Self::post_json`], for an answer that may be about all databases.
+    ///
+    /// # Errors
+    /// As [`Self::get_json`].
+    pub async fn post_large_json<T: serde::de::DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<T, ClientError> {
+        let request = self.request(Method::POST, path, Empty::<Bytes>::new())?;
+        let answer = self.send(request).await?;
+        self.read_json(Method::POST, path, answer, MAX_LARGE_BODY_LEN)
+            .await
+    }
+
     /// Sends a POST that turns its connection over to a protocol, and returns the connection.
     ///
     /// # Errors

@@ -45,6 +45,7 @@ enum Kind {
     Copy,
     Change,
     Loan,
+    Repair,
     Stream,
     Election,
 }
@@ -58,9 +59,9 @@ struct Rule {
     max_body_len: usize,
 }
 
-/// Reports, copies and loans each block a thread; tokio has 512 for that.
+/// Reports, copies, loans and repairs each block a thread; tokio has 512 for that.
 #[rustfmt::skip]
-const RULES: [Rule; 8] = [
+const RULES: [Rule; 9] = [
     Rule::new(Kind::Query,        "queries",             1024, 50_000, SMALL_LEN),
     Rule::new(Kind::Subscription, "subscriptions",       2048, 50_000, SMALL_LEN),
     Rule::new(Kind::Report,       "reports",               32,  2_000, SMALL_LEN),
@@ -68,6 +69,7 @@ const RULES: [Rule; 8] = [
     Rule::new(Kind::Change,       "changes",               64,  1_000, SMALL_LEN),
     // A transaction has 64 MiB at most, and LTX adds to that.
     Rule::new(Kind::Loan,         "loans",                256, 50_000, 80 << 20),
+    Rule::new(Kind::Repair,       "checks and repairs",    16,  1_000, 4 << 20),
     Rule::new(Kind::Stream,       "replication streams", 1024,  2_000, SMALL_LEN),
     Rule::new(Kind::Election,     "election messages",   1024, 50_000, 8 << 20),
 ];
@@ -98,6 +100,7 @@ impl Kind {
             ["import" | "export"] | ["v1", "lost", _, "export"] => Kind::Copy,
             ["metrics"] | ["debug", "vars"] | ["v1", "status" | "lost", ..] => Kind::Report,
             ["halt" | "tx"] => Kind::Loan,
+            ["v1", "verify" | "pages"] => Kind::Repair,
             ["stream"] | ["v1", "cluster", "standby"] => Kind::Stream,
             ["v1", "raft"]
             | [
@@ -112,7 +115,7 @@ impl Kind {
 
     /// Says whether the work runs on a thread, and so goes on when its client leaves.
     fn is_blocking(self) -> bool {
-        matches!(self, Kind::Report | Kind::Copy | Kind::Loan)
+        matches!(self, Kind::Report | Kind::Copy | Kind::Loan | Kind::Repair)
     }
 }
 

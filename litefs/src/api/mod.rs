@@ -25,6 +25,7 @@ pub mod standby;
 pub mod status;
 pub mod stream;
 mod upgrade;
+pub mod verify;
 
 pub use browsers::OwnNames;
 pub use error::NodeError;

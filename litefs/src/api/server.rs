@@ -9,7 +9,7 @@
 //! | `GET /metrics` | Prometheus |
 //! | `GET /debug/vars` | positions, here and on replicas |
 //!
-//! Others are in `cluster`, `status`, `diverged`, `loans` and `crate::proxy`.
+//! Others are in `cluster`, `status`, `diverged`, `verify`, `loans` and `crate::proxy`.
 
 use std::future::Future;
 use std::io::{self, Read};

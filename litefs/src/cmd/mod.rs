@@ -19,6 +19,7 @@ mod secret;
 mod status;
 mod table;
 mod token;
+mod verify;
 mod version;
 mod wait;
 
@@ -47,6 +48,7 @@ enum Command {
     Promote(handoff::PromoteArgs),
     Bench(bench::Args),
     Lost(lost::Args),
+    Verify(verify::Args),
     Wait(wait::Args),
     Secret(secret::Args),
     Token(token::Args),
@@ -86,6 +88,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Promote(args) => handoff::promote(&args),
         Command::Bench(args) => bench::run(&args),
         Command::Lost(args) => lost::run(&args),
+        Command::Verify(args) => verify::run(&args),
         Command::Wait(args) => wait::run(&args),
         Command::Secret(args) => secret::run(&args),
         Command::Token(args) => token::run(&args),

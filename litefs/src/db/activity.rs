@@ -17,6 +17,10 @@ pub struct Activity {
     pub lag_ms: AtomicU64,
     /// Log files that retention removed.
     pub reaped_count: AtomicU64,
+    /// Pages that were found damaged.
+    pub damaged_count: AtomicU64,
+    /// Damaged pages that were restored.
+    pub healed_count: AtomicU64,
 }
 
 impl Db {

@@ -129,6 +129,17 @@ pub struct Hooks {
     pub on_diverged: OnceLock<OnDiverged>,
     /// Receives each new position.
     pub on_position: OnceLock<OnPosition>,
+    /// Calls for good copies of damaged pages.
+    pub repairs: Repairs,
+}
+
+/// The signals of the task that exchanges good copies of damaged pages with other nodes.
+#[derive(Debug, Default)]
+pub struct Repairs {
+    /// Wakes the task.
+    pub wake: tokio::sync::Notify,
+    /// The primary has damaged pages, and has asked this node for copies.
+    pub is_asked: AtomicBool,
 }
 
 impl std::fmt::Debug for NodeContext {

@@ -128,6 +128,16 @@ pub enum DbError {
         /// The file.
         path: PathBuf,
     },
+    /// The first page is damaged, and no good copy has arrived.
+    #[error(
+        "{}: its header is damaged on this disk, and no other node has sent it: start the other \
+         nodes, or put a backup in its place",
+        path.display()
+    )]
+    DamagedHeader {
+        /// The file.
+        path: PathBuf,
+    },
     /// The file has fewer pages than its header says.
     #[error("{}: {what}", path.display())]
     Incomplete {

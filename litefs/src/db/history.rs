@@ -41,9 +41,7 @@ impl Db {
         }
         // Save the checksums first, so that the log continues from them after a crash.
         self.persist_locked(&mut inner, false)?;
-        self.log
-            .restart(&self.meta_here(&inner), Older::Remove)
-            .map_err(self.log_error())?;
+        self.continue_log(inner.pos.txid, &self.meta_here(&inner), Older::Remove)?;
         Ok(true)
     }
 

@@ -17,6 +17,7 @@
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
 //! | `state`, `write_access` | writable or read-only, the changes between them, and loans |
 //! | `recovery` | makes files and log agree at a start |
+//! | `damage` | finds and heals pages that the disk has changed |
 //! | `diverged` | saves transactions that the new primary lacks |
 //! | `files` | paths, markers, and reads of the files |
 //! | `drop`, `history`, `upkeep` | dropping a database; resetting, syncing and compacting its log |
@@ -41,6 +42,7 @@
 mod activity;
 pub(crate) mod capture;
 mod context;
+pub mod damage;
 pub mod diverged;
 mod drop;
 mod error;
@@ -76,7 +78,9 @@ use write_access::lockless::JournalWriters;
 
 pub use activity::{Activity, OnPosition};
 pub use capture::full_scan::Scanned;
-pub use context::{CommitGate, Hooks, MountState, NodeContext, NodeDirs, NodeRole, OnDiverged};
+pub use context::{
+    CommitGate, Hooks, MountState, NodeContext, NodeDirs, NodeRole, OnDiverged, Repairs,
+};
 pub use drop::Ended;
 pub use error::{Busy, DbError};
 pub use files::paths::DbPaths;
@@ -122,6 +126,8 @@ pub struct Db {
     old_file: Mutex<Option<replica::old_file::OldFile>>,
     /// A program without POSIX locks has written the database while it was read-only.
     has_lockless_writer: AtomicBool,
+    /// A program may change the file without its change counter (`damage::uncounted`).
+    has_uncounted_writer: AtomicBool,
     /// The wal-index that programs use could not be opened in the mount.
     is_index_unreadable: AtomicBool,
     /// Before `published`. Never held together with `inner`.
@@ -137,6 +143,10 @@ pub struct Db {
     borrowed_in: AtomicU64,
     /// Ids of outgoing snapshots, and the TXIDs from which they need the log.
     pins: Mutex<Vec<(u64, ltx::Txid)>>,
+    /// A leaf lock.
+    damage: Mutex<damage::Damage>,
+    /// After `inner`, and before the locks of the log.
+    ancestors: Mutex<diverged::ancestors::Ancestors>,
     activity: Activity,
     /// Bytes of LTX that were captured since the start, now and at the last upkeep.
     captured_bytes: AtomicU64,
@@ -227,6 +237,7 @@ impl Db {
             wal_users: AtomicU32::new(0),
             old_file: Mutex::default(),
             has_lockless_writer: AtomicBool::new(false),
+            has_uncounted_writer: AtomicBool::new(false),
             is_index_unreadable: AtomicBool::new(false),
             journal_writers: Mutex::default(),
             removed: Mutex::default(),
@@ -234,6 +245,8 @@ impl Db {
             unwritten: Mutex::default(),
             borrowed_in: AtomicU64::new(0),
             pins: Mutex::default(),
+            damage: Mutex::default(),
+            ancestors: Mutex::default(),
             activity: Activity::default(),
             captured_bytes: AtomicU64::new(0),
             captured_at_upkeep: AtomicU64::new(0),

@@ -56,6 +56,8 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn maintain_log(&self, retain: bool) -> Result<(), DbError> {
+        self.note_ancestors();
+        self.note_if_at_rest();
         let pinned = if retain {
             self.pinned()
         } else {

@@ -351,7 +351,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
-        if self.begins_database(request) {
+        if self.begins_database(request) || self.damaged_at(request).is_some() {
             return true;
         }
         // An open may block even if readers are served now. litefs may release an idle database

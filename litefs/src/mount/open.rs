@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use fuse::{Errno, OpenAnswer, OpenRequest, Serve};
 use sqlite_format::journal;
@@ -13,6 +14,11 @@ use super::{
 };
 use crate::db::Db;
 
+/// SQLite opens with O_NOFOLLOW, and never for writing alone (`unixOpen` in os_unix.c).
+fn is_sqlite(request: &OpenRequest<'_>) -> bool {
+    request.flags & libc::O_NOFOLLOW != 0 && request.flags & libc::O_ACCMODE != libc::O_WRONLY
+}
+
 impl LiteVolume {
     pub(super) fn open_in_role(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
         self.refuse_broken(request.path)?;
@@ -21,6 +27,9 @@ impl LiteVolume {
             && let Some(answer) = self.open_empty(request.path)?
         {
             return Ok(answer);
+        }
+        if let Some(db) = self.damaged_at(request) {
+            (db.wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
         }
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {
@@ -69,6 +78,13 @@ impl LiteVolume {
         self.open_on_replica(request)
     }
 
+    /// Returns the database that SQLite is opening, if it has damaged pages.
+    pub(super) fn damaged_at(&self, request: &OpenRequest<'_>) -> Option<Arc<Db>> {
+        let db = self.store.at(request.path)?;
+        let is_damaged = is_sqlite(request) && !request.create && db.damaged_count() > 0;
+        (is_damaged && !self.is_own(request.caller)).then_some(db)
+    }
+
     fn open_on_primary(&self, request: &OpenRequest<'_>, own: bool) -> Serve {
         let changing = self.serve_in_any_role(request.path);
         if own {
@@ -85,10 +101,10 @@ impl LiteVolume {
                 changing
             }
             Role::Main if request.writable => {
-                // SQLite opens with O_NOFOLLOW (`unixOpen` in os_unix.c).
-                if request.flags & libc::O_NOFOLLOW == 0
+                if !is_sqlite(request)
                     && let Some(db) = self.owner(request.path)
                 {
+                    db.expect_uncounted_writes();
                     db.wait_for_next_tick();
                 }
                 self.watcher.file_opened(request.path, false);

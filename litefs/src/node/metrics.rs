@@ -11,7 +11,7 @@ use crate::store::Store;
 
 type Family = (&'static str, MetricKind, &'static str, fn(&Db) -> f64);
 
-const OF_DATABASES: [Family; 5] = [
+const OF_DATABASES: [Family; 7] = [
     (
         "litefs_db_commit_count",
         Counter,
@@ -35,6 +35,18 @@ const OF_DATABASES: [Family; 5] = [
         Counter,
         "Files of the log that retention removed.",
         |db| db.activity().reaped_count.load(Relaxed) as f64,
+    ),
+    (
+        "litefs_db_damaged_pages",
+        Gauge,
+        "Pages that are damaged on this disk, and not healed yet.",
+        |db| db.damaged_count() as f64,
+    ),
+    (
+        "litefs_db_healed_pages_total",
+        Counter,
+        "Damaged pages that were restored from the log or from another node.",
+        |db| db.activity().healed_count.load(Relaxed) as f64,
     ),
 ];
 

@@ -4,7 +4,7 @@
 //! Claimed ─▶ Opened ─▶ Mounted ─▶ Joined ─▶ Serving ─▶ programs
 //! ```
 //! The `phases` stop in the opposite order, also when a later one fails to start. `api`, `status`,
-//! `diverged` and `proxied` implement the ports of the HTTP API and of the proxy.
+//! `diverged`, `verify` and `proxied` implement the ports of the HTTP API and of the proxy.
 
 mod api;
 mod bare_dir;
@@ -22,6 +22,7 @@ mod security;
 mod status;
 mod upkeep;
 mod upload;
+mod verify;
 
 use std::time::Duration;
 

@@ -118,7 +118,10 @@ pub(super) fn run(
                     tracing::warn!(db = %db.name(), error = chain(&error), "cannot close an idle database");
                 }
             }
-            if persist_now && persisted.get(db.name()) != Some(&db.pos()) {
+            // A start needs checksums from which the log continues, to tell which page is damaged.
+            let saved = persisted.get(db.name()).copied().unwrap_or_default();
+            let is_outrun = db.log().base() > saved.txid && db.sound_pos().is_some();
+            if (persist_now || is_outrun) && persisted.get(db.name()) != Some(&db.pos()) {
                 match db.persist(false) {
                     Ok(()) => {
                         persisted.insert(db.name().clone(), db.pos());

@@ -276,6 +276,9 @@ pub trait Sink: Send + Sync + 'static {
     fn take_new_damage(&self) -> bool {
         false
     }
+
+    /// Learns that the primary needs copies of pages that its disk has damaged. Does not block.
+    fn asked_for_pages(&self) {}
     /// Databases to replicate.
     fn filter(&self) -> DatabaseFilter {
         DatabaseFilter::default()

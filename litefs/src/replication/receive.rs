@@ -297,6 +297,9 @@ impl Receiver {
             () = ack_durable(&*self.sink, durable, &by_name) => Ok(()),
             () = conn.broken.cancelled() => Ok(()),
         };
+        if matches!(&ended, Err(ReceiveError::Closed(why)) if why == super::replicas::NEEDS_PAGES) {
+            self.sink.asked_for_pages();
+        }
         match conn.take_failure() {
             Some(e) => Err(e),
             None => ended,

@@ -22,6 +22,9 @@ use crate::db::range::Applied;
 /// Departed replicas remembered.
 const MAX_DEPARTED: usize = 256;
 
+/// Closes a stream whose replica is to offer copies of pages (docs/formats/stream.md).
+pub(super) const NEEDS_PAGES: &str = "the primary needs copies of damaged pages";
+
 /// Told of every ack, on the task that reads it: for commits that wait for a quorum. Must not
 /// block.
 pub trait AckListener: Send + Sync + 'static {
@@ -52,6 +55,7 @@ struct Entry {
     hostname: String,
     instance: u64,
     connection: Option<CancellationToken>,
+    is_asked_for_pages: bool,
     session_no: u64,
     since: Instant,
     heard_at: Instant,
@@ -165,6 +169,16 @@ impl Replicas {
         entries.values().filter(|e| e.connection.is_some()).count()
     }
 
+    /// Ends the streams of some replicas with the reason `NEEDS_PAGES`. They connect again.
+    pub fn ask_for_pages(&self, mut is_meant: impl FnMut(u64) -> bool) {
+        for (node_id, entry) in self.entries.lock().iter_mut() {
+            if let Some(connection) = entry.connection.as_ref().filter(|_| is_meant(*node_id)) {
+                entry.is_asked_for_pages = true;
+                connection.cancel();
+            }
+        }
+    }
+
     /// Enters a replica; an older connection of the same process is told to end.
     ///
     /// # Errors
@@ -199,6 +213,7 @@ impl Replicas {
             hostname: hostname.to_owned(),
             instance,
             connection: Some(ended.clone()),
+            is_asked_for_pages: false,
             session_no,
             since: now,
             heard_at: now,
@@ -235,11 +250,23 @@ pub(crate) struct Registration {
     replicas: Arc<Replicas>,
     node_id: u64,
     session_no: u64,
-    /// Fires when a newer connection took over.
+    /// Fires when the registry ends the stream.
     pub(crate) ended: CancellationToken,
 }
 
 impl Registration {
+    pub(crate) fn why_ended(&self) -> &'static str {
+        let mut why = "a newer connection took over";
+        self.with(|entry| {
+            why = if entry.is_asked_for_pages {
+                NEEDS_PAGES
+            } else {
+                why
+            }
+        });
+        why
+    }
+
     pub(crate) fn heard(&self, now: Instant) {
         self.with(|entry| entry.heard_at = now);
     }

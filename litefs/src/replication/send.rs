@@ -300,8 +300,11 @@ impl Sender {
         }
         if hello.epoch > epoch {
             return refuse(format!(
-                "this primary's epoch {epoch} is over: the replica has seen {}",
-                hello.epoch
+                "this primary's epoch {epoch} is over: the replica has seen {}; if this lasts \
+                 because the primary was restored from a backup, stop the replica {:?}, remove \
+                 the file `epoch` in its data.dir, and start it: it then follows, and keeps its \
+                 newer data (`litefs lost list`)",
+                hello.epoch, hello.hostname
             ));
         }
         Ok(epoch)
@@ -557,7 +560,7 @@ impl Writer {
             Ok(()) = self.acks.changed(), if !delays_inbox && self.session.has_undecided() => {
                 self.session.decide_soon(Instant::now());
             }
-            () = self.registration.ended.cancelled() => return Err(closed("a newer connection took over")),
+            () = self.registration.ended.cancelled() => return Err(closed(self.registration.why_ended())),
             () = self.sender.closing.cancelled() => {}
         }
         Ok(true)
@@ -572,7 +575,7 @@ impl Writer {
                 return Err(closed("the primary is shutting down"));
             }
             if self.registration.ended.is_cancelled() {
-                return Err(closed("a newer connection took over"));
+                return Err(closed(self.registration.why_ended()));
             }
             if source.epoch() == Some(self.epoch) {
                 return Ok(());

@@ -808,6 +808,15 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
         "log.rotate:remove",
         "after a failed write only; the tests of the log cut there",
     ),
+    (
+        "ancestors:",
+        "at times: at an upkeep, or when the log is reset",
+    ),
+    ("damage.at_rest:", "at times: when a file is at rest"),
+    (
+        "damage.mend:",
+        "needs a damaged page; the next check heals it again",
+    ),
     ("lost.", "needs another history; it::lost cuts there"),
     (
         "permissions",
@@ -876,6 +885,15 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
     (
         "log.quarantine:rename",
         "needs another history; the tests of the log cut there",
+    ),
+    (
+        "ancestors:",
+        "at times: at an upkeep, or when the log is reset",
+    ),
+    ("damage.at_rest:", "at times: when a file is at rest"),
+    (
+        "damage.mend:",
+        "needs a damaged page; the next check heals it again",
     ),
     ("lost.", "needs another history; it::lost cuts there"),
     (

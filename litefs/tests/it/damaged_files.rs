@@ -6,7 +6,7 @@ use crate::harness::{Node, Options, assert_same, first_in_log, wait_for};
 use crate::modes::text;
 use crate::recovery::{TABLE, insert, make_other, rows};
 
-/// Replicas keep their copy if the primary cannot read its own.
+/// Replicas keep their copy if the primary cannot read its own, and the primary gets it back.
 #[test]
 fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
     let dir = testkit::fixture!();
@@ -35,12 +35,13 @@ fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
     bytes[..16].fill(7);
     fs::write(&file, bytes).unwrap();
     primary.launch();
-    assert!(primary.log().contains("it is no longer a SQLite database"));
+    assert!(primary.log().contains("pages are damaged on this disk"));
     let other = primary.open("b.db");
     other.execute_batch(TABLE).unwrap();
     drop(other);
     assert_same(&primary, &replica, "b.db");
     assert_eq!(rows(&replica.open("a.db")), n);
+    assert_same(&primary, &replica, "a.db");
 }
 
 /// jepsen, `large+schema+vacuum`, `disk-damaged`, seed 16001.

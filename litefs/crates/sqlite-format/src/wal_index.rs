@@ -316,6 +316,15 @@ pub fn read_pages(file: &std::fs::File, first: u32, last: u32) -> Option<Vec<Pgn
     Some(pages)
 }
 
+/// Reads from the file of a wal-index how many frames are copied into the database.
+#[must_use]
+pub fn read_backfill(file: &std::fs::File) -> Option<u32> {
+    use std::os::unix::fs::FileExt;
+    let mut bytes = [0; 4];
+    file.read_exact_at(&mut bytes, BACKFILL_AT as u64).ok()?;
+    Some(u32::from_ne_bytes(bytes))
+}
+
 /// A wal-index over shared memory.
 ///
 /// All state is in the shared memory. Each method says which lock must be held.

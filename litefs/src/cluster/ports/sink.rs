@@ -155,6 +155,15 @@ impl Sink for Ports {
         self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
     }
 
+    fn asked_for_pages(&self) {
+        self.node
+            .hooks
+            .repairs
+            .is_asked
+            .store(true, Ordering::Release);
+        self.node.hooks.repairs.wake.notify_one();
+    }
+
     fn filter(&self) -> DatabaseFilter {
         self.filter.clone()
     }
@@ -329,6 +338,7 @@ impl Sink for Ports {
             }
         });
         self.node.invalidate_name(".primary".as_ref());
+        self.node.hooks.repairs.wake.notify_one();
         tracing::info!(primary = %primary.hostname, epoch = primary.epoch, "following the primary");
     }
 

@@ -89,7 +89,9 @@ impl Source for Ports {
                 let Some(first) = records.first() else {
                     return Ok(Fetch::UpToDate);
                 };
-                if !history::joins(after, first.meta.pre_apply_pos()) {
+                // The pages of a compacted range could cover all of another history (INV-LOST-3).
+                let is_covered = first.meta.min_txid <= after.txid && db.has_passed_by(after);
+                if is_covered || !history::joins(after, first.meta.pre_apply_pos()) {
                     return snapshot(format!(
                         "replica is at {after}, which is not in this history"
                     ));

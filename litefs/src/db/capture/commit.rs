@@ -127,9 +127,7 @@ impl Db {
             page_size: range.page_size,
             wal: range.cursor,
         };
-        self.log
-            .restart(&meta, crate::db::log::Older::Remove)
-            .map_err(self.log_error())?;
+        self.continue_log(inner.pos.txid, &meta, crate::db::log::Older::Remove)?;
         crash_point(steps::COMMIT_LOGGED);
         inner.checksums = checksums;
         inner.page_size = Some(range.page_size);

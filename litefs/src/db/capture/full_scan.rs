@@ -243,7 +243,8 @@ impl Db {
 
     pub(in crate::db) fn prepare_view(&self, inner: &Inner, view: &View) -> Result<Seen, DbError> {
         let io = || DbError::io("read", &self.paths.main);
-        let sums = view.checksums().map_err(io())?;
+        let mut sums = view.checksums().map_err(io())?;
+        self.overlook_damage(inner, &mut sums); // INV-ROT-1
         if sums.page_count() < view.page_count {
             return Err(DbError::Incomplete {
                 what: format!(
@@ -288,6 +289,21 @@ impl Db {
     }
 
     pub(in crate::db) fn commit_seen(
+        &self,
+        inner: &mut Inner,
+        view: &View,
+        seen: Seen,
+        cursor: Option<WalCursor>,
+    ) -> Result<(), DbError> {
+        if !seen.changed.is_empty() && self.note_uncounted(inner, view, &seen.sums)? {
+            let rest = self.prepare_view(inner, view)?;
+            return self.commit_judged(inner, view, rest, cursor);
+        }
+        self.commit_judged(inner, view, seen, cursor)
+    }
+
+    /// Logs the changed pages, of which none is known to be damaged.
+    fn commit_judged(
         &self,
         inner: &mut Inner,
         view: &View,
@@ -371,9 +387,7 @@ impl Db {
             page_size,
             wal: cursor,
         };
-        self.log
-            .restart(&meta, crate::db::log::Older::Remove)
-            .map_err(self.log_error())?;
+        self.continue_log(inner.pos.txid, &meta, crate::db::log::Older::Remove)?;
         inner.checksums = sums;
         inner.page_size = Some(page_size);
         inner.page_count = page_count;

@@ -88,6 +88,7 @@ impl Db {
             .map_err(DbError::io("read", &self.paths.journal))?;
         let Ok(journal_header) = journal::JournalHeader::parse(&journal_head[..n]) else {
             // The journal has no transaction, so it covers no write to the database.
+            self.expect_uncounted_writes(); // `locking_mode=EXCLUSIVE` removes it at its end
             return Ok(());
         };
         let io = || DbError::io("read", &self.paths.main);

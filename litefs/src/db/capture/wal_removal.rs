@@ -150,6 +150,7 @@ impl Db {
             }
         }
         inner.stamp = Some(stamp);
+        self.note_at_rest(&inner);
         Ok(true)
     }
 

@@ -49,6 +49,9 @@ impl Db {
         if inner.in_doubt().is_some() {
             return Ok(()); // as `capture_wal`
         }
+        if self.has_unlinked_wal() {
+            self.expect_uncounted_writes();
+        }
         // This may be the first capture of this round, which needs the end of the one before.
         let captured = self.capture_wal_locked(&mut inner);
         inner.writable()?.wal.round_end = None;

@@ -26,9 +26,11 @@
 //! | module | job |
 //! |---|---|
 //! | this one | compares histories, and writes entries |
+//! | `ancestors` | the positions that a database has passed |
 //! | `copy` | the copy of the database in an entry |
 //! | `lineage` | decides whether to save a history when the comparison cannot |
 
+pub mod ancestors;
 pub(crate) mod copy;
 pub(crate) mod lineage;
 

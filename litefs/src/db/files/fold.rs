@@ -13,7 +13,8 @@ impl Db {
 
     /// Copies the WAL into the file. No program may be in a transaction.
     pub(in crate::db) fn fold_into_file(&self, inner: &Inner) -> Result<(), DbError> {
-        if let Some(view) = View::open(&self.paths, true)? {
+        let page_size = (inner.page_size).filter(|_| self.is_page_damaged(ltx::Pgno::ONE));
+        if let Some(view) = View::open_as(&self.paths, true, page_size)? {
             let io = || DbError::io("write", &self.paths.main);
             let main = self.open_to_overwrite(inner)?;
             let mut page = vec![0; view.page_size.len()];

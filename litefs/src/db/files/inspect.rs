@@ -161,6 +161,13 @@ pub(in crate::db) fn read_header(main: &File) -> Option<DbHeader> {
     DbHeader::parse(&head)
 }
 
+/// Returns whether a file has a header whose two copies of the change counter agree. SQLite writes
+/// them together (`pager_write_changecounter` in pager.c).
+pub(in crate::db) fn has_sound_header(path: &std::path::Path) -> bool {
+    let header = Current::open(path).ok().and_then(|main| read_header(&main));
+    header.is_some_and(|header| header.page_count_in_header.is_some())
+}
+
 /// Returns whether the file itself says that it is in WAL mode.
 pub(in crate::db) fn is_wal_mode(main: &File) -> bool {
     read_header(main).is_some_and(|header| header.is_wal())

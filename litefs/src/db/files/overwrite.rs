@@ -70,7 +70,8 @@ impl Db {
 }
 
 impl DbFiles {
-    fn open_main(&self) -> Result<Overwrite<'_>, DbError> {
+    /// Opens the file without a copy. Only for pages whose old bytes the caller has kept.
+    pub(in crate::db) fn open_main(&self) -> Result<Overwrite<'_>, DbError> {
         self.write_back()?;
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(false);

@@ -184,6 +184,8 @@ pub struct Log {
     is_synced_often: std::sync::atomic::AtomicBool,
     /// Full segments that upkeep leaves as they are.
     segments_left: std::sync::atomic::AtomicUsize,
+    /// How often the log was reset since it was opened.
+    reset_count: std::sync::atomic::AtomicU64,
     state: Mutex<State>,
 }
 
@@ -217,6 +219,7 @@ impl Log {
             large: Mutex::default(),
             is_synced_often: std::sync::atomic::AtomicBool::new(false),
             segments_left: std::sync::atomic::AtomicUsize::new(0),
+            reset_count: std::sync::atomic::AtomicU64::new(0),
             state: Mutex::new(state),
         };
         Ok((log, opened))

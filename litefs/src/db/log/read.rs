@@ -158,6 +158,16 @@ impl Log {
     /// either.
     #[must_use]
     pub fn milestones(&self, upto: Txid, max: usize) -> Vec<Milestone> {
+        self.milestones_since(Txid::ZERO, upto, max)
+    }
+
+    /// Like [`milestones`](Log::milestones), but ends with the first position that is not after
+    /// `since`.
+    #[must_use]
+    pub fn milestones_since(&self, since: Txid, upto: Txid, max: usize) -> Vec<Milestone> {
+        let is_enough = |found: &[Milestone]| {
+            found.len() >= max || found.last().is_some_and(|last| last.pos.txid <= since)
+        };
         let (parts, sealed, end) = {
             let state = self.state.lock();
             let parts: Vec<SegmentPart> = state
@@ -173,7 +183,7 @@ impl Log {
         let mut begin = end.map(|end| end.pos());
         for part in &parts {
             for entry in part.entries.iter().rev() {
-                if found.len() >= max {
+                if is_enough(&found) {
                     return found;
                 }
                 if entry.min_txid.prev() > upto {
@@ -188,11 +198,16 @@ impl Log {
                     let (pos, epoch) = (meta.pos(), meta.epoch);
                     found.push(Milestone { pos, epoch });
                 }
+                if since > Txid::ZERO && meta.min_txid.prev() == since {
+                    let pos = meta.pre_apply_pos(); // spares the read of a compacted file
+                    found.push(Milestone { pos, epoch: 0 });
+                    return found;
+                }
             }
         }
         let mut read_count = 0;
         for file in &sealed {
-            if found.len() >= max || read_count >= MAX_SEALED {
+            if is_enough(&found) || read_count >= MAX_SEALED {
                 return found;
             }
             if file.min_txid.prev() > upto {

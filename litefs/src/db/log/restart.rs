@@ -2,6 +2,7 @@
 
 use std::io::IoSlice;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::append::Writer;
 use super::record::{Kind, RECORD_HEADER_LEN};
@@ -41,9 +42,18 @@ impl Log {
         let segment = self.decide_restart(meta, kind)?;
         let first = segment.first;
         *writer = Writer::default();
-        self.state.lock().become_base(segment); // readers release the old files first
+        let mut state = self.state.lock();
+        self.reset_count.fetch_add(1, Ordering::AcqRel);
+        state.become_base(segment); // readers release the old files first
+        drop(state);
         open::finish_restart(&*self.disk, &self.paths, first, older)
             .inspect_err(|e| self.break_at(e))
+    }
+
+    /// Returns how often the log was reset since it was opened.
+    #[must_use]
+    pub fn reset_count(&self) -> u64 {
+        self.reset_count.load(Ordering::Acquire)
     }
 
     /// Writes the first segment of the new log under a name that decides the restart.

@@ -241,7 +241,7 @@ impl Db {
             epoch: self.log.end().map_or(0, |end| end.epoch),
             ..self.meta_here(inner)
         };
-        self.log.restart(&meta, older).map_err(self.log_error())?;
+        self.continue_log(inner.pos.txid, &meta, older)?;
         *self.durable.lock() = inner.pos;
         inner.take_unconfirmed();
         self.publish_unconfirmed(inner);

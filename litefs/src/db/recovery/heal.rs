@@ -19,9 +19,13 @@ impl Db {
         let Some(view) = View::open_as(&self.paths, true, inner.page_size)? else {
             return Ok(None);
         };
-        let sums = view
+        let mut sums = view
             .checksums()
             .map_err(DbError::io("read", &self.paths.main))?;
+        self.overlook_damage(inner, &mut sums);
+        if !view.has_header_in_file && inner.as_writable().is_some() {
+            self.note_lost_header(inner, &mut sums);
+        }
         let is_same =
             sums.total() == inner.pos.post_apply_checksum && sums.page_count() == inner.page_count;
         Ok(is_same.then(|| (sums, cursor_of(&view))))
@@ -32,7 +36,7 @@ impl Db {
     pub(in crate::db) fn rebuild_from_log(&self, inner: &mut Inner) -> Result<(), DbError> {
         let is_there = std::fs::metadata(&self.paths.main).is_ok_and(|m| m.len() > 0);
         if is_there && let Some((sums, cursor)) = self.is_as_logged(inner)? {
-            (inner.checksums, inner.cursor) = (sums, cursor);
+            (inner.checksums, inner.cursor, inner.stamp) = (sums, cursor, self.files.stamp());
             return self.forget_replaced(inner);
         }
         if is_there && inner.file.is_replaced() {
@@ -111,6 +115,17 @@ impl Db {
         inner: &mut Inner,
         actual: &PageChecksums,
     ) -> Result<bool, DbError> {
+        self.restore_from_log(inner, actual, false)
+    }
+
+    /// Like [`heal_from_log`](Db::heal_from_log). With `allows_gaps` it also writes if the log lacks
+    /// some of the pages. Returns whether it wrote.
+    pub(super) fn restore_from_log(
+        &self,
+        inner: &mut Inner,
+        actual: &PageChecksums,
+        allows_gaps: bool,
+    ) -> Result<bool, DbError> {
         let Some(page_size) = inner.page_size else {
             return Ok(false);
         };
@@ -130,10 +145,10 @@ impl Db {
             if left == 0 {
                 break;
             }
-            let Ok(record) = record else { return Ok(false) };
+            let Ok(record) = record else { break };
             let mut decoder = match Decoder::new(&record.ltx) {
                 Ok(d) if d.header().page_size == page_size => d,
-                _ => return Ok(false),
+                _ => break,
             };
             let mut page = vec![0; page_size.len()];
             while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
@@ -145,7 +160,7 @@ impl Db {
                 }
             }
         }
-        if left > 0 {
+        if left > 0 && !allows_gaps {
             return Ok(false);
         }
         if inner.file.is_replaced() {
@@ -175,7 +190,7 @@ impl Db {
             .sync_data(steps::FILES_SYNC, &main)
             .map_err(io())?;
         self.files.end_healing()?;
-        tracing::warn!(db = %self.name, pages = missing.len(), pos = %inner.pos, "pages lost by the files were written back from the log");
+        tracing::warn!(db = %self.name, pages = missing.len() - left, pos = %inner.pos, "pages lost by the files were written back from the log");
         inner.checksums = expected;
         inner.cursor = None;
         inner.stamp = Stamp::of_descriptor(&main).ok();

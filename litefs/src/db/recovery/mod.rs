@@ -8,9 +8,11 @@
 //!   capture the WAL's tail.
 //! - Power was lost, so pages, WAL and log may each be older or newer: read and compare every page.
 //! - The files are older than the log, or have damaged pages: restore those pages from the log.
-//! - On the primary, the files are newer, or the log lacks the pages that differ: capture the state
-//!   that SQLite shows as one transaction.
-//! - The same on a replica: report the state; the primary sends a delta snapshot.
+//! - On the primary, pages differ that SQLite cannot have written: list them as damaged. Other nodes
+//!   send those that the log lacks.
+//! - On the primary, the files are newer: capture the state that SQLite shows as one transaction.
+//! - On a replica, the log lacks pages that differ: report the state; the primary sends a delta
+//!   snapshot.
 //! - A marker shows that restoring was interrupted: restore again.
 //! - A hot journal: roll it back, as SQLite would at its next open. If the log has its transaction,
 //!   restore that from the log, unless its super-journal is marked `Undo`.
@@ -28,6 +30,7 @@
 //! | `plan` | chooses the steps |
 //! | `rollback` | rolls a hot journal back |
 //! | `primary`, `replica` | compare the files with the log |
+//! | `unexplained` | tells damage from commits that the log lost |
 //! | `heal` | restores pages from the log |
 //! | `adopted` | starts the log of a history that began in another program |
 
@@ -38,6 +41,7 @@ mod primary;
 mod replica;
 pub(super) mod rollback;
 mod saved_state;
+mod unexplained;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,7 +92,13 @@ impl Db {
         let mut journal = Rollback::None;
         plan::plan(&found)
             .into_iter()
-            .try_for_each(|step| self.run(&mut inner, step, &restored, &mut journal))
+            .try_for_each(|step| self.run(&mut inner, step, &restored, &mut journal))?;
+        drop(inner);
+        if let Err(error) = self.mend_from_log() {
+            let error = crate::base::chain(&error);
+            tracing::warn!(db = %self.name, error, "cannot heal damaged pages, will try again");
+        }
+        Ok(())
     }
 
     fn inspect(&self, trust: Trust, log: LogHealth, restored: &Restored) -> plan::Found {

@@ -6,14 +6,16 @@
 //! - In a rollback mode it compares the change counter, which every transaction increments.
 //! - If the WAL is gone, or the end of the log names no WAL, the file is older if the log contains
 //!   its state. This is safe because the log is synced before a WAL is removed or truncated.
+//!
+//! `unexplained` judges the pages that still differ after that.
 
-use ltx::Pgno;
+use ltx::{Pgno, Txid, page_checksum};
 use sqlite_format::header::DbHeader;
 
 use crate::db::capture::full_scan::cursor_of;
 use crate::db::capture::stand_in::{Found, StandIn};
 use crate::db::files::view::View;
-use crate::db::log::{self, Older};
+use crate::db::log::{self, Older, WalCursor};
 use crate::db::recovery::rollback::Rollback;
 use crate::db::{Db, DbError, Inner, Stamp, Trust};
 
@@ -37,6 +39,10 @@ const MAX_RESETS: i32 = 1 << 12;
 /// More transactions than a log ever lost by damage to its end.
 const SKIPPED_TXID_COUNT: u64 = 1 << 20;
 
+/// Why the files of a primary have changes that its log lacks.
+const REPLACED: &str = "database was replaced, or changed while litefs was stopped";
+const LOST: &str = "database has transactions that the log lost";
+
 impl Db {
     pub(super) fn recover_primary(
         &self,
@@ -46,14 +52,19 @@ impl Db {
         is_log_right: bool,
         journal: Rollback,
     ) -> Result<(), DbError> {
-        let stamp = self.files.stamp();
-        let is_replaced = trust == Trust::CleanEnd && inner.page_count > 0 && stamp != end_stamp;
+        let is_clean = trust == Trust::CleanEnd && inner.page_count > 0;
+        let is_as_left = is_clean && self.files.stamp() == end_stamp;
+        // A power cut may keep a checkpoint, and lose the time that it gave the file.
+        let is_untouched = !inner.file.is_replaced()
+            && (trust != Trust::Nothing || !self.files.has_wal_bytes())
+            && (is_as_left || self.is_as_noted(inner));
+        let is_replaced = is_clean && !is_as_left;
         let has_unwritten_commit = self.wal_ends_before_log(inner)?;
         if trust.covers_files()
             && !is_replaced
             && !has_unwritten_commit
             && inner.page_count > 0
-            && self.capture_tail(inner)?
+            && self.capture_tail(inner, is_untouched)?
         {
             return Ok(());
         }
@@ -69,7 +80,8 @@ impl Db {
             Rollback::None => trust.covers_files() && !self.lacks_last_commit(inner)?,
             Rollback::Done | Rollback::Left => false,
         };
-        let mut age = match is_replaced || inner.file.is_replaced() || cannot_be_older {
+        let is_replaced = is_replaced && !is_untouched || inner.file.is_replaced();
+        let mut age = match is_replaced || cannot_be_older {
             true => Age::Newer,
             false => self.age_of_files(inner)?,
         };
@@ -77,17 +89,37 @@ impl Db {
             // The files may be between the old and the new state. Only the log is reliable.
             age = Age::Older;
         }
+        let is_log_whole = is_log_right
+            || is_untouched && !self.has_wal_frames()?
+            || !is_replaced && journal != Rollback::Final && self.has_only_logged_commits(inner)?;
         let view = match self.find(inner, true)? {
             Found::Whole(view) => Some(view),
             Found::StandIn(StandIn::Part) => View::open(&self.paths, true)?,
+            Found::StandIn(StandIn::Foreign) if is_untouched && !self.files.has_wal_bytes() => {
+                return self.settle_differences(inner, true, LOST);
+            }
             _ => None,
         };
-        let Some(view) = view else {
-            if inner.page_count > 0 {
-                return self.rebuild_from_log(inner);
+        match view {
+            Some(view) => {
+                let why = if is_replaced { REPLACED } else { LOST };
+                self.compare_with_log(inner, view, age, is_log_whole, why)
             }
-            return Ok(());
-        };
+            None if inner.page_count > 0 => self.rebuild_from_log(inner),
+            None => Ok(()),
+        }
+    }
+
+    /// Compares all pages. `is_log_whole` says that the files have no commit beyond the log, except
+    /// in frames of the WAL.
+    fn compare_with_log(
+        &self,
+        inner: &mut Inner,
+        view: View,
+        mut age: Age,
+        is_log_whole: bool,
+        why: &str,
+    ) -> Result<(), DbError> {
         let is_whole = view.is_whole();
         let actual = view
             .checksums()
@@ -102,7 +134,7 @@ impl Db {
         }
         if actual.total() == inner.pos.post_apply_checksum && view.page_count == inner.page_count {
             inner.checksums = actual;
-            inner.cursor = cursor_of(&view);
+            (inner.cursor, inner.stamp) = (cursor_of(&view), self.files.stamp());
             return self.forget_replaced(inner);
         }
         drop(view);
@@ -123,22 +155,44 @@ impl Db {
             tracing::info!(db = %self.name, path = %self.paths.main.display(), "database is new here, it is captured as one transaction");
             return self.capture_view(inner, true).map(drop);
         }
-        let why = match is_replaced || inner.file.is_replaced() {
-            true => "database was replaced, or changed while litefs was stopped",
-            false => "database has transactions that the log lost",
+        if age == Age::Older && is_log_whole {
+            self.restore_from_log(inner, &actual, true)?;
+        }
+        self.settle_differences(inner, is_log_whole, why)
+    }
+
+    /// Returns whether the files are at a commit that the log has, or in the WAL that follows it.
+    ///
+    /// Files that are older than the log's first record do not count. A reset of the log does not
+    /// wait for them, so they may be whole and still lack pages that the log never had.
+    fn has_only_logged_commits(&self, inner: &Inner) -> Result<bool, DbError> {
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(false);
         };
-        tracing::warn!(
-            db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, ?age,
-            "{why}, it is captured as one transaction"
-        );
-        self.capture_view(inner, true)?;
-        // Otherwise the next start could find the log's old end, whose cursor points into frames of
-        // another history.
-        self.log.sync().map(drop).map_err(self.log_error())
+        let (Some(cursor), Some((wal, end))) = (inner.cursor, view.wal_end) else {
+            // `locking_mode=EXCLUSIVE` commits without the counter, and leaves its journal.
+            if view.header.is_wal() || view.wal_end.is_some() || self.paths.journal.exists() {
+                return Ok(false);
+            }
+            let mut page = vec![0; view.page_size.len()];
+            view.page(Pgno::ONE, &mut page)
+                .map_err(DbError::io("read", &self.paths.main))?;
+            let is_same = inner.checksums.get(Pgno::ONE) == Some(page_checksum(Pgno::ONE, &page));
+            return Ok(is_same || matches!(self.commits_ahead(inner, &view.header)?, Some(-1 | 0)));
+        };
+        let is_in_files = |logged: WalCursor| {
+            (logged.salt1, logged.salt2) == (wal.salts.0, wal.salts.1)
+                && logged.frame_no <= end.frame_no
+        };
+        let mut records = self.log.newest_first().map_while(Result::ok);
+        Ok(is_in_files(cursor)
+            || self.age_of_files(inner)? == Age::Older
+                && (self.log.base() == Txid::ZERO
+                    || records.any(|record| record.meta.wal.is_some_and(is_in_files))))
     }
 
     /// Captures the rest of the WAL. Returns whether the files agree with the log after that.
-    fn capture_tail(&self, inner: &mut Inner) -> Result<bool, DbError> {
+    fn capture_tail(&self, inner: &mut Inner, is_untouched: bool) -> Result<bool, DbError> {
         if inner.cursor.is_none() && self.has_wal_frames()? {
             // litefs wrote frames as a replica, and programs may have added more. The log does not
             // say where those begin.
@@ -147,12 +201,22 @@ impl Db {
             self.capture_wal_locked(inner)?;
         }
         let stamp = self.files.stamp();
+        // Without a WAL, only the file's stamp shows a checkpoint that litefs did not see.
+        let has_all_commits = is_untouched || self.has_wal();
+        if is_untouched && !self.files.has_wal_bytes() {
+            inner.stamp = stamp;
+        }
         let is_wal = match View::open(&self.paths, true)? {
-            Some(view) if view.header.is_wal() && inner.page_size == Some(view.page_size) => {
+            None => return Ok(false),
+            Some(view)
+                if view.header.is_wal()
+                    && has_all_commits
+                    && inner.page_size == Some(view.page_size) =>
+            {
                 let mut page = vec![0; view.page_size.len()];
                 view.page(Pgno::ONE, &mut page)
                     .map_err(DbError::io("read", &self.paths.main))?;
-                inner.checksums.get(Pgno::ONE) == Some(ltx::page_checksum(Pgno::ONE, &page))
+                inner.checksums.get(Pgno::ONE) == Some(page_checksum(Pgno::ONE, &page))
             }
             _ => false,
         };
@@ -167,7 +231,7 @@ impl Db {
         if self.log.base() == end.max_txid {
             return Ok(()); // it goes on from the page checksums
         }
-        let txid = ltx::Txid(end.max_txid.0 + SKIPPED_TXID_COUNT);
+        let txid = Txid(end.max_txid.0 + SKIPPED_TXID_COUNT);
         let meta = log::RecordMeta {
             min_txid: txid,
             max_txid: txid,

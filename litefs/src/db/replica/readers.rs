@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use super::file_writer::ReplicaFile;
 use super::wal_writer::ReplicaWal;
 use crate::db::files::DbFiles;
+use crate::db::write_access::lockless::Seal;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
@@ -59,6 +60,15 @@ impl Readers {
             Readers::None | Readers::EmptyFile(_) => true,
             Readers::File(file) => file.is_sealed(),
             Readers::Wal(wal) => wal.is_sealed(),
+        }
+    }
+
+    /// Accepts the database file as it is, after litefs has written it.
+    pub(in crate::db) fn seal_own_writes(&mut self) {
+        match self {
+            Readers::None | Readers::EmptyFile(_) => {}
+            Readers::File(file) => file.seal = Seal::of(&file.backing).unwrap_or(file.seal),
+            Readers::Wal(wal) => wal.seal_own_writes(),
         }
     }
 

@@ -283,7 +283,10 @@ impl IncomingSnapshot {
         }
         db.mark_installing(target, delta.as_ref())?;
         *db.durable.lock() = Pos::ZERO;
-        db.log.restart(&meta, older).map_err(db.log_error())?;
+        match inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos) {
+            true => db.continue_log(inner.pos.txid, &meta, older)?,
+            false => db.log.restart(&meta, older).map_err(db.log_error())?,
+        }
         inner.take_unconfirmed();
         crate::base::disk::crash_point(steps::COPY_LOGGED);
         // If programs have the empty file open, the pages go into that file.
@@ -308,10 +311,14 @@ impl IncomingSnapshot {
         if let Some(last) = unconfirmed.filter(|end| ![self.start, target].contains(end))
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
+            let fork = match db.relation(inner, &self.history) {
+                Relation::Within => Some(inner.pos),
+                relation => relation.fork(),
+            };
             let older = db.save_diverged(&Divergence {
                 reason: Reason::Replaced,
                 last,
-                fork: db.relation(inner, &self.history).fork(),
+                fork,
                 winner: Some((self.sender_epoch, target)),
                 note: None,
             })?;
@@ -329,10 +336,11 @@ impl IncomingSnapshot {
         let has_diverged = match relation {
             Relation::Within => false,
             Relation::Parted(_) => true,
-            Relation::Unknown(_) => {
-                // INV-LOST-2
+            Relation::Unknown(fork) => {
+                // INV-LOST-2, INV-LOST-3
                 let was_primary = db.node.role.was_primary.load(Ordering::Acquire);
                 lineage::is_kept(inner.pos, self.start, was_primary)
+                    || inner.page_count > 0 && !lineage::descends(inner.pos, fork)
             }
         };
         // The remains of a history that is already saved need no entry, and the log has none of it.

@@ -3,7 +3,6 @@
 use crate::db::files::view::View;
 use crate::db::log::Milestone;
 use crate::db::page_checksums::PageChecksums;
-use crate::db::range::MAX_MILESTONES;
 use crate::db::{Db, DbError};
 use bytes::Bytes;
 use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, Txid, page_checksum};
@@ -75,10 +74,18 @@ impl OutgoingSnapshot {
             Some(pos) if db.leads_on_from(pos) => pos,
             _ => inner.pos,
         };
+        let is_missing = |(pgno, sum): &(Pgno, Checksum)| {
+            inner.checksums.get(*pgno) == Some(*sum) && have.get(pgno.index()) != Some(&sum.get())
+        };
+        if let Some((pgno, _)) = db.damaged_pages(usize::MAX).into_iter().find(is_missing) {
+            // INV-ROT-1. The snapshot would fail only after all other pages were sent.
+            let (pgno, path) = (pgno.get(), db.paths.main.clone());
+            return Err(DbError::PageChanged { pgno, path });
+        }
         let sums = inner.checksums.clone();
         let pin = db.pin(start.txid);
         drop(inner);
-        let history = db.log.milestones(receiver_at.txid, MAX_MILESTONES);
+        let history = db.history_for(receiver_at);
         Ok(OutgoingSnapshot {
             start,
             page_size,
@@ -282,6 +289,8 @@ impl OutgoingSnapshot {
             // Wait for a transaction in a rollback mode to end.
             std::thread::sleep(CORRECTION_PAUSE);
         }
+        self.db
+            .check_pages(&Vec::from_iter(self.other.iter().copied()))?;
         let pgno = self.other.first().map_or(0, |p| p.get());
         Err(DbError::PageChanged {
             pgno,

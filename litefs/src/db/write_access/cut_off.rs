@@ -118,6 +118,12 @@ impl Db {
             });
     }
 
+    /// Returns whether a program has an unlinked WAL open, or has only just closed it.
+    pub(in crate::db) fn has_unlinked_wal(&self) -> bool {
+        let removed = self.removed.lock();
+        removed.as_ref().is_some_and(|r| r.file.removed().is_some())
+    }
+
     /// Returns the unlinked WAL that programs still write, if there is one.
     #[must_use]
     pub fn removed_wal(&self) -> Option<Arc<File>> {

@@ -11,7 +11,7 @@ use crate::cluster::fetch::FetchSource;
 use crate::config::{Resolved, Role};
 use crate::net::LocalClients;
 use crate::node::api::Api;
-use crate::node::{diverged, proxied, status};
+use crate::node::{diverged, proxied, status, verify};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
 
@@ -30,6 +30,7 @@ pub(crate) struct Serving {
     sender: Arc<Sender>,
     stop_http: oneshot::Sender<()>,
     http: tokio::task::JoinHandle<()>,
+    verifying: tokio::task::JoinSet<()>,
 }
 
 impl Serving {
@@ -87,6 +88,12 @@ impl Serving {
             .with_forwarded(front.clone())
             .with_names(crate::api::OwnNames::new(config.lease.host_names()))
             .with_net(dialer.clone(), listeners.local);
+        let verifier = verify::Verifier::new(
+            ports.clone(),
+            replicas.clone(),
+            joined.election(),
+            target.subscribe(),
+        );
         let (stop_http, http_stopped) = oneshot::channel::<()>();
         let http = {
             let diverged =
@@ -97,6 +104,7 @@ impl Serving {
                 .merge(desk)
                 .merge(diverged)
                 .merge(crate::api::illness::router(ports.clone()))
+                .merge(crate::api::verify::router(verifier.clone()))
                 .merge(crate::api::loans::router(lender.clone()))
                 .merge(front.router());
             if let Some(elected) = elected {
@@ -117,6 +125,7 @@ impl Serving {
             sender,
             stop_http,
             http,
+            verifying: verifier.start(),
         }
     }
 
@@ -128,7 +137,9 @@ impl Serving {
             sender,
             stop_http,
             http,
+            verifying,
         } = self;
+        drop(verifying);
         let node = &joined.roles.ports.node;
         joined.return_loans().await;
         let clients = tokio::spawn(front.stop());

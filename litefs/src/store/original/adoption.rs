@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use ltx::Txid;
 
-use super::recovery::{last_ltx, recover};
+use super::recovery::{last_ltx, positions_until, recover};
 use super::{Error, if_found, is_original, list, quoted};
 use crate::base::disk::{Disk, OpenMode, RealDisk};
 use crate::base::{DbName, chain};
@@ -142,6 +142,7 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
             found.timestamp_ms,
             &found.checksums,
         )?;
+        Db::begin_ancestors(&meta, &positions_until(dir, found.pos)?)?;
         tracing::info!(db = %name, pos = %found.pos, pages, "taken over from LiteFS 0.5");
     }
     Ok(())

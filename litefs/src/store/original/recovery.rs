@@ -76,6 +76,27 @@ fn with_file(
     file.map_or(Ok(()), |file| step(&file).map_err(Error::io(what, path)))
 }
 
+/// Returns the positions from which the last LTX files lead to `end`, oldest first, and `end`.
+pub(super) fn positions_until(dir: &Path, end: Pos) -> Result<Vec<Pos>, Error> {
+    const MAX_FILE_COUNT: usize = 4096;
+    let mut paths = list(&dir.join(LTX))?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "ltx"));
+    paths.sort(); // the names begin with the first TXID, in 16 digits
+    let mut positions = vec![end];
+    for path in paths.iter().rev().take(MAX_FILE_COUNT) {
+        let read = File::open(path).and_then(|file| ltx_v1::read(file, |_, _| Ok(())));
+        let Some((header, _)) = read.ok().filter(|(_, pos)| positions.last() == Some(pos)) else {
+            break;
+        };
+        positions.extend(header.pre_apply_checksum.map(|post_apply_checksum| Pos {
+            txid: header.min_txid.prev(),
+            post_apply_checksum,
+        }));
+    }
+    positions.reverse();
+    Ok(positions)
+}
+
 /// The last LTX file of a database, verified.
 struct LastLtx {
     path: PathBuf,

@@ -9,6 +9,8 @@ litefs import --name app.db old.db
 litefs wait -db app.db -consistency strong
 prints imported sql litefs/app.db 'select * from notes'
 prints '[0-9]' cat litefs/.lag
+prints '^app.db +2 +0 +0' litefs verify
+prints healedCount litefs verify --db app.db --json
 
 litefs promote
 eventually is_primary 2

@@ -93,7 +93,7 @@ impl ReplicaWal {
         Ok(())
     }
 
-    pub(super) fn seal_own_writes(&mut self) {
+    pub(in crate::db) fn seal_own_writes(&mut self) {
         // After an error the old seal stays, and the file is compared.
         self.seal = Seal::of(&self.main_backing).unwrap_or(self.seal);
     }

@@ -1,0 +1,76 @@
+//! Notes the size, time and change counter of a database file whose commits are all logged.
+//!
+//! A write changes these, and a failing disk does not. So a start that finds them unchanged knows
+//! that no program has written the file since. The note is not synced: without it a start only
+//! knows less. Format: docs/formats/data-dir.md.
+
+use std::path::PathBuf;
+
+use ltx::Pos;
+
+use super::steps;
+use crate::base::disk::OpenMode;
+use crate::db::files::inspect::has_sound_header;
+use crate::db::{Db, Inner, Stamp};
+
+const COUNTER_LEN: usize = 4;
+
+/// Leaves the inode out, because a copy of the volume has other inodes.
+fn encode(pos: Pos, stamp: Stamp) -> Vec<u8> {
+    let numbers = [
+        pos.txid.0.to_be_bytes(),
+        pos.post_apply_checksum.get().to_be_bytes(),
+        stamp.size.to_be_bytes(),
+        stamp.mtime.0.to_be_bytes(),
+        stamp.mtime.1.to_be_bytes(),
+    ];
+    [numbers.as_flattened(), &stamp.counter].concat()
+}
+
+impl Db {
+    fn at_rest_path(&self) -> PathBuf {
+        self.paths.meta.join("at-rest")
+    }
+
+    /// Writes the note, if the file alone has the position. Does not wait for a busy database.
+    pub(in crate::db) fn note_if_at_rest(&self) {
+        let Some(inner) = self.inner.try_lock().filter(|_| self.is_writable()) else {
+            return;
+        };
+        let now = inner.stamp.map(|stamp| (inner.pos, stamp));
+        let is_new = now != self.damage.lock().at_rest;
+        if is_new && !self.files.has_wal_bytes() {
+            self.note_at_rest(&inner);
+        }
+        self.damage.lock().at_rest = now;
+    }
+
+    /// Writes the note. The file alone has the position.
+    pub(in crate::db) fn note_at_rest(&self, inner: &Inner) {
+        let now = inner.stamp.map(|stamp| (inner.pos, stamp));
+        let is_sound = inner.page_count > 0 && inner.trouble.is_none();
+        let is_new = std::mem::replace(&mut self.damage.lock().at_rest, now) != now;
+        let Some((pos, stamp)) = now.filter(|_| is_sound && is_new) else {
+            return;
+        };
+        let disk = &self.node.disk;
+        let written = disk
+            .open(steps::NOTE, &self.at_rest_path(), OpenMode::Create)
+            .and_then(|file| disk.write_all_at(steps::NOTE, &file, &encode(pos, stamp), 0));
+        if let Err(error) = written {
+            tracing::debug!(db = %self.name, %error, "cannot write the file `at-rest`");
+        }
+    }
+
+    /// Returns whether the database file is as the note says, at the current position.
+    pub(in crate::db) fn is_as_noted(&self, inner: &Inner) -> bool {
+        let (Some(stamp), Ok(noted)) = (self.files.stamp(), std::fs::read(self.at_rest_path()))
+        else {
+            return false;
+        };
+        let now = encode(inner.pos, stamp);
+        noted == now
+            || noted.starts_with(&now[..now.len() - COUNTER_LEN])
+                && !has_sound_header(&self.paths.main)
+    }
+}

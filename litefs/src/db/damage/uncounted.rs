@@ -1,0 +1,106 @@
+//! Tells damage from commits, when a comparison of all pages finds changes that left no trace.
+//!
+//! Each commit without a WAL changes the counter in page 1 (`pager_incr_changecounter` in pager.c).
+//! So pages that differ beside an unchanged page 1 are damaged. There are these exceptions:
+//!
+//! | the writer | how litefs knows of it |
+//! |---|---|
+//! | a rollback, which leaves new bytes in the leaves of the free list | it reads that list |
+//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays, or a commit left no trace |
+//! | a checkpoint of a WAL that was unlinked | that WAL is open |
+//! | a program other than SQLite | the flags of its `open` |
+//!
+//! Once a database has had one of the last three, its changes count as commits until the node stops.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use ltx::Pgno;
+use sqlite_format::journal;
+
+use crate::db::files::view::View;
+use crate::db::page_checksums::PageChecksums;
+use crate::db::state::FileState;
+use crate::db::{Db, DbError, Inner};
+
+impl Db {
+    /// Notes that a program may change the database file and leave its change counter alone.
+    pub fn expect_uncounted_writes(&self) {
+        self.has_uncounted_writer.store(true, Ordering::Release);
+    }
+
+    /// Returns whether each write since the last capture has changed the counter.
+    fn are_writes_counted(&self, inner: &Inner) -> bool {
+        !self.has_uncounted_writer.load(Ordering::Acquire)
+            && inner.file == FileState::Captured
+            && inner.trouble.is_none()
+            && !self.paths.journal.exists()
+            && !self.has_unlinked_wal()
+    }
+
+    /// Lists the changed pages as damaged, if SQLite cannot have written them. Returns whether it
+    /// did. `actual` has the checksums of `view`, as of a moment between two transactions.
+    pub(in crate::db) fn note_uncounted(
+        &self,
+        inner: &Inner,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        if self.files.has_wal_bytes() {
+            return Ok(false);
+        }
+        let is_uncounted = (inner.page_size, inner.page_count)
+            == (Some(view.page_size), view.page_count)
+            && actual.get(Pgno::ONE) == inner.checksums.get(Pgno::ONE);
+        if is_uncounted && self.are_writes_counted(inner) {
+            let pages = self.differing_pages_in_use(inner, view, actual)?;
+            self.note_differing(inner, actual, &pages);
+            return Ok(!pages.is_empty());
+        }
+        if !self.paths.journal.exists() && !view.header.is_wal() {
+            self.expect_uncounted_writes();
+        }
+        Ok(false)
+    }
+
+    /// Lists page 1 as damaged, if it is the only page that differs in a file without a header.
+    pub(in crate::db) fn note_lost_header(&self, inner: &Inner, actual: &mut PageChecksums) {
+        if inner.page_count > 1
+            && self.are_writes_counted(inner)
+            && inner.checksums.differing_pages(actual).eq([Pgno::ONE])
+        {
+            self.note_differing(inner, actual, &[Pgno::ONE].into());
+            self.overlook_damage(inner, actual);
+        }
+    }
+
+    /// Returns the logged pages that differ in `actual`, without the leaves of the free list.
+    pub(in crate::db) fn differing_pages_in_use(
+        &self,
+        inner: &Inner,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<BTreeSet<Pgno>, DbError> {
+        let leaves = match view.header.is_wal() {
+            true => BTreeSet::new(),
+            false => journal::freelist_leaves(&**view.main())
+                .map_err(DbError::io("read", &self.paths.main))?,
+        };
+        let page_count = inner.page_count.min(view.page_count);
+        let differing = inner.checksums.differing_pages(actual);
+        Ok(differing
+            .filter(|pgno| pgno.get() <= page_count && !leaves.contains(pgno))
+            .collect())
+    }
+
+    /// Lists pages of `actual` as damaged.
+    pub(in crate::db) fn note_differing(
+        &self,
+        inner: &Inner,
+        actual: &PageChecksums,
+        pages: &BTreeSet<Pgno>,
+    ) {
+        let found = pages.iter().filter_map(|p| Some((*p, actual.get(*p)?)));
+        self.note_damage(inner, found);
+    }
+}
