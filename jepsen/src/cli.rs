@@ -132,6 +132,17 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// The moves of a platform: volumes are cloned, restored and broken; machines are replaced,
+    /// scaled and put to sleep.
+    Platform {
+        /// How many runs; 25 are each once.
+        #[arg(long, default_value_t = 50)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// A few of them within a time, for CI; the last line is "N passed, N failed, N skipped".
     Slice {
         /// Seconds for all; what has no time left is skipped.
@@ -198,7 +209,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         }
         Command::Summary { runs } => print!("{}", ledger::summary(runs)?),
         Command::Faults => {
-            for fault in nemesis::FAULTS {
+            for fault in nemesis::all() {
                 println!("{:<20} {}", fault.name, fault.says);
             }
         }
@@ -231,7 +242,9 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             }
             return matrix::run(&base, only.as_deref(), jobs.jobs);
         }
-        Command::Everyday { runs, jobs, common } | Command::Regions { runs, jobs, common } => {
+        Command::Everyday { runs, jobs, common }
+        | Command::Regions { runs, jobs, common }
+        | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
                 println!("skipped: {why}");
@@ -239,6 +252,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             }
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
+                Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
                 _ => matrix::everyday(&base, *runs, jobs.jobs),
             };
         }

@@ -64,11 +64,16 @@ impl Distance {
         link
     }
 
-    /// Makes a host for each node, and a last one for users, which is next to every node.
-    pub(crate) fn network(&self, node_count: usize, seed: u64) -> std::io::Result<Network> {
-        let network = Network::new(node_count + 1, seed)?;
-        for (a, b) in pairs(node_count) {
-            network.set_link(a, b, self.link(a, b));
+    /// Makes the hosts of the machines, and a last one for users, which is next to all of them.
+    pub(crate) fn network(
+        &self,
+        host_count: usize,
+        place_count: usize,
+        seed: u64,
+    ) -> std::io::Result<Network> {
+        let network = Network::new(host_count + 1, seed)?;
+        for (a, b) in pairs(host_count) {
+            network.set_link(a, b, self.link(a % place_count, b % place_count));
         }
         Ok(network)
     }

@@ -162,6 +162,36 @@ const REGIONS: [Cell; 30] = [
     cell("set+bank", "secrets+kill-one", Quorum).across(APART, Clean),
 ];
 
+/// The moves of a platform. The first fourteen runs are each move once.
+#[rustfmt::skip]
+const PLATFORM: [Cell; 25] = [
+    cell("set+bank", "blue-green", Quorum),
+    cell("set+bank", "clone", Quorum),
+    cell("set+bank", "rot-power", Quorum),
+    cell("set+bank", "replace", Quorum),
+    cell("set+bank", "disk-read-only", Quorum),
+    cell("set+bank", "restore", Quorum),
+    cell("set+bank", "machine-dies", Quorum),
+    cell("set+bank", "disk-hangs", Quorum),
+    cell("set+bank", "scale", Quorum),
+    cell("set+bank", "sleep-all", Quorum),
+    cell("set+bank", "rot", Quorum),
+    cell("set+bank", "sleep", Quorum),
+    cell("set+bank", "restore-majority", Quorum),
+    cell("set+bank", "platform", Quorum),
+    cell("http", "blue-green", Quorum),
+    cell("register+append", "platform", Quorum),
+    cell("set+bank", "replace", Quorum).across(THREE, Clean),
+    cell("counter+unique-ids", "restore", Quorum),
+    cell("http", "platform", Quorum),
+    cell("set+bank", "blue-green", Quorum).across(THREE, Jitter),
+    cell("attached+schema", "platform", Quorum),
+    cell("register+append", "clone", Quorum).across(THREE, Clean),
+    cell("mapped+journals", "rot-power", Quorum),
+    cell("set+bank", "platform", Quorum).across(FIVE, Clean),
+    cell("register+append", "scale", Quorum),
+];
+
 /// A few minutes that meet every workload and most faults, first those that have found most: for CI.
 const SLICE: [(&str, &str); 29] = [
     ("set+bank", "none"),
@@ -446,6 +476,12 @@ pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
 }
 
+/// Runs so many with the moves of a platform. Returns whether all was well.
+pub(crate) fn platform(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = PLATFORM.into_iter().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+}
+
 /// Runs a few within a time, and once more what may have failed for a slow machine: CI's is shared. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, budget: Duration, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
@@ -523,7 +559,7 @@ mod tests {
 
     #[test]
     fn every_cell_can_be_planned() {
-        for cell in cells().into_iter().chain(REGIONS) {
+        for cell in cells().into_iter().chain(REGIONS).chain(PLATFORM) {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(
@@ -531,6 +567,13 @@ mod tests {
                 "{cell}"
             );
             assert!(crate::nemesis::faults(cell.fault).is_ok(), "{cell}");
+        }
+    }
+
+    #[test]
+    fn every_move_of_a_platform_has_a_run() {
+        for fault in crate::nemesis::platform::MOVES {
+            assert!(PLATFORM.iter().any(|cell| cell.fault == fault.name));
         }
     }
 

@@ -10,10 +10,11 @@
 //! Only the directory with images and logs stays when the suite is killed.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -208,7 +209,7 @@ impl Disk {
 
     fn mount(&self) -> Result<()> {
         run(Command::new("mount")
-            .args(["-t", "ext4", "-o", "loop"])
+            .args(["-t", "ext4", "-o", "loop,errors=remount-ro"])
             .arg(&self.file)
             .arg(&self.at))
     }
@@ -250,6 +251,51 @@ impl Disk {
         self.mount()
     }
 
+    /// Removes the image of a disk that is not mounted.
+    pub(crate) fn discard(&self) -> Result<()> {
+        Ok(std::fs::remove_file(&self.file)?)
+    }
+
+    /// Holds back all writes and syncs, until the result is dropped.
+    pub(crate) fn freeze(&self) -> Result<Frozen> {
+        // A process of its own thaws it, also if the suite dies: a frozen disk cannot be unmounted.
+        let script = "trap '' INT TERM HUP PIPE; fsfreeze -f \"$1\" || exit; echo; read -r _; fsfreeze -u \"$1\"";
+        let mut sh = Command::new("sh");
+        sh.args(["-c", script, "sh"]).arg(&self.at);
+        let mut frozen = Frozen(sh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let said = frozen.0.stdout.as_mut().context("fsfreeze")?;
+        said.read_exact(&mut [0]).context("fsfreeze")?;
+        Ok(frozen)
+    }
+
+    /// Copies the disk as it is at one moment.
+    pub(crate) fn snapshot(&self, to: &Path) -> Result<()> {
+        let _frozen = self.freeze()?;
+        run(Command::new("cp")
+            .arg("--sparse=always")
+            .arg(&self.file)
+            .arg(to))
+    }
+
+    /// Puts a snapshot in the place of the disk, which uses the snapshot up.
+    pub(crate) fn restore(&self, snapshot: &Path) -> Result<()> {
+        self.unmount()?;
+        std::fs::rename(snapshot, &self.file)?;
+        self.mount()
+    }
+
+    /// Reports an error to the file system, which then is read-only until it is mounted again
+    /// (`trigger_test_error` in fs/ext4/sysfs.c).
+    pub(crate) fn turn_read_only(&self) -> Result<()> {
+        let device = self.at.metadata()?.dev();
+        let (major, minor) = (libc::major(device), libc::minor(device));
+        let link = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
+        let name = link.file_name().unwrap_or_default().to_string_lossy();
+        anyhow::ensure!(name.starts_with("loop"), "{name} is no disk of the suite");
+        let trigger = format!("/sys/fs/ext4/{name}/trigger_fs_error");
+        std::fs::write(&trigger, "the chaos suite").context(trigger)
+    }
+
     /// Takes all space that is free.
     pub(crate) fn fill(&self) -> Result<()> {
         let ballast = File::create(self.ballast())?;
@@ -279,6 +325,17 @@ impl Disk {
 
     fn ballast(&self) -> PathBuf {
         self.at.join("ballast")
+    }
+}
+
+/// Keeps a disk frozen.
+#[derive(Debug)]
+pub(crate) struct Frozen(Child);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        // This closes its standard input first.
+        let _ = self.0.wait();
     }
 }
 

@@ -11,20 +11,23 @@ use anyhow::{Context as _, Result};
 use crate::checker::{
     self, Acknowledged, Anomaly, Evidence, Faults, Final, Guarantee, Service, Tally, Window,
 };
-use crate::cluster::{Cluster, Daemon, Node, READY, Settings, address};
+use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::{Sessions, Setup};
+use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
+use crate::nemesis::platform::ARCHIVE;
 use crate::nemesis::{self, Fault};
 use crate::options::{Asked, Options};
 use crate::report::Report;
 use crate::workload::{self, Workloads};
-use crate::{ledger, os};
 
 const WARM_UP: Duration = Duration::from_secs(2);
 const AFTER_HEALING: Duration = Duration::from_secs(3);
+/// Addresses for the machines of each place, where machines come and go.
+const HOSTS_OF_A_PLACE: usize = 4;
 const CONVERGE: Duration = Duration::from_secs(60);
 
 /// What is to be run.
@@ -184,9 +187,9 @@ impl Plan {
         }
         let keep = self.keep || !result.as_ref().is_ok_and(|o| o.anomalies.is_empty());
         if keep && !crate::interrupt::is_asked() {
-            // Disks are large, and what lost is copied.
-            for image in (0..self.nodes).map(|i| dir.join(format!("n{i}/disk.img"))) {
-                let _ = fs::remove_file(image);
+            // Disks are large, and their data is copied.
+            for machine in fs::read_dir(&dir)?.flatten() {
+                let _ = fs::remove_file(machine.path().join("disk.img"));
             }
             return result
                 .map(|o| Outcomes {
@@ -200,7 +203,12 @@ impl Plan {
     }
 
     fn run_in(&self, dir: &Path, settings: Settings, faults: &[Fault]) -> Result<Outcomes> {
-        let mut cluster = Cluster::start(settings).context("the cluster does not start")?;
+        let hosts = if faults[0].is_platform {
+            HOSTS_OF_A_PLACE
+        } else {
+            1
+        };
+        let mut cluster = Cluster::start(settings, hosts).context("the cluster does not start")?;
         let evidence = self.gather(&mut cluster, faults);
         cluster.diary.sort();
         // Also of a run that failed.
@@ -215,15 +223,7 @@ impl Plan {
         fs::write(dir.join("anomalies"), lines.concat())?;
         let report = self.report(&cluster, &evidence, &anomalies)?;
         if self.keep || !anomalies.is_empty() {
-            for node in &cluster.nodes {
-                let to = dir.join(format!("n{}/data", node.index));
-                let _ = os::run(
-                    std::process::Command::new("cp")
-                        .arg("-a")
-                        .arg(node.data())
-                        .arg(to),
-                );
-            }
+            cluster.existing().for_each(Node::keep_data);
         }
         let excuses: Vec<bool> = evidence
             .finals
@@ -275,12 +275,13 @@ impl Plan {
         let sessions = self.workload.is_http().then(|| self.sessions(cluster));
         cluster.sleep(WARM_UP)?;
         let mut dice = Dice::new(self.seed);
-        let windows = nemesis::run(
+        let mut windows = nemesis::run(
             cluster,
             faults,
             Duration::from_secs(self.seconds),
             &mut dice,
         )?;
+        windows.append(&mut cluster.injected.windows);
         cluster.heal()?;
         let healed = now();
         cluster.note("healed for good");
@@ -333,14 +334,17 @@ impl Plan {
             kept_apart.insert(db.clone(), rows_kept_apart(cluster, db)?);
         }
         let mut copies = BTreeMap::new();
-        if cluster.positions(COPY).iter().any(Option::is_some) {
-            copies.insert(COPY.to_owned(), states(cluster, COPY));
+        for db in [COPY, ARCHIVE] {
+            if cluster.positions(db).iter().any(Option::is_some) {
+                copies.insert(db.to_owned(), states(cluster, db));
+            }
         }
-        for node in &cluster.nodes {
+        let mut troubles = cluster.troubles.clone();
+        for node in cluster.ever() {
             let logs = node.logs();
             let panics = logs.lines().filter(|line| line.contains("panicked at"));
-            let panics = panics.map(|line| format!("n{}: {line}", node.index));
-            cluster.troubles.extend(panics);
+            let panics = panics.map(|line| format!("n{}: {line}", node.host));
+            troubles.extend(panics);
         }
         let events = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         Ok(Evidence {
@@ -353,16 +357,10 @@ impl Plan {
                 idle: idle(&cluster.injected.effects),
                 is_healthy: faults.iter().all(|f| ["none", "secrets"].contains(&f.name)),
                 is_gentle: faults.iter().all(|f| f.is_gentle),
-                restarts: cluster
-                    .nodes
-                    .iter()
-                    .flat_map(|n| n.restarts.clone())
-                    .collect(),
-                pauses: cluster
-                    .nodes
-                    .iter()
-                    .flat_map(|n| n.pauses.clone())
-                    .collect(),
+                restarts: cluster.ever().flat_map(|n| n.restarts.clone()).collect(),
+                pauses: cluster.ever().flat_map(|n| n.pauses.clone()).collect(),
+                clones: cluster.injected.clones.clone(),
+                lost_majority: cluster.injected.lost_majority,
                 lost_disks: cluster.injected.lost_disks.clone(),
                 damaged_disks: cluster.injected.damaged_disks.clone(),
                 windows,
@@ -376,7 +374,11 @@ impl Plan {
                 .unwrap_or_default(),
             vanished: cluster.replaced.vanished.clone(),
             healed,
-            troubles: cluster.troubles.clone(),
+            claims: (cluster.roles.lock().ok())
+                .filter(|_| faults[0].is_platform)
+                .map(|said| said.claims.clone())
+                .unwrap_or_default(),
+            troubles,
         })
     }
 }
@@ -415,7 +417,7 @@ impl Plan {
         let roles = cluster
             .roles
             .lock()
-            .map(|roles| roles.clone())
+            .map(|said| said.changes.clone())
             .unwrap_or_default();
         let report = Report {
             replay: self.replay(),
@@ -423,7 +425,7 @@ impl Plan {
             anomalies,
             diary: &cluster.diary,
             roles: &roles,
-            nodes: self.nodes,
+            nodes: cluster.machines.host_count(),
             title: title.clone(),
         };
         let dir = self.work.join("reports");
@@ -439,7 +441,8 @@ impl Plan {
     /// Clients of the proxy.
     fn sessions(&self, cluster: &Cluster) -> Sessions {
         let setup = Setup {
-            addresses: (0..self.nodes).map(address).collect(),
+            addresses: cluster.machines.front.clone(),
+            node_count: self.nodes,
             db: self.workload.names().concat(),
             seed: self.seed,
             pace_ms: self.pace_ms,

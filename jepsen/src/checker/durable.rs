@@ -20,7 +20,7 @@ use crate::history::{Micros, Op, Operation, Outcome};
 
 const GUARANTEE: &str = "durable";
 /// No replica is further behind, even where writers use up the machine.
-const BEHIND: Micros = 5_000_000;
+pub(super) const BEHIND: Micros = 5_000_000;
 
 /// What accounts for a row that is missing: one loss has many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

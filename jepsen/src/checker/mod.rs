@@ -1,6 +1,6 @@
 //! Checkers: each names a guarantee, and reads only the history and the final state.
 //!
-//! None of them asks litefs what happened. What a checker cannot see it must not excuse: an acknowledged row that is missing
+//! Only `one_primary` asks litefs what happened. What a checker cannot see it must not excuse: an acknowledged row that is missing
 //! is lost unless a rule written here accounts for it.
 
 pub(crate) mod alive;
@@ -12,9 +12,11 @@ mod dirty;
 mod durable;
 mod fenced;
 mod graph;
+mod kept;
 mod linearizable;
 mod long_fork;
 mod monotonic;
+mod one_primary;
 mod refused;
 mod replaced;
 mod same;
@@ -41,9 +43,11 @@ pub use dirty::dirty;
 pub use durable::{durable, missing};
 pub use fenced::fenced;
 pub use graph::{Cycle, Graph, Kind, Kinds};
+pub use kept::kept;
 pub use linearizable::{Verdict, linearizable, search, unknown};
 pub use long_fork::{GROUP, long_fork};
 pub use monotonic::monotonic;
+pub use one_primary::{Claim, one_primary};
 pub use refused::refused;
 pub(crate) use replaced::SOON;
 pub use replaced::replaced;
@@ -127,6 +131,8 @@ pub struct Evidence {
     pub vanished: Vec<String>,
     /// When the last fault was taken back.
     pub healed: Micros,
+    /// When machines said that they were the primary, in a run with the moves of a platform.
+    pub claims: Vec<Claim>,
     /// What the suite itself saw: a node that ended, a log with a panic.
     pub troubles: Vec<String>,
 }
@@ -148,6 +154,10 @@ pub struct Faults {
     pub lost_disks: Vec<(usize, Micros)>,
     /// Disks that lost a part of a file, after they lost their power: the node, and when.
     pub damaged_disks: Vec<(usize, Micros)>,
+    /// Copies of volumes that were started: their host, and from when to when they ran.
+    pub clones: Vec<(usize, Micros, Micros)>,
+    /// When most volumes were restored.
+    pub lost_majority: Option<Micros>,
     /// Times in which a majority was there.
     pub windows: Vec<Window>,
 }
@@ -174,6 +184,11 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
         let text = format!("no {name} had an effect: this run does not show what it is for");
         anomaly(PROOF, "", text)
     }));
+    all.extend(one_primary(evidence));
+    if let Some(restored) = evidence.faults.lost_majority {
+        all.extend(kept(evidence, restored));
+        return all;
+    }
     all.extend(durable(evidence));
     all.extend(same(evidence));
     all.extend(whole(evidence));

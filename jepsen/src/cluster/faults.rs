@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{Cluster, READY, address};
+use crate::checker::Window;
 use crate::history::{Micros, now};
 use crate::replaced::{Look, Put};
 
@@ -15,8 +16,14 @@ use crate::replaced::{Look, Put};
 pub(crate) struct Injected {
     /// Disks that were lost: node, and when.
     pub(crate) lost_disks: Vec<(usize, Micros)>,
-    /// The same of disks that lost a part of a file.
+    /// The same of disks that lost a part of a file, were restored, or were replaced.
     pub(crate) damaged_disks: Vec<(usize, Micros)>,
+    /// Copies of volumes: their host, and from when to when they ran.
+    pub(crate) clones: Vec<(usize, Micros, Micros)>,
+    /// When most volumes were restored.
+    pub(crate) lost_majority: Option<Micros>,
+    /// Times inside a move in which a majority was well.
+    pub(crate) windows: Vec<Window>,
     /// How many faults were injected.
     pub(crate) count: u64,
     /// Their kinds, and whether any of each had an effect.

@@ -2,12 +2,12 @@
 
 mod clients;
 mod faults;
+mod machines;
 mod node;
 mod settings;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,13 +16,14 @@ use anyhow::{Context as _, Result};
 use wan::{Namespace, Network};
 
 use self::faults::{Injected, Replacements};
+use self::machines::Machines;
 use self::node::Overview;
 use crate::history::{Event, Micros, now};
-use crate::os;
 use crate::relay::{self, Delays};
 use crate::roles::{self, Roles};
 
-pub(crate) use node::{Node, faketime};
+pub(crate) use machines::Front;
+pub(crate) use node::{Node, Peers, faketime};
 pub(crate) use settings::{Daemon, Settings};
 
 /// In the node's own network; nobody else is there.
@@ -44,6 +45,7 @@ pub(crate) type Events = Arc<std::sync::Mutex<Vec<Event>>>;
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     pub(crate) nodes: Vec<Node>,
+    pub(crate) machines: Machines,
     /// It is next to every node; clients of the proxy are there.
     pub(crate) hub: Namespace,
     /// Carries the packets of a run across regions.
@@ -93,42 +95,46 @@ fn bridged(node_count: usize) -> std::io::Result<(Namespace, Vec<Namespace>)> {
 
 impl Cluster {
     /// Starts all nodes, and returns once all of them vote.
-    pub(crate) fn start(settings: Settings) -> Result<Cluster> {
+    pub(crate) fn start(settings: Settings, hosts_of_a_place: usize) -> Result<Cluster> {
+        let host_count = settings.nodes * hosts_of_a_place;
         let (hub, nets, network) = match &settings.options.distance {
             Some(distance) => {
-                let network = distance.network(settings.nodes, settings.seed)?;
-                let nets = (0..settings.nodes).map(|index| network.host(index).clone());
+                let network = distance.network(host_count, settings.nodes, settings.seed)?;
+                let nets = (0..host_count).map(|index| network.host(index).clone());
                 (
-                    network.host(settings.nodes).clone(),
+                    network.host(host_count).clone(),
                     nets.collect(),
                     Some(network),
                 )
             }
             None => {
-                let (hub, nets) = bridged(settings.nodes).context("the network")?;
+                let (hub, nets) = bridged(host_count).context("the network")?;
                 (hub, nets, None)
             }
         };
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         let mut nodes = Vec::new();
-        for (index, net) in nets.into_iter().enumerate() {
-            let dir = settings.dir.join(format!("n{index}"));
-            fs::create_dir_all(dir.join("mnt"))?;
+        for (host, net) in nets.iter().enumerate() {
             if settings.has_relays {
                 relay::start(
-                    &net,
-                    index,
+                    net,
+                    host % settings.nodes,
                     [RELAY_PORT, PORT],
                     delays.clone(),
                     is_over.clone(),
                 )
                 .context("relay")?;
             }
-            roles::watch(&net, index, PORT, roles.clone(), is_over.clone());
-            nodes.push(Node::new(index, dir, net)?);
+            roles::watch(net, host, PORT, roles.clone(), is_over.clone());
+            if host < settings.nodes {
+                let dir = settings.dir.join(format!("n{host}"));
+                fs::create_dir_all(dir.join("mnt"))?;
+                nodes.push(Node::new(host, dir, net.clone())?);
+            }
         }
         let mut cluster = Cluster {
+            machines: Machines::new(nets, settings.nodes),
             settings,
             nodes,
             hub,
@@ -145,6 +151,7 @@ impl Cluster {
             diary: Vec::new(),
             readers: Vec::new(),
         };
+        cluster.list_peers();
         for node in &mut cluster.nodes {
             node.start(&cluster.settings)?;
         }
@@ -191,7 +198,7 @@ impl Cluster {
 
     /// Starts again what has ended by itself, and remembers that it has.
     fn see_to_daemons(&mut self) {
-        for node in &mut self.nodes {
+        for node in self.nodes.iter_mut().chain(&mut self.machines.extras) {
             let Some(what) = node.take_unexpected_end() else {
                 continue;
             };
@@ -260,7 +267,7 @@ impl Cluster {
     pub(crate) fn settled(&mut self, after: &str) -> Result<bool> {
         let settled = self.settle();
         crate::interrupt::check()?;
-        if let Err(error) = &settled {
+        if let (Err(error), None) = (&settled, self.injected.lost_majority) {
             self.troubles.push(format!("{after}: {error:#}"));
         }
         Ok(settled.is_ok())
@@ -293,11 +300,8 @@ impl Drop for Cluster {
             node.resume();
             node.plug_out();
         }
-        for node in &mut self.nodes {
-            node.gone_dark();
-            // A daemon that was killed at the wrong moment leaves the bare directory immutable.
-            let _ = os::run(Command::new("chattr").arg("-i").arg(node.mount()));
-            if let Err(error) = node.disk.unmount() {
+        for node in self.nodes.iter_mut().chain(&mut self.machines.extras) {
+            if let Err(error) = node.shut_down() {
                 eprintln!("{error:#}");
             }
         }

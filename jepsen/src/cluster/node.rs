@@ -28,7 +28,10 @@ const ASK: Duration = Duration::from_secs(5);
 /// One machine.
 #[derive(Debug)]
 pub(crate) struct Node {
+    /// Its place, and its address (`machines`).
     pub(crate) index: usize,
+    pub(crate) host: usize,
+    pub(crate) peers: Peers,
     dir: PathBuf,
     net: Namespace,
     pub(crate) disk: Disk,
@@ -57,6 +60,14 @@ pub(crate) struct Node {
     pub(crate) runs_other: bool,
 }
 
+/// The other machines that a machine's litefs.yml names.
+#[derive(Debug)]
+pub(crate) enum Peers {
+    Hosts(Vec<usize>),
+    /// A staging machine names only itself, and has `lease.promote`.
+    Staging,
+}
+
 #[derive(Debug, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) id: String,
@@ -67,6 +78,7 @@ pub(crate) struct Peer {
 pub(crate) struct Overview {
     pub(crate) node: Peer,
     pub(crate) is_primary: bool,
+    is_member: bool,
     pub(crate) voters: Vec<Peer>,
     pub(crate) learners: Vec<Peer>,
 }
@@ -76,6 +88,8 @@ impl Node {
     pub(super) fn new(index: usize, dir: PathBuf, net: Namespace) -> Result<Node> {
         let node = Node {
             index,
+            host: index,
+            peers: Peers::Hosts(Vec::new()),
             syncs: Syncs::default(),
             disk: Disk::new(&dir, DISK_BYTES.max(workload::most_mib() << 24))?,
             dir,
@@ -124,6 +138,11 @@ impl Node {
         self.client_starts += 1;
         let log = self.dir.join(format!("client.{}", self.client_starts));
         (self.client_starts, log)
+    }
+
+    /// Continues the numbers of another machine's clients, so that their rows differ.
+    pub(super) fn count_clients_after(&mut self, other: &Node) {
+        self.client_starts = other.client_starts;
     }
 
     pub(crate) fn secret_file(&self) -> PathBuf {
@@ -178,7 +197,10 @@ impl Node {
 
     fn config(&self, settings: &Settings) -> String {
         let url = |i| format!("\"http://{}:{}\"", address(i), settings.port());
-        let peers: Vec<String> = (0..settings.nodes).map(url).collect();
+        let (peers, promote) = match &self.peers {
+            Peers::Hosts(hosts) => (hosts.iter().copied().map(url).collect(), ""),
+            Peers::Staging => (vec![url(self.host)], ", promote: true"),
+        };
         // A retry would hide the errors of replicas. The other version may not know the key.
         let no_retry = match self.runs_other {
             true => "",
@@ -204,14 +226,14 @@ impl Node {
         let ttl = ttl.map(|ttl| format!(", ttl: {ttl}")).unwrap_or_default();
         format!(
             "{security}{proxy}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
-             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}}}\n",
+             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}{promote}}}\n",
             data = self.data().display(),
             mount = self.mount().display(),
             fuse = settings.options.fuse(),
             top = settings.options.top(),
             durability = settings.durability,
-            i = self.index,
-            me = url(self.index),
+            i = self.host,
+            me = url(self.host),
             peers = peers.join(", "),
         )
     }
@@ -288,12 +310,27 @@ impl Node {
         self.should_run.then(|| {
             let log = self.last_log();
             let last = log.lines().last().unwrap_or_default();
-            format!("n{} ended by itself ({status}): {last}", self.index)
+            format!("n{} ended by itself ({status}): {last}", self.host)
         })
     }
 
     pub(super) fn is_ready(&self) -> bool {
         self.is_running() && self.last_log().contains(": ready ")
+    }
+
+    /// Returns whether the node has caught up and is a member. `/litefs/health` asks the same, but
+    /// most workloads have no proxy.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let info = self.ask("GET", "/info", ASK).ok();
+        let info = info.and_then(|(_, body)| serde_json::from_str::<serde_json::Value>(&body).ok());
+        self.is_ready()
+            && info.is_some_and(|info| info["ready"] == true)
+            && self.overview().is_some_and(|overview| overview.is_member)
+    }
+
+    /// Lets the daemon end by itself, until its next start.
+    pub(crate) fn may_end(&mut self) {
+        self.should_run = false;
     }
 
     fn last_log(&self) -> String {
@@ -313,18 +350,27 @@ impl Node {
 
     /// Asks the daemon to stop, and waits for it.
     pub(crate) fn stop(&mut self) -> Result<Option<ExitStatus>> {
+        self.ask_to_stop();
+        self.wait_for_stop()
+    }
+
+    pub(super) fn ask_to_stop(&mut self) {
         self.should_run = false;
-        self.see();
+        if let (None, Some(child)) = (self.see(), &self.daemon) {
+            os::signal(child, libc::SIGTERM);
+        }
+    }
+
+    pub(super) fn wait_for_stop(&mut self) -> Result<Option<ExitStatus>> {
         let Some(mut child) = self.daemon.take() else {
             return Ok(None);
         };
-        os::signal(&child, libc::SIGTERM);
         if let Some(status) = os::wait_end(&mut child, STOP) {
             return Ok(Some(status));
         }
         os::signal(&child, libc::SIGKILL);
         os::wait_end(&mut child, END);
-        bail!("n{} did not stop within {STOP:?} of SIGTERM", self.index)
+        bail!("n{} did not stop within {STOP:?} of SIGTERM", self.host)
     }
 
     pub(crate) fn pause(&mut self) {
@@ -371,7 +417,7 @@ impl Node {
     }
 
     /// The plug is pulled: nothing that runs here runs on. The disk is next.
-    pub(super) fn plug_out(&mut self) {
+    pub(crate) fn plug_out(&mut self) {
         self.is_dark = true;
         self.should_run = false;
         self.see();
@@ -382,11 +428,30 @@ impl Node {
     }
 
     /// What ran has ended, and what was mounted is gone.
-    pub(super) fn gone_dark(&mut self) {
+    pub(crate) fn gone_dark(&mut self) {
         os::abort_fuse(&self.mount());
         self.kill();
         self.kill_clients(None);
         os::detach(&self.mount());
+    }
+
+    /// Ends all that runs, and unmounts the disk.
+    pub(super) fn shut_down(&mut self) -> Result<()> {
+        self.plug_out();
+        self.gone_dark();
+        // A daemon that was killed at the wrong moment leaves the bare directory immutable.
+        let _ = os::run(Command::new("chattr").arg("-i").arg(self.mount()));
+        self.disk.unmount()
+    }
+
+    /// Copies the data directory beside the logs.
+    pub(crate) fn keep_data(&self) {
+        let _ = os::run(
+            Command::new("cp")
+                .arg("-a")
+                .arg(self.data())
+                .arg(self.dir.join("data")),
+        );
     }
 
     /// Reads a file in the mount, if the daemon answers.

@@ -14,7 +14,7 @@ use wan::Namespace;
 
 use super::PROXY_PORT;
 use super::wire::Message;
-use crate::cluster::Events;
+use crate::cluster::{Events, Front};
 use crate::dice::Dice;
 use crate::history::{Event, Level, Op, Outcome, Seen, Step, now};
 use crate::relay::Delays;
@@ -42,7 +42,8 @@ pub(crate) struct Sessions {
 /// What all clients know.
 #[derive(Clone)]
 pub(crate) struct Setup {
-    pub(crate) addresses: Vec<String>,
+    pub(crate) addresses: Front,
+    pub(crate) node_count: usize,
     pub(crate) db: String,
     pub(crate) seed: u64,
     pub(crate) pace_ms: u64,
@@ -85,7 +86,7 @@ impl Sessions {
                 level,
                 name: format!("c{number}"),
                 number,
-                node: usize::try_from(dice.below(setup.addresses.len() as u64)).unwrap_or(0),
+                node: usize::try_from(dice.below(setup.node_count as u64)).unwrap_or(0),
                 dice,
                 open: HashMap::new(),
                 token: None,
@@ -94,7 +95,7 @@ impl Sessions {
             };
             threads.push(net.spawn(move || client.run()));
         }
-        let (ask, nodes) = (stop.clone(), setup.addresses.len());
+        let (ask, nodes) = (stop.clone(), setup.node_count);
         let mut dice = Dice::new(setup.seed ^ 0xde1a);
         threads.push(std::thread::spawn(move || {
             while !ask.load(Ordering::Acquire) {
@@ -143,8 +144,7 @@ impl Client {
     }
 
     fn hop(&mut self) {
-        self.node =
-            usize::try_from(self.dice.below(self.setup.addresses.len() as u64)).unwrap_or(0);
+        self.node = usize::try_from(self.dice.below(self.setup.node_count as u64)).unwrap_or(0);
     }
 
     /// Asks, and says what is known of it: the numbers that the program says, or why there are none.
@@ -214,7 +214,9 @@ impl Client {
     }
 
     fn connect(&self) -> io::Result<BufReader<TcpStream>> {
-        let address = format!("{}:{PROXY_PORT}", self.setup.addresses[self.node]);
+        let front = self.setup.addresses.lock();
+        let address = front.map(|all| format!("{}:{PROXY_PORT}", all[self.node]));
+        let address = address.map_err(|_| io::Error::other("the suite has panicked"))?;
         let address: SocketAddr = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
         stream.set_read_timeout(Some(PATIENCE))?;

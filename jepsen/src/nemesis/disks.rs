@@ -1,27 +1,12 @@
-//! Disks that stall, and files that are damaged while their machine is off.
+//! Files that are damaged while their machine is off.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Result;
 
 use crate::dice::Dice;
-use crate::os;
-
-/// Holds back all writes and syncs of a disk for so long. Readers go on.
-pub(super) fn stall(at: &Path, millis: u64) -> Result<()> {
-    // In one process of its own, which does not die with us: a file system that stays frozen cannot be unmounted.
-    let script = "fsfreeze -f \"$1\" && sleep \"$2\"; fsfreeze -u \"$1\"";
-    let secs = format!("{}.{:03}", millis / 1000, millis % 1000);
-    os::run(
-        Command::new("sh")
-            .args(["-c", script, "sh"])
-            .arg(at)
-            .arg(secs),
-    )
-}
 
 /// Damages one file of databases or their logs: a flipped bit, a sector of zeros, or an end that was never written.
 pub(super) fn damage(data: &Path, dice: &mut Dice) -> Result<String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{Fault, copies, disks, replaced, secrets};
+use super::{Fault, copies, disks, platform, replaced, secrets};
 use crate::client::PROGRAMS;
 use crate::cluster::{Cluster, Node};
 use crate::dice::Dice;
@@ -15,6 +15,17 @@ use crate::history::now;
 type Effect = (String, bool);
 
 pub(super) fn inject(cluster: &mut Cluster, fault: Fault, dice: &mut Dice) -> Result<Effect> {
+    if fault.is_platform {
+        return match platform::make(cluster, fault.name, dice) {
+            Ok(said) => Ok((said, true)),
+            // The checkers see what is left.
+            Err(error) => {
+                crate::interrupt::check()?;
+                cluster.troubles.push(format!("{}: {error:#}", fault.name));
+                Ok(("it did not come to its end".into(), true))
+            }
+        };
+    }
     let all = indexes(cluster);
     let any = dice.one(&all).unwrap_or(0);
     let targets_primary = fault.name.contains("primary")
@@ -214,8 +225,9 @@ fn in_disks(
         "disk-stalls" => {
             let turns = dice.between(5, 12);
             for _ in 0..turns {
-                let at = cluster.nodes[dice.one(&all).unwrap_or(0)].disk.at.clone();
-                disks::stall(&at, dice.between(20, 1000))?;
+                let frozen = cluster.nodes[dice.one(&all).unwrap_or(0)].disk.freeze()?;
+                std::thread::sleep(Duration::from_millis(dice.between(20, 1000)));
+                drop(frozen);
                 cluster.sleep(Duration::from_millis(dice.below(300)))?;
             }
             said = format!("{turns} times");

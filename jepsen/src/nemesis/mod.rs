@@ -6,6 +6,7 @@
 pub(crate) mod copies;
 mod disks;
 mod inject;
+pub(crate) mod platform;
 mod replaced;
 pub(crate) mod secrets;
 
@@ -38,6 +39,8 @@ pub(crate) struct Fault {
     is_quiet: bool,
     /// It holds until writes must have gone on.
     is_long: bool,
+    /// It is one of [`platform::MOVES`].
+    pub(crate) is_platform: bool,
 }
 
 const fn fault(name: &'static str, says: &'static str) -> Fault {
@@ -50,6 +53,7 @@ const fn fault(name: &'static str, says: &'static str) -> Fault {
         is_moment: false,
         is_quiet: false,
         is_long: false,
+        is_platform: false,
     }
 }
 
@@ -92,7 +96,7 @@ impl Fault {
     }
 }
 
-/// All kinds of faults.
+/// All kinds of faults, apart from the moves of a platform.
 pub(crate) const FAULTS: &[Fault] = &[
     fault("none", "nothing").leaves_majority().gentle(),
     fault(
@@ -239,13 +243,22 @@ pub(crate) const FAULTS: &[Fault] = &[
     fault("copies", "databases are exported and imported all the time").moment(),
 ];
 
+/// Returns all faults and moves.
+pub(crate) fn all() -> impl Iterator<Item = &'static Fault> {
+    FAULTS.iter().chain(platform::MOVES)
+}
+
 /// Finds faults by `a` or `a+b`.
 pub(crate) fn faults(names: &str) -> Result<Vec<Fault>> {
-    let find = |name: &str| match FAULTS.iter().find(|fault| fault.name == name) {
+    let find = |name: &str| match all().find(|fault| fault.name == name) {
         Some(fault) => Ok(*fault),
         None => bail!("no fault is called {name}: see litefs-jepsen faults"),
     };
-    names.split('+').map(find).collect()
+    let faults: Vec<Fault> = names.split('+').map(find).collect::<Result<_>>()?;
+    if faults.len() > 1 && faults.iter().any(|fault| fault.is_platform) {
+        bail!("a move of the platform runs alone; the fault `platform` makes several in turn");
+    }
+    Ok(faults)
 }
 
 /// Breaks things for so long; returns when what held, for the checkers.
@@ -302,6 +315,13 @@ pub(crate) fn run(
         }
         cluster.heal()?;
         cluster.note("healed");
+        if order[0].is_platform && cluster.injected.lost_majority.is_none() {
+            platform::await_writes(cluster, order[0].name)?;
+            // The next move must not be a second loss at the same time.
+            if !cluster.settled(order[0].name)? || !cluster.troubles.is_empty() {
+                return Ok(windows);
+            }
+        }
         if order
             .iter()
             .any(|f| ["disk-lost", "member", "power-disk-primary"].contains(&f.name))
