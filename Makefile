@@ -8,6 +8,7 @@
 # make audit         licences, sources and advisories of dependencies; needs the network
 # make bench         the tables of docs/benchmarks.md; some of them: make bench BENCH='peers -n 1'
 # make bench-regions  only those across regions, which need no other system; the chat: ROWS=chat
+# make bench-deploys  ten blue-green deploys and twenty rolling replacements across regions
 # make conformance   test suites, drivers and applications of others, on a primary and on replicas
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
 # make jepsen-regions  thirty runs of 60 s across regions, four at a time
@@ -23,7 +24,7 @@ FUZZ_SECONDS := 60
 AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
 BENCH := all --floor
-.PHONY: test demo bench bench-regions bench-tools conformance jepsen jepsen-regions jepsen-platform kernels lint tools setup check it sim fuzz audit
+.PHONY: test demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-platform kernels lint tools setup check it sim fuzz audit
 RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run || echo test)
 
 setup:
@@ -91,10 +92,14 @@ bench-tools: setup $(LITESTREAM) $(APPS)/python
 bench: bench-tools
 	@scripts/bench $(BENCH)
 
-bench-regions: PACKAGES += iproute2 e2fsprogs
+bench-regions bench-deploys: PACKAGES += iproute2 e2fsprogs
 bench-regions: setup $(APPS)/python
 	cargo build --release -p litefs -p wan
 	@scripts/bench regions $(ROWS:%=--rows %)
+
+bench-deploys: setup
+	cargo build --release -p litefs -p wan
+	@scripts/bench deploys
 
 conformance: setup
 	cargo build --release -p litefs --bin litefs --example rebuild

@@ -6,7 +6,18 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from . import account, growth, instructions, options, peers, regions, report, requests, speed
+from . import (
+    account,
+    deploys,
+    growth,
+    instructions,
+    options,
+    peers,
+    regions,
+    report,
+    requests,
+    speed,
+)
 from .processes import Failure
 
 PARTS = {
@@ -16,6 +27,7 @@ PARTS = {
     "growth": growth.run,
     "requests": requests.run,
     "regions": regions.run,
+    "deploys": deploys.run,
 }
 
 

@@ -12,11 +12,15 @@ CLONE_NEWNET = 0x40000000
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
+def region_of(host: str) -> str:
+    return host.partition("-")[0]
+
+
 class Network:
-    """One host in each region. Times are in seconds."""
+    """Hosts, each named after its region; a second one is `iad-1`. Times are in seconds."""
 
     def __init__(self, wan: Path, regions: Sequence[str], log: Path) -> None:
-        self.regions, self.process = list(regions), Process([wan, *regions], log)
+        self.regions, self.process = list(regions), Process([wan, *map(region_of, regions)], log)
         hosts = {region: self.process.read_line().split() for region in regions}
         self.addresses = {region: host[0] for region, host in hosts.items()}
         self.namespaces = {region: host[1] for region, host in hosts.items()}

@@ -7,7 +7,7 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "account", "peers", "growth", "requests", "regions"]
+TABLES = ["speed", "account", "peers", "growth", "requests", "regions", "deploys"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -30,7 +30,8 @@ parts (default: speed):
   growth        size, number of databases, number of replicas, and memory
   requests      FUSE requests for each operation; this also runs in scripts/vm
   regions       failover, round trips and bytes with real distances between the nodes; needs root
-  all           these six
+  deploys       writes lost or refused while all machines are replaced, across regions; needs root
+  all           these seven
   instructions  compares the instruction counts of the debug build with a baseline
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
@@ -110,9 +111,9 @@ def parser() -> argparse.ArgumentParser:
     add("--databases", type=steps, default="1,10,100,1000", help="growth: COUNT,...; 0 for none")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
     add("--rows", type=words, default=list(ROWS), metavar="ROW,...", help="regions: see below")
-    add("--ttl", metavar="DURATION", help="regions: sets lease.ttl")
-    add("--logs", type=Path, metavar="DIR", help="regions: keeps the logs of the nodes there")
-    add("-v", action="store_true", help="regions: prints each failover and handoff")
+    add("--ttl", metavar="DURATION", help="regions, deploys: sets lease.ttl")
+    add("--logs", type=Path, metavar="DIR", help="regions, deploys: keeps the nodes' logs there")
+    add("-v", action="store_true", help="regions, deploys: prints each step")
     add("--update", action="store_true", help="instructions: writes the baseline")
     return made
 

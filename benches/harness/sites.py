@@ -30,6 +30,8 @@ class Layout:
     # The first voter is the primary when a measurement begins.
     voters: Sequence[str]
     followers: Sequence[str] = ()
+    # Hosts on which no node runs at first.
+    spares: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,9 @@ class Site:
     def __init__(self, options: Options, layout: Layout, program: Program, top: Path) -> None:
         self.options, self.layout, self.program, self.top = options, layout, program, top
         self.regions, self.home = [*layout.voters, *layout.followers], layout.voters[0]
-        self.network = Network(wan_program(options), self.regions, top / "wan.log")
+        hosts = [*self.regions, *layout.spares]
+        self.network = Network(wan_program(options), hosts, top / "wan.log")
+        self.peers = list(layout.voters)
         self.distance = Distance(self.network, layout.voters)
         self.nodes: dict[str, Process] = {}
         (top / "secret").touch(0o600)
@@ -71,7 +75,7 @@ class Site:
         """Returns the README's litefs.yml, with a proxy and a program."""
         urls = {name: f"http://{ip}:{API}" for name, ip in self.network.addresses.items()}
         lease: dict[str, Any] = {"type": "raft", "hostname": region, "advertise-url": urls[region]}
-        lease["peers"] = [urls[voter] for voter in self.layout.voters]
+        lease["peers"] = [urls[peer] for peer in self.peers]
         lease |= {"candidate": False} if region in self.layout.followers else {}
         lease |= {"ttl": self.options.ttl} if self.options.ttl else {}
         values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
@@ -99,6 +103,19 @@ class Site:
     def kill(self, region: str) -> None:
         with self.nodes.pop(region).child as child:
             child.kill()
+
+    def destroy(self, regions: Sequence[str]) -> None:
+        """Sends SIGTERM to these nodes at once, and removes their disks once they have ended."""
+        stop([self.nodes.pop(region) for region in regions])
+        for region in regions:
+            self._release(region)
+            shutil.rmtree(self.top / region)
+            (self.top / f"{region}.yml").unlink()
+
+    def _release(self, region: str) -> None:
+        unmount(self.mount(region))
+        # A node that was killed leaves its mount point immutable.
+        subprocess.run(["chattr", "-i", self.mount(region)], capture_output=True)
 
     def command(self, region: str, name: str, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of litefs on a node's machine."""
@@ -173,15 +190,15 @@ class Site:
         self.wait("healthy nodes", are_healthy)
         self.wait(f"the primary to move to {self.home}", is_at_home)
 
-    def connect(self) -> closing[sqlite3.Connection]:
-        """Opens the database on the first voter."""
-        path = self.mount(self.home) / "app.db"
+    def connect(self, region: str = "") -> closing[sqlite3.Connection]:
+        """Opens the database on a node, or on the first voter."""
+        path = self.mount(region or self.home) / "app.db"
         return closing(sqlite3.connect(path, timeout=10, isolation_level=None))
 
     def catch_up(self) -> None:
         def positions() -> set[str]:
             with suppress(OSError):
-                return {(self.mount(name) / "app.db-pos").read_text() for name in self.regions}
+                return {(self.mount(name) / "app.db-pos").read_text() for name in self.nodes}
             return set()
 
         self.wait("replicas to catch up", lambda: len(positions()) == 1)
@@ -189,10 +206,8 @@ class Site:
     def end(self) -> None:
         for region in list(self.nodes):
             self.kill(region)  # its program ends with it
-        for mount in map(self.mount, self.regions):
-            unmount(mount)
-            # A node that was killed leaves its mount point immutable.
-            subprocess.run(["chattr", "-i", mount], capture_output=True)
+        for region in self.network.regions:
+            self._release(region)
         stop([self.network.process])
         if self.options.logs:
             self.options.logs.mkdir(parents=True, exist_ok=True)
