@@ -288,8 +288,8 @@ impl Cluster {
         self.transfer_as(to, false).await
     }
 
-    /// Like [`transfer`](Cluster::transfer), for a leader that has stopped writing, and has sent
-    /// the other voter everything. That voter learns so by [`was_handed`](Cluster::was_handed).
+    /// Like [`transfer`](Cluster::transfer), for a leader that has stopped writing, and whose
+    /// writes the other voter has, or a majority. That voter learns so by [`was_handed`](Cluster::was_handed).
     ///
     /// # Errors
     /// As [`transfer`](Cluster::transfer).

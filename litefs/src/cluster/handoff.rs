@@ -19,6 +19,7 @@ use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL}
 use super::election::{Election, POLL, peer};
 use super::voters::{Occasion, Review};
 use crate::api::cluster::{Peer, show_id};
+use crate::db::CommitGate;
 use crate::db::range::Applied;
 
 /// How long the stream may take to send `Decided` for the last commit.
@@ -79,11 +80,11 @@ impl Election {
             .clone();
         // Programs go on writing while a new stream gets going. A node that stays behind may need
         // the pause to catch up, so the handoff is tried all the same.
-        let _ = self.until_close_behind(to).await;
+        let is_close = self.until_close_behind(to).await.is_ok();
         let _stopped = self.roles.programs.stop_for_handoff().await;
         let began = Instant::now();
         node.role.is_draining.store(true, Ordering::Release);
-        let drained = self.drain(epoch, to).await;
+        let drained = self.drain(epoch, to, is_close).await;
         let handed = match drained {
             Ok(()) => {
                 let transfer = self.cluster.transfer_drained(to);
@@ -225,8 +226,9 @@ impl Election {
         Ok(())
     }
 
-    /// Ends writing here, and waits for the other node to have all.
-    async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId) -> anyhow::Result<()> {
+    /// Ends writing here, and waits for the other node to have all. If that node `is_close` behind,
+    /// a majority will do for a `quorum` commit.
+    async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId, is_close: bool) -> anyhow::Result<()> {
         let this = self.clone();
         let revoked = tokio::task::spawn_blocking(move || {
             if let Some(loans) = this.roles.loans.get() {
@@ -263,6 +265,15 @@ impl Election {
                     // round trip to hear so: without `Decided`, the node asks a majority itself.
                     has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
                 }) {
+                    break;
+                }
+                // The node's fence finds a commit that a majority has. Its own acknowledgement may
+                // take far longer than the commit takes to get there.
+                if is_close
+                    && began.elapsed() >= DECIDED
+                    && self.quorum.hides(db.name())
+                    && self.quorum.has(&db, end)
+                {
                     break;
                 }
                 anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");

@@ -32,6 +32,9 @@ const OTHERS: Duration = Duration::from_millis(500);
 /// A member without a stream asks its peers after this time, even if Raft knows a leader.
 const WITHOUT_STREAM: Duration = Duration::from_secs(3);
 
+/// How long nodes that are started together take to begin their cluster.
+const TOGETHER: Duration = Duration::from_secs(3);
+
 const EXPELLED: &str = "the cluster has gone on without this node (litefs cluster recover)";
 
 /// An address, and the overview of the node there or why there is none.
@@ -154,7 +157,13 @@ impl Members {
         if !election.is_candidate() || election.cluster.is_initialized() {
             return Ok(());
         }
-        self.begin(overviews).await
+        // Nodes that start together miss each other for a moment, which is worth no warning.
+        let begun = self.begin(overviews).await;
+        begun.or_else(|error| {
+            (self.started_at.elapsed() < TOGETHER)
+                .then_some(())
+                .ok_or(error)
+        })
     }
 
     /// Says whether this node has the place that it wants, and a primary.

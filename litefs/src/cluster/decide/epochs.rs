@@ -21,9 +21,9 @@ pub(crate) fn leased_epoch(lease: Option<u64>, given_up: u64, seen: u64) -> Opti
     lease.filter(|epoch| given_up < *epoch && seen <= *epoch)
 }
 
-/// Returns whether the winner of an epoch has all commits of the former primary, which drained them
-/// before it passed the lead on. A leader that never opened its epoch passes the lead on too, and
-/// has drained nothing.
+/// Returns whether the winner of an epoch finds all commits of the former primary in any majority,
+/// because that drained them before it passed the lead on. A leader that never opened its epoch
+/// passes the lead on too, and has drained nothing.
 pub(crate) fn is_handed(epoch: u64, was_passed_on: bool, accepted: u64) -> bool {
     was_passed_on && accepted + 1 == epoch
 }
