@@ -19,7 +19,6 @@ use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL}
 use super::election::{Election, POLL, peer};
 use super::voters::{Occasion, Review};
 use crate::api::cluster::{Peer, show_id};
-use crate::db::CommitGate;
 use crate::db::range::Applied;
 
 /// How long the stream may take to send `Decided` for the last commit.
@@ -269,11 +268,7 @@ impl Election {
                 }
                 // The node's fence finds a commit that a majority has. Its own acknowledgement may
                 // take far longer than the commit takes to get there.
-                if is_close
-                    && began.elapsed() >= DECIDED
-                    && self.quorum.hides(db.name())
-                    && self.quorum.has(&db, end)
-                {
+                if is_close && began.elapsed() >= DECIDED && self.quorum.is_on_majority(&db, end) {
                     break;
                 }
                 anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");

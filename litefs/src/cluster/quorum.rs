@@ -107,6 +107,16 @@ impl Quorum {
         self.changed.wake_all();
     }
 
+    /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no disk.
+    pub(super) fn is_on_majority(&self, db: &Db, pos: Pos) -> bool {
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let here = db.log().is_synced();
+        self.hides(db.name()) && {
+            let acks = &mut self.known.lock().acks;
+            self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, here)
+        }
+    }
+
     /// Returns whether a majority has a transaction of the history in which positions are
     /// `is_ours`; `here` whether this node is one of those.
     fn has_majority(

@@ -40,6 +40,13 @@ impl Syncer {
 }
 
 impl Log {
+    /// Returns whether all records are on disk.
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        let state = self.state.lock();
+        state.durable == state.appended
+    }
+
     /// Makes every record appended so far durable and returns the last of them.
     ///
     /// Callers that come while another one syncs share one sync after it.
