@@ -13,6 +13,7 @@ use super::answer::Answer;
 use super::body::AnswerBody;
 use super::links::CONNECT;
 use super::port::{Primary, ProxyNode};
+use crate::base::illness::Illness;
 use crate::config;
 
 /// Checks within this time share one connection to the program.
@@ -97,7 +98,10 @@ impl Health {
         node: &dyn ProxyNode,
         progress: Progress,
     ) -> Option<(State, String)> {
-        if let Some(illness) = node.illness() {
+        let should_listen = !config.is_primary_only || node.primary() == Primary::Here;
+        // A replica does not run the program of `if-primary`, and forwards well without it.
+        let counts = |illness: &Illness| should_listen || illness.cause.is_of_disk();
+        if let Some(illness) = node.illness().filter(counts) {
             return Some((State::Ill, illness.why));
         }
         let without_program = match progress.can_forward {
@@ -125,7 +129,6 @@ impl Health {
             }
             _ => {}
         }
-        let should_listen = !config.is_primary_only || node.primary() == Primary::Here;
         let why = "the program does not listen at proxy.target";
         (should_listen && !self.probe(config.target.authority().as_str()).await)
             .then(|| (without_program, why.to_owned()))
