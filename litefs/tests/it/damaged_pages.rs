@@ -230,6 +230,21 @@ fn commits_that_the_log_lacks_stay_beside_a_damaged_page() {
 }
 
 #[test]
+fn a_single_node_heals_a_page_from_its_log_beside_a_commit_that_the_log_lacks() {
+    let dir = testkit::fixture!();
+    let mut primary = Node::primary(dir.path(), "");
+    make(&primary, "delete");
+    let rewrite = format!("UPDATE account SET v = 0; UPDATE account SET v = '{BALANCE}'");
+    primary.open(DB).execute_batch(&rewrite).unwrap();
+    end(&mut primary, End::PowerCut);
+    insert(&Connection::open(file(&primary)).unwrap()).unwrap();
+    damage(&primary, Rot::Zero);
+    primary.launch();
+    assert_healed(&primary);
+    assert_eq!(rows(&primary.open(DB)), 2);
+}
+
+#[test]
 fn a_single_node_goes_on_with_a_damaged_page_and_gives_it_to_no_new_replica() {
     let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");

@@ -54,11 +54,21 @@ impl Db {
         search.found
     }
 
+    /// Takes good copies of the damaged pages from a log that is about to be reset.
+    pub(in crate::db) fn rescue_copies(&self) {
+        let copies = self.copies_of(&self.damaged_pages(usize::MAX));
+        self.damage.lock().rescued = copies;
+    }
+
     /// Restores the damaged pages that this node's own log has.
     ///
     /// # Errors
     /// The disk fails.
     pub(crate) fn mend_from_log(&self) -> Result<(), DbError> {
+        let rescued = std::mem::take(&mut self.damage.lock().rescued);
+        if !rescued.is_empty() {
+            self.mend(rescued, "the log")?;
+        }
         while !std::mem::replace(&mut self.damage.lock().is_log_searched, true) {
             let copies = self.copies_of(&self.damaged_pages(usize::MAX));
             if copies.is_empty() {

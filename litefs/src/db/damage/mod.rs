@@ -56,6 +56,8 @@ pub(super) struct Damage {
     awaited_until: Option<Instant>,
     /// This node's log has none of these pages.
     is_log_searched: bool,
+    /// Good copies from a log that was reset since.
+    rescued: mend::Copies,
     /// The position and stamp that `at_rest` has last looked at.
     at_rest: Option<(Pos, Stamp)>,
 }

@@ -163,7 +163,8 @@ impl Db {
         if left > 0 && !allows_gaps {
             return Ok(false);
         }
-        if inner.file.is_replaced() {
+        // Pages that the log does not explain may be those of another, newer database.
+        if inner.file.is_replaced() || left > 0 {
             self.files.keep_copy_of_files()?;
         }
         // Check the file before the WAL is copied into it.

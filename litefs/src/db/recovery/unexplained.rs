@@ -127,6 +127,12 @@ impl Db {
     ) -> Result<(), DbError> {
         crate::base::disk::crash_point(steps::CAPTURE_SCAN);
         self.files.sync()?; // the log will have none of these pages
+        self.rescue_copies();
+        // In WAL mode the files may be the older side, and then only the log has some commits.
+        let older = match self.damaged_count() > 0 || view.header.is_wal() {
+            true => Older::Quarantine,
+            false => Older::Remove,
+        };
         inner.pos = Pos {
             txid: inner.pos.txid.next(),
             post_apply_checksum: actual.total(),
@@ -138,6 +144,6 @@ impl Db {
             timestamp_ms: crate::base::clock::wall_ms(),
             ..self.meta_here(inner)
         };
-        (self.log.restart(&meta, Older::Remove)).map_err(self.log_error())
+        self.log.restart(&meta, older).map_err(self.log_error())
     }
 }

@@ -30,8 +30,8 @@ use crate::replication::replicas::Replicas;
 const PIECE_LEN: u32 = 1 << 20;
 /// How long `litefs verify` tries a piece that programs keep busy.
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);
-/// How long `litefs verify` waits for the next healed page.
-const HEAL_PATIENCE: Duration = Duration::from_secs(8);
+/// How long `litefs verify` waits for the next healed page. A replica may take 10 s to reconnect.
+const HEAL_PATIENCE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(10);
 
 /// Checks and heals the databases of this node.
