@@ -287,6 +287,7 @@ impl ClusterApi for Cluster {
             adopted: super::bootstrap::adopted(&election.ports),
             txid_sum: Some(super::bootstrap::progress(&election.ports).1),
             process: Some(election.process()),
+            newcomers: election.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
         }
     }

@@ -1,6 +1,7 @@
 //! A node that stops gives away what the cluster would miss: first the role, then its vote.
 //!
 //! The primary decides about the vote (`decide::seats`), and takes it only if three voters remain.
+//! A deploy may stop the old machines before the new ones are members. So the node waits for those.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +11,23 @@ use futures_util::future::join_all;
 
 use super::decide::placement::{self, Voter};
 use super::election::{Election, LOOK};
+use crate::api::cluster::parse_id;
 
 /// How long a node tries to give its role away.
 const ROLE: Duration = Duration::from_secs(10);
 /// How long it tries to give its vote away, besides the round trips.
 const VOTE: Duration = Duration::from_secs(5);
 
+/// How long it waits for new nodes to become members.
+const NEWCOMERS: Duration = Duration::from_secs(15);
+
 /// Returns whether the cluster has more members than it needs.
 fn has_spare_member(view: &View) -> bool {
     view.voters.len() + view.learners.len() > 3
+}
+
+fn is_member(view: &View, id: NodeId) -> bool {
+    view.voters.contains_key(&id) || view.learners.contains_key(&id)
 }
 
 impl Election {
@@ -29,6 +38,7 @@ impl Election {
         if !self.roster.identity.is_settled() {
             return;
         }
+        let newcomers = self.newcomers_of_cluster().await;
         if self.ports.node.is_primary() && self.cluster.view().voters.len() >= 2 {
             let handing = async { self.hand_over(self.staying_voter().await).await };
             match tokio::time::timeout(ROLE, handing).await {
@@ -46,9 +56,45 @@ impl Election {
                 }
             }
         }
+        if !newcomers.is_empty() {
+            tracing::info!("new nodes are joining: this one stops once they are members");
+            // Without this node they may still find a majority.
+            let _ = tokio::time::timeout(NEWCOMERS, self.until_members(&newcomers)).await;
+        }
         let patience = VOTE + self.peers.slack() * 4;
         if (tokio::time::timeout(patience, self.give_vote_up()).await).is_err() {
             tracing::info!("no primary has taken this node's vote; one will when it is silent");
+        }
+    }
+
+    /// Returns the nodes that follow this primary, and have asked to become members.
+    pub(super) fn newcomers(&self) -> Vec<NodeId> {
+        let (view, asked) = (self.cluster.view(), self.roster.joining.requests());
+        let replicas = self.replicas.list().into_iter();
+        let followers = replicas.filter(|r| r.is_connected).map(|r| r.node_id);
+        followers
+            .filter(|id| asked.contains_key(id) && !is_member(&view, *id))
+            .collect()
+    }
+
+    /// Returns the newcomers that need this node's vote: none, if no primary tells of any.
+    async fn newcomers_of_cluster(&self) -> Vec<NodeId> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        if self.ports.node.is_primary() {
+            return self.newcomers();
+        }
+        let is_voter = view.voters.contains_key(&self.node_id()) && self.cluster.is_led();
+        let Some((_, leader)) = view.leader.filter(|_| is_voter) else {
+            return Vec::new();
+        };
+        let overview = self.peers.overview(&leader.url).await;
+        let ids = overview.map(|o| o.newcomers).unwrap_or_default();
+        ids.iter().filter_map(|id| parse_id(id).ok()).collect()
+    }
+
+    async fn until_members(&self, ids: &[NodeId]) {
+        while !self.is_outsider() && ids.iter().any(|id| !is_member(&self.cluster.view(), *id)) {
+            tokio::time::sleep(LOOK).await;
         }
     }
 

@@ -91,6 +91,29 @@ fn three_new_machines_go_on_when_the_three_old_ones_stop_or_are_killed_at_once()
 }
 
 #[test]
+fn old_machines_that_stop_wait_until_the_new_ones_are_members() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &quorum());
+    write(&cluster.nodes[cluster.primary()], 5);
+    let ports = cluster.nodes.iter().map(|node| node.port);
+    let ports: Vec<u16> = ports.chain(free_ports(3)).collect();
+    let new = (3..6).map(|i| Node::elector(dir.path(), i, &ports, quorum()));
+    cluster.nodes.extend(new);
+    cluster.nodes[3..].iter_mut().for_each(Node::spawn);
+    cluster.nodes[3..]
+        .iter_mut()
+        .for_each(Node::wait_until_ready);
+    std::thread::scope(|scope| {
+        for node in &mut cluster.nodes[..3] {
+            scope.spawn(move || node.stop());
+        }
+    });
+    wait_for_voters(&cluster, &[3, 4, 5]);
+    write(&cluster.nodes[cluster.primary()], 1);
+    assert_eq!(rows(&cluster), 6);
+}
+
+#[test]
 fn a_silent_voter_loses_its_vote_to_a_new_node_and_returns_unless_it_is_removed() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
