@@ -626,7 +626,7 @@ impl ClusterApi for Cluster {
             let view = election.cluster.view();
             let id = election.node_id();
             let is_member = view.voters.contains_key(&id) || view.learners.contains_key(&id);
-            if !is_member || !election.is_candidate() || election.is_outsider() {
+            if !is_member || !election.is_candidate() {
                 let remedy = match self.election.is_candidate() {
                     true => "a node becomes a voter once it has caught up; see `litefs status`",
                     false => "it has `lease.candidate: false`; promote a candidate",

@@ -124,7 +124,11 @@ impl Regions {
             let response = response.unwrap_or_default();
             let body = response.split_once("\r\n\r\n").unwrap_or_default().1;
             let state: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-            state["isChanging"] == false && state["voters"].as_array().map(Vec::len) == Some(count)
+            let len = |key: &str| state[key].as_array().map_or(0, Vec::len);
+            // Of four or six nodes, one stands by.
+            let standby_count = usize::from(count > 2 && count.is_multiple_of(2));
+            state["isChanging"] == false
+                && [len("voters"), len("learners")] == [count - standby_count, standby_count]
         });
     }
 

@@ -14,7 +14,7 @@ use rusqlite::Connection;
 use super::{is_interrupted, wait_until};
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::{Overview, Peer};
-use crate::api::status::{NodeRole, Status};
+use crate::api::status::{NodeRole, NodeRow, Status};
 use crate::config::NodeUrl;
 
 /// How long a node has to start, or the cluster to be whole again.
@@ -115,6 +115,9 @@ impl Nodes {
             return false;
         };
         let vote = |role| matches!(role, NodeRole::Primary | NodeRole::Voter);
+        // Of an even number of nodes, one stands by.
+        let stands_by = |row: &&NodeRow| row.stands_by && row.role == NodeRole::Follower;
+        let standby_count = status.nodes.iter().filter(stands_by).count();
         let is_caught_up = |db: &crate::api::status::DbRow| {
             db.copies.len() == count
                 && db
@@ -129,7 +132,8 @@ impl Nodes {
                 .iter()
                 .filter(|row| row.votes && vote(row.role))
                 .count()
-                == count
+                == count - standby_count
+            && standby_count == usize::from(count > 2 && count.is_multiple_of(2))
             && (may_be_empty || !status.databases.is_empty())
             && status.databases.iter().all(is_caught_up)
     }
