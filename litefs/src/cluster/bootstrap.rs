@@ -160,8 +160,8 @@ impl Election {
         }
     }
 
-    /// Takes a cluster of one past an epoch, and past this node's own. Raft begins with epoch 1, and
-    /// databases refuse an epoch older than one that they have seen.
+    /// Takes a cluster of one past an epoch, and past this node's own. Raft begins with epoch 1,
+    /// and databases refuse an epoch older than one that they have seen.
     pub(super) async fn skip_epochs(&self, seen: u64) -> anyhow::Result<()> {
         let reform = Reform {
             epoch: seen.max(self.ports.newest_epoch()),

@@ -132,8 +132,8 @@ impl Election {
         self.is_candidate() || self.is_witness()
     }
 
-    /// Returns whether this node is a candidate that has caught up, and is about to become a member.
-    /// A node that is refused for long can serve its users all the same.
+    /// Returns whether this node is a candidate that has caught up, and is about to become a
+    /// member. A node that is refused for long can serve its users all the same.
     pub(crate) fn awaits_vote(&self) -> bool {
         let is_new = self.is_candidate() && !self.cluster.is_initialized();
         is_new

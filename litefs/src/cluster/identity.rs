@@ -6,8 +6,8 @@
 //! INV-COPY-1: a node whose address has changed takes no part in its cluster until it is *settled*.
 //! It sends and answers no message of Raft's, and follows no primary. It is settled once its former
 //! address does not answer with its id, and one of these holds:
-//! - Its `lease.peers` leads it to a settled node of its cluster. Or such a node invites it, because
-//!   its own `lease.peers`, or `litefs cluster add`, leads here.
+//! - Its `lease.peers` leads it to a settled node of its cluster. Or such a node invites it,
+//!   because its own `lease.peers`, or `litefs cluster add`, leads here.
 //! - No such node answers at an address that it remembers, and it is the only voter, or its
 //!   `lease.peers` leads it to a node that has moved too.
 //!

@@ -185,7 +185,8 @@ impl Members {
         if election.is_witness() {
             election.ports.ready.send_replace(true);
         }
-        // A member that Raft's heartbeats do not reach may have been dropped, or replaced by a copy.
+        // A member that Raft's heartbeats do not reach may have been dropped, or replaced by a
+        // copy.
         let is_content = election.cluster.is_led() && self.followed_at.elapsed() < WITHOUT_STREAM;
         if is_content {
             self.remember_own_voters(view).await?;

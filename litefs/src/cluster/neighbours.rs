@@ -2,7 +2,8 @@
 //! `lease.peers` that Raft does not list, and those of absent and of departed members.
 //!
 //! It may find a second cluster there, or a second primary of its own cluster. Neither can be
-//! merged, so it warns. A member's machine that has come back with an empty disk gets an invitation.
+//! merged, so it warns. A member's machine that has come back with an empty disk gets an
+//! invitation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -107,7 +107,8 @@ impl Quorum {
         self.changed.wake_all();
     }
 
-    /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no disk.
+    /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no
+    /// disk.
     pub(super) fn is_on_majority(&self, db: &Db, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let here = db.log().is_synced();

@@ -10,8 +10,8 @@ use crate::exit;
 /// Check a node's databases for pages that its disk has damaged, and heal them.
 ///
 /// The node compares each page with the checksum of its last commit. It takes good copies from its
-/// log and from other nodes. Programs go on meanwhile. The exit code is 1 if a page stays damaged or
-/// could not be checked.
+/// log and from other nodes. Programs go on meanwhile. The exit code is 1 if a page stays damaged
+/// or could not be checked.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]

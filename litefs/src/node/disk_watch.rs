@@ -179,8 +179,8 @@ impl Probe {
         (stat.f_files > 0 && stat.f_favail < LEAST_FREE_INODES * factor).then_some(Cause::NoInodes)
     }
 
-    /// `f_bavail` leaves out the blocks that are reserved for root, and `f_bfree` includes some that
-    /// even root does not get. Between the two, only an allocation tells.
+    /// `f_bavail` leaves out the blocks that are reserved for root, and `f_bfree` includes some
+    /// that even root does not get. Between the two, only an allocation tells.
     fn has_room(&mut self, stat: &StatVfs, len: u64) -> bool {
         let is_enough = |blocks: u64| blocks.saturating_mul(stat.f_frsize) >= len;
         if is_enough(stat.f_bavail) || self.reserve_tried_at == Some(stat.f_bfree) {

@@ -9,8 +9,8 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which a
-//! request goes to another node, and `relay` sends it there. `issue` makes the token.
+//! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which
+//! a request goes to another node, and `relay` sends it there. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy

@@ -1,7 +1,8 @@
 //! Decides which nodes vote, which stand by, and which are dropped.
 //!
 //! - The number of voters is odd. A fourth or sixth voter would raise the majority, and the cluster
-//!   would survive no more failures than before. Two nodes both vote, so that `quorum` has two copies.
+//!   would survive no more failures than before. Two nodes both vote, so that `quorum` has two
+//!   copies.
 //! - A witness votes only to make the number odd.
 //! - A voter that is absent gives its vote up, unless fewer than three voters would remain.
 //! - A new node gets a vote, and the node that has run longest stands by. Platforms replace old
@@ -106,7 +107,8 @@ pub(crate) fn plan(nodes: &[Node]) -> Seats {
         let is_left_out = |node: &&Node| voters.iter().all(|voter| voter.id != node.id);
         let rest = present().filter(|node| node.fitness >= Fitness::Absent);
         let mut rest: Vec<&Node> = rest.filter(is_left_out).collect();
-        // Without a new voter nothing is gained, and a cluster that stops as a whole stays as it is.
+        // Without a new voter nothing is gained, and a cluster that stops as a whole stays as it
+        // is.
         if voters.iter().any(|node| node.seat != Seat::Voter) {
             rest.sort_by_key(|node| (Reverse(node.fitness), node.silence));
             rest.truncate(ENOUGH - voters.len());

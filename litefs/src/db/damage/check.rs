@@ -75,8 +75,8 @@ impl Db {
         Ok(checked)
     }
 
-    /// Takes the locks that a reader takes. `against_checkpoints` adds that of a checkpoint. Returns
-    /// `None` if a program prevents that.
+    /// Takes the locks that a reader takes. `against_checkpoints` adds that of a checkpoint.
+    /// Returns `None` if a program prevents that.
     pub(super) fn keep_writers_off(
         &self,
         against_checkpoints: bool,

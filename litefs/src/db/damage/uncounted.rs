@@ -10,7 +10,8 @@
 //! | a checkpoint of a WAL that was unlinked | that WAL is open |
 //! | a program other than SQLite | the flags of its `open` |
 //!
-//! Once a database has had one of the last three, its changes count as commits until the node stops.
+//! Once a database has had one of the last three, its changes count as commits until the node
+//! stops.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

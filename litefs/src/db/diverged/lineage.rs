@@ -1,7 +1,8 @@
 //! Whether a node keeps its own history when another history replaces it.
 //!
 //! INV-LOST-3: a snapshot overwrites a database without an entry only if the sender's history is
-//! shown to contain it. A lower TXID shows nothing: the sender may have been restored from a backup.
+//! shown to contain it. A lower TXID shows nothing: the sender may have been restored from a
+//! backup.
 
 use ltx::Pos;
 

@@ -118,8 +118,8 @@ impl Db {
         self.restore_from_log(inner, actual, false)
     }
 
-    /// Like [`heal_from_log`](Db::heal_from_log). With `allows_gaps` it also writes if the log lacks
-    /// some of the pages. Returns whether it wrote.
+    /// Like [`heal_from_log`](Db::heal_from_log). With `allows_gaps` it also writes if the log
+    /// lacks some of the pages. Returns whether it wrote.
     pub(super) fn restore_from_log(
         &self,
         inner: &mut Inner,

@@ -8,8 +8,8 @@
 //!   capture the WAL's tail.
 //! - Power was lost, so pages, WAL and log may each be older or newer: read and compare every page.
 //! - The files are older than the log, or have damaged pages: restore those pages from the log.
-//! - On the primary, pages differ that SQLite cannot have written: list them as damaged. Other nodes
-//!   send those that the log lacks.
+//! - On the primary, pages differ that SQLite cannot have written: list them as damaged. Other
+//!   nodes send those that the log lacks.
 //! - On the primary, the files are newer: capture the state that SQLite shows as one transaction.
 //! - On a replica, the log lacks pages that differ: report the state; the primary sends a delta
 //!   snapshot.

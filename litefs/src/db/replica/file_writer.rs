@@ -155,8 +155,8 @@ impl ReplicaFile {
             })
     }
 
-    /// Runs `change` behind the closed gate, and with `locks_out` also under PENDING. Returns `None`
-    /// if readers leave no moment for it.
+    /// Runs `change` behind the closed gate, and with `locks_out` also under PENDING. Returns
+    /// `None` if readers leave no moment for it.
     pub(super) fn between_transactions<T>(
         &self,
         patience: Duration,
