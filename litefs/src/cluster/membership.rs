@@ -259,7 +259,16 @@ impl Members {
             election.follow_url(&primary.url);
         }
         let Some(own_word) = own_word else {
-            return Ok(());
+            // A primary says that it is one only once a majority has its last commit. Beside a
+            // witness, that majority may need this node: a new one, or one that has moved.
+            let id = election.node_id();
+            let known = view.voters.get(&id).or(view.learners.get(&id));
+            let is_needed = view.voters.is_empty() || known.is_some_and(|m| *m != election.me);
+            let may_ask = election.wants_vote() && !election.is_outsider();
+            return match is_needed && may_ask {
+                true => self.ask_to_join(&primary.url).await,
+                false => Ok(()),
+            };
         };
         if listed.is_some() && election.is_witness() {
             // No stream tells a witness that its primary is there.
