@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::decide::placement::{self, Voter};
 use super::election::{Election, LOOK};
+use super::voters::Occasion;
 use crate::api::cluster::parse_id;
 
 /// How long a node tries to give its role away.
@@ -105,7 +106,11 @@ impl Election {
                 return;
             }
             if self.ports.node.is_primary() {
-                // Another node that stops has handed the role to this one.
+                // Another node that stops has handed the role to this one. New nodes get their
+                // votes first. If that fails, an old voter may still take the role.
+                let mut review = self.roster.review.lock().await;
+                let _ = self.review_members(&mut review, Occasion::Leaving).await;
+                drop(review);
                 let Some(to) = self.staying_voter().await else {
                     return;
                 };

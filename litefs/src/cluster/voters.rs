@@ -154,6 +154,13 @@ impl Election {
         let [_, .., last] = &view.voter_sets[..] else {
             return Ok(());
         };
+        // The former voters are dropped, also one that was to stand by. It must be able to return.
+        for (id, member) in view.voters.iter().filter(|(id, _)| !last.contains(id)) {
+            if !view.state.may_return(*id) && !view.state.is_shut_out(*id) {
+                let departed = Command::SetDeparted(*id, member.clone());
+                self.cluster.propose(departed).await?;
+            }
+        }
         let goal = view.voters.iter().filter(|(id, _)| last.contains(id));
         let goal = goal.map(|(id, m)| (*id, m.url.clone())).collect();
         self.change_voters(goal, self.cluster.finish_change()).await
