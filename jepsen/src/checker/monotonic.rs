@@ -7,9 +7,22 @@ use std::collections::BTreeMap;
 
 use super::undone::Undone;
 use super::{Anomaly, Evidence, anomaly};
-use crate::history::{Level, Operation, Outcome};
+use crate::history::{Level, Micros, Operation, Outcome};
 
 const GUARANTEE: &str = "monotonic";
+
+/// How long a node that starts may have the primary answer all its requests.
+const START: Micros = 20_000_000;
+
+/// Returns whether a read through the proxy may show the primary's state instead of its node's.
+fn may_be_forwarded(evidence: &Evidence, read: &Operation) -> bool {
+    let mut restarts = evidence.faults.restarts.iter();
+    read.level.is_some()
+        && restarts.any(|restart| {
+            restart.node == read.node
+                && (restart.ended..restart.begun.saturating_add(START)).contains(&read.begin)
+        })
+}
 
 /// Checks all databases, node by node.
 #[must_use]
@@ -32,6 +45,7 @@ pub fn monotonic(evidence: &Evidence) -> Vec<Anomaly> {
     for ((db, node), mut reads) in nodes {
         reads.sort_by_key(|(o, _)| o.begin);
         let mut ended = reads.clone();
+        ended.retain(|(o, _)| !may_be_forwarded(evidence, o));
         ended.sort_by_key(|(o, _)| o.end);
         let mut ended = ended.into_iter().peekable();
         let mut furthest: Option<(&Operation, i64)> = None;
@@ -117,6 +131,28 @@ mod tests {
         // One row more, a write that took place, another node, another row.
         assert_eq!([run(7, 0, 3, &[]), run(7, 0, 4, &[7])], [1; 2]);
         assert_eq!([run(7, 1, 4, &[]), run(6, 0, 4, &[])], [1; 2]);
+    }
+
+    #[test]
+    fn the_proxy_of_a_node_that_starts_may_show_the_primary() {
+        let run = |level, at| {
+            let forwarded = Operation {
+                level,
+                ..read(0, at, 5)
+            };
+            let mut run = evidence(vec![forwarded, read(0, at + 10, 3)], vec![]);
+            run.faults.restarts = vec![Restart {
+                node: 0,
+                ended: 10,
+                begun: 20,
+            }];
+            monotonic(&run).len()
+        };
+        let eventual = Some(Level::Eventual);
+        assert_eq!(
+            [run(eventual, 30), run(eventual, START + 30), run(None, 30)],
+            [0, 1, 1]
+        );
     }
 
     #[test]
