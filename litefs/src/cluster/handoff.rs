@@ -138,6 +138,8 @@ impl Election {
             seated.context("give the standby a vote")?;
             tokio::time::sleep(20 * POLL).await;
         }
+        // Programs go on writing while the new voter and the others connect to each other.
+        tokio::time::sleep(self.peers.slack()).await;
         Ok(Some(review))
     }
 
