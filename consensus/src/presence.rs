@@ -1,4 +1,4 @@
-//! What a node has noticed of other nodes through Raft's messages.
+//! Keeps this node's observations of other nodes, which come from Raft's messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -89,7 +89,7 @@ pub(crate) struct Found {
     pub(crate) longest_lease: Duration,
 }
 
-/// What a node's directory says before the node starts.
+/// The contents of a node's directory before the node starts.
 #[derive(Debug)]
 pub struct Stored {
     /// The node as its own log lists it, if that does.

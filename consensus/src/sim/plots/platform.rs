@@ -1,4 +1,4 @@
-//! What platforms do to a cluster: they restore disks, replace machines, and lose a majority.
+//! Plots in which platforms restore disks, replace machines, and lose a majority.
 
 use std::collections::BTreeMap;
 
