@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 
 use crate::cluster::Cluster;
-use crate::member::NodeId;
+use crate::member::{NOBODY, NodeId};
 use crate::mutation::mutated;
 use crate::promise::Made;
 use crate::raft::{LogId, RaftInstant, TypeConfig, Vote};
@@ -159,6 +159,23 @@ impl Cluster {
             self.give(VoteRequest::new(vote, own.last_log_id)).await?;
         }
         Ok(())
+    }
+
+    /// Makes a follower of a leader whose transfer has failed. openraft would stay the leader and
+    /// never campaign, although this node may have the only log that can win.
+    pub(crate) fn abdicate(&self, epoch: u64) {
+        let cluster = self.clone();
+        // The vote waits for the disk, which may be the reason for the transfer.
+        TypeConfig::spawn(async move {
+            let own = cluster.standing().await?;
+            if own.is_leader && own.vote.leader_id.term == epoch {
+                let vote = Vote::new(epoch + 1, NOBODY);
+                cluster
+                    .give(VoteRequest::new(vote, own.last_log_id))
+                    .await?;
+            }
+            Ok::<(), Fatal<TypeConfig>>(())
+        });
     }
 
     /// Votes for this node in the next term, unless a promise forbids it.

@@ -18,3 +18,6 @@ pub struct Member {
     #[serde(default)]
     pub priority: u32,
 }
+
+/// Stands for the leader or the candidate of a term that has none. No node has this id.
+pub(crate) const NOBODY: NodeId = 0;

@@ -350,6 +350,7 @@ impl Cluster {
             Ok(Err(error)) => Err(error),
             // This node sends no more heartbeats in the epoch, so an election follows.
             Ok(Ok(_)) | Err(_) => {
+                self.abdicate(epoch);
                 let waited = Duration::from_millis(millis(TypeConfig::now() - began));
                 Err(Error::TransferFailed { to, waited })
             }

@@ -16,13 +16,11 @@ use openraft::{EntryPayload, Membership};
 use crate::cluster::{Cluster, refused, stopped};
 use crate::command::{Command, Proposal};
 use crate::error::Error;
-use crate::member::{Member, NodeId};
+use crate::member::{Member, NOBODY, NodeId};
 use crate::raft::{Entry, LogId, Vote, term_of};
 
 /// How many epochs are skipped. Nodes that are away may have seen later ones than this node.
 const EPOCH_GAP: u64 = 1000;
-/// The sender of the entries. No node has this id.
-const NOBODY: NodeId = 0;
 
 /// The members and settings with which a cluster goes on.
 #[derive(Debug, Clone, Default)]

@@ -52,6 +52,28 @@ fn a_voter_whose_disk_was_restored_is_noticed_and_gets_the_log_again() {
 }
 
 #[test]
+fn a_transfer_to_a_voter_whose_disk_was_just_restored_leaves_a_leader() {
+    for seed in 0..10 {
+        with_cluster(3, seed, |mut world| async move {
+            let restore = world.disk(3).snapshot();
+            prefer(&world, 1, "fra").await;
+            world.sleep(ms(500)).await;
+            world.kill(2);
+            world.kill(3);
+            restore();
+            world.start(3).await.unwrap();
+            let transfer = world.on(1, |c| async move { c.transfer(3).await }).await;
+            assert!(
+                matches!(transfer, Err(Error::TransferFailed { .. })),
+                "{transfer:?}"
+            );
+            let leader = world.leader().await;
+            assert_eq!(world.view(leader).state.preferred_region, "fra");
+        });
+    }
+}
+
+#[test]
 fn all_voters_are_replaced_and_a_former_voter_stays_a_learner() {
     for seed in 0..10 {
         with_cluster(3, seed, |mut world| async move {
