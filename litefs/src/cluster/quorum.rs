@@ -178,6 +178,10 @@ impl Quorum {
 }
 
 impl AckListener for Quorum {
+    fn greeted(&self, node_id: u64, epoch: u64, instance: u64) {
+        self.known.lock().acks.greeted(node_id, epoch, instance);
+    }
+
     fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied) {
         let mut known = self.known.lock();
         known.acks.acked(node_id, epoch, db, applied.durable);

@@ -28,6 +28,8 @@ pub(super) const NEEDS_PAGES: &str = "the primary needs copies of damaged pages"
 /// Told of every ack, on the task that reads it: for commits that wait for a quorum. Must not
 /// block.
 pub trait AckListener: Send + Sync + 'static {
+    /// A process of a replica has opened a stream of this epoch.
+    fn greeted(&self, _node_id: u64, _epoch: u64, _instance: u64) {}
     /// A replica reports where its snapshot is, over a stream of this epoch.
     fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied);
     /// The connection to a replica has taken records or pages of a database.
@@ -272,7 +274,10 @@ impl Registration {
     }
 
     /// Compares the positions of a new connection with what the replica had on disk before.
-    pub(crate) fn greeted(&self, positions: &[(DbName, Pos)]) {
+    pub(crate) fn greeted(&self, epoch: u64, instance: u64, positions: &[(DbName, Pos)]) {
+        if let Some(listener) = self.replicas.listener.get() {
+            listener.greeted(self.node_id, epoch, instance);
+        }
         self.with(|entry| {
             let went_back = |(db, pos): &(DbName, Pos)| {
                 // A replica may begin before its last commit, if that was unconfirmed.

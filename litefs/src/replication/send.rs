@@ -268,7 +268,7 @@ impl Sender {
                 Instant::now(),
             )
             .map_err(|e| SendError::Refused(e.to_string()))?;
-        registration.greeted(&positions);
+        registration.greeted(epoch, hello.instance, &positions);
         Ok(Greeting {
             hello,
             epoch,

@@ -5,6 +5,7 @@
 //! - It covers bytes that are on disk.
 //! - The voter had everything that this epoch began with. INV-TAKEOVER-1 relies on this.
 //! - Its position is in the primary's own history.
+//! - It is from the voter's present process. A restart may have brought an older disk.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -21,6 +22,8 @@ pub(crate) struct Acks {
     /// Voters that have accepted this epoch.
     accepted: BTreeSet<u64>,
     durable: HashMap<DbName, HashMap<u64, Pos>>,
+    /// The process of each node that opened a stream last.
+    instances: HashMap<u64, u64>,
 }
 
 impl Acks {
@@ -35,6 +38,20 @@ impl Acks {
             };
         }
         (epoch == self.epoch).then_some(self)
+    }
+
+    /// Notes that a process of a node has opened a stream. A new process reports again what it has
+    /// accepted, once that stream has caught up.
+    pub(crate) fn greeted(&mut self, node: u64, epoch: u64, instance: u64) {
+        if let Some(acks) = self.of(epoch)
+            && (acks.instances.insert(node, instance)).is_some_and(|before| before != instance)
+            && !mutated!(RestoredVoterCounts)
+        {
+            acks.accepted.remove(&node);
+            for of_db in acks.durable.values_mut() {
+                of_db.remove(&node);
+            }
+        }
     }
 
     /// Notes that a node has accepted an epoch: its disk has everything that the epoch began with.
@@ -95,6 +112,21 @@ mod tests {
     fn who_has(acks: &mut Acks, epoch: u64, pos: Pos, here: Option<u64>) -> BTreeSet<u64> {
         let db: DbName = "a.db".parse().unwrap();
         acks.holders(epoch, &db, pos.txid, |p| p == pos, here)
+    }
+
+    #[test]
+    fn a_voter_that_has_restarted_counts_once_it_has_accepted_the_epoch_again() {
+        let (mut acks, db) = (Acks::default(), "a.db".parse().unwrap());
+        acks.greeted(2, 1, 70);
+        acks.accepted(2, 1);
+        acks.acked(2, 1, &db, pos(5));
+        acks.greeted(2, 1, 70);
+        assert_eq!(who_has(&mut acks, 1, pos(5), None), [2].into());
+        acks.greeted(2, 1, 71);
+        acks.acked(2, 1, &db, pos(6));
+        assert_eq!(who_has(&mut acks, 1, pos(6), None), [].into());
+        acks.accepted(2, 1);
+        assert_eq!(who_has(&mut acks, 1, pos(6), None), [2].into());
     }
 
     #[test]

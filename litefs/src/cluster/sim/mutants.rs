@@ -86,10 +86,12 @@ pub(crate) enum Mutant {
     DrainSkipped,
     /// A node that starts waits as long as its own lease, although it has promised a longer one.
     RestartForgetsLength,
+    /// A primary goes by what a voter had accepted before its disk was restored.
+    RestoredVoterCounts,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 36] = [
+pub(crate) const ALL: [Mutant; 37] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -126,6 +128,7 @@ pub(crate) const ALL: [Mutant; 36] = [
     Mutant::EarlyReportsKept,
     Mutant::DrainSkipped,
     Mutant::RestartForgetsLength,
+    Mutant::RestoredVoterCounts,
 ];
 
 thread_local! {

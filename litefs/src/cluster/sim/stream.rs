@@ -334,6 +334,10 @@ impl World {
                 if let Some(conn) = self.conns.get_mut(&no) {
                     (conn.epoch, conn.waits_until) = (Some(epoch), None);
                 }
+                if !is_fetch {
+                    let run = self.nodes.get(&client).map_or(0, |node| node.run);
+                    (self.process(server).commits.acks).greeted(client, epoch, run);
+                }
                 self.push(no, false, Frame::Welcome { epoch });
                 self.after(server, 100..MS, What::Pump { conn: no });
             }
