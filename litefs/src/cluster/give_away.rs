@@ -10,16 +10,16 @@
 //! The role only ever moves from an ill node to a well one. So it stays where it is if no node is
 //! well. An ill node that wins an election passes the lead on in the same way.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{NodeId, View};
+use consensus::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::decide::successor::Search;
 use super::decide::timing::{DRAIN, GUARD_GRACE, HANDOFF_PATIENCE};
 use super::election::Election;
 use crate::api::cluster::{Overview, show_id};
@@ -51,33 +51,6 @@ pub(super) async fn run(election: Arc<Election>) {
             }
             tokio::time::sleep(RETRY).await;
         }
-    }
-}
-
-/// The search for a successor among the voters that answer.
-struct Search<'a> {
-    view: &'a View,
-    /// The nodes that can write a vote.
-    voting: BTreeSet<NodeId>,
-    /// The candidates that are well, the nearest first.
-    well: Vec<NodeId>,
-}
-
-impl Search<'_> {
-    fn hear(&mut self, id: NodeId, illness: Option<Cause>, is_candidate: bool) {
-        if illness.is_none_or(Cause::can_vote) {
-            self.voting.insert(id);
-        }
-        if illness.is_none() && is_candidate && self.view.stays(id) {
-            self.well.push(id);
-        }
-    }
-
-    /// Returns a voter that is well, if a majority can elect it. Without that, a transfer would
-    /// leave no primary at all.
-    fn successor(&self) -> Option<NodeId> {
-        let first = self.well.first().copied();
-        first.filter(|_| self.view.is_quorum(&self.voting))
     }
 }
 
@@ -142,11 +115,7 @@ impl Election {
             Some((*id, overview.ok().filter(is_it)?))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
-        let mut search = Search {
-            view: &view,
-            voting: BTreeSet::new(),
-            well: Vec::new(),
-        };
+        let mut search = Search::new(&view.voter_sets);
         search.hear(self.node_id(), Some(cause), true);
         while let Some(answer) = asked.next().await {
             let Some((id, overview)) = answer else {
@@ -157,9 +126,9 @@ impl Election {
                 return Ok(to);
             }
         }
-        match search.well.is_empty() {
-            true => anyhow::bail!("no other voter is well"),
-            false => anyhow::bail!("too few voters are up to elect another primary"),
+        match search.is_any_well() {
+            false => anyhow::bail!("no other voter is well"),
+            true => anyhow::bail!("too few voters are up to elect another primary"),
         }
     }
 
@@ -213,48 +182,6 @@ impl Election {
                 transferred.context("transfer the lead")
             }
             () = has_taken_over => Ok(()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Cause::{DiskFull, DiskHung, DiskReadOnly, Program};
-    use super::*;
-
-    #[test]
-    fn the_role_goes_only_to_a_well_candidate_that_a_majority_can_elect() {
-        let view = View {
-            voter_sets: vec![BTreeSet::from([1, 2, 3])],
-            ..View::default()
-        };
-        for (own, others, expected) in [
-            (DiskHung, &[(2, None, true), (3, None, true)][..], Some(2)),
-            (DiskHung, &[(2, None, false), (3, None, true)], Some(3)),
-            (
-                DiskHung,
-                &[(2, Some(Program), true), (3, None, true)],
-                Some(3),
-            ),
-            (
-                DiskHung,
-                &[(2, Some(DiskReadOnly), true), (3, None, true)],
-                None,
-            ),
-            (DiskReadOnly, &[(3, None, true)], None),
-            (DiskFull, &[(3, None, true)], Some(3)),
-            (Program, &[(2, Some(Program), true), (3, None, false)], None),
-        ] {
-            let mut search = Search {
-                view: &view,
-                voting: BTreeSet::new(),
-                well: Vec::new(),
-            };
-            search.hear(1, Some(own), true);
-            for (id, illness, is_candidate) in others {
-                search.hear(*id, *illness, *is_candidate);
-            }
-            assert_eq!(search.successor(), expected, "{own:?} {others:?}");
         }
     }
 }

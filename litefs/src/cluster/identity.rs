@@ -22,6 +22,7 @@ use consensus::Member;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use super::decide::copies::{self, Answers, Heard};
 use super::election::Election;
 use crate::api::cluster::{Invitation, Overview, Process, show_id};
 use crate::replication::Sink;
@@ -92,6 +93,14 @@ pub(super) fn are_twins(one: &Overview, other: &Overview) -> bool {
 
 fn is_settled(node: &Overview) -> bool {
     node.process.as_ref().is_none_or(|p| p.is_settled)
+}
+
+fn best_of(nodes: &[Overview]) -> Heard {
+    let heard = |node| match is_settled(node) {
+        true => Heard::Settled,
+        false => Heard::Moved,
+    };
+    nodes.iter().map(heard).max().unwrap_or(Heard::Nobody)
 }
 
 impl Election {
@@ -175,8 +184,11 @@ impl Election {
         );
         let is_alone =
             view.voters.keys().eq([&self.node_id()]) || Sink::cluster_id(&*self.ports).is_none();
-        let has_moved = named.iter().any(is_settled)
-            || !remembered.iter().any(is_settled) && (is_alone || !named.is_empty());
+        let has_moved = copies::has_moved(Answers {
+            named: best_of(&named),
+            remembered: best_of(&remembered),
+            is_alone,
+        });
         if identity.barred.lock().is_some() || !has_moved && identity.uptime() < QUIET {
             return Ok(());
         }

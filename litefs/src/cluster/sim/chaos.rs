@@ -3,6 +3,7 @@
 
 mod drills;
 mod platform;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -49,6 +50,8 @@ struct Chaos {
     due: Vec<(Us, Id)>,
     /// The highest number that a machine has had, as far as the platform has changed any.
     last_machine: u64,
+    /// The newest snapshot that the platform has of a volume.
+    snapshot: Option<volumes::Snapshot>,
 }
 
 /// Starts the cluster of a seed.
@@ -88,6 +91,7 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
         has_everyday_faults,
         due: Vec::new(),
         last_machine: 0,
+        snapshot: None,
     }
 }
 
@@ -132,6 +136,9 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     // A drill needs the times of one place, and voters that stay.
     if seed % 3 == 2 && seed < FIRST_PLATFORM_SEED {
         chaos.drill(seed / 3);
+        chaos.make_peace();
+    } else if seed % 3 == 2 && seed < FIRST_FAR_SEED {
+        chaos.volume_drill(seed / 3);
         chaos.make_peace();
     }
     chaos.live();
@@ -185,6 +192,7 @@ impl Chaos {
                 }
                 if self.world.seating().is_some() {
                     self.platform_move();
+                    self.volume_move();
                 }
             }
             self.make_peace();

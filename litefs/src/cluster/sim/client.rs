@@ -95,6 +95,9 @@ pub(crate) struct Client {
     pub(crate) committed: Vec<Committed>,
     /// Lost with a disk, or with what was not synced.
     pub(crate) excused: BTreeSet<u64>,
+    /// Went from a voter's disk by a restore or by rot. A majority may lack them, so they must only
+    /// be kept somewhere.
+    pub(crate) reverted: BTreeSet<u64>,
     /// Went with a database that was removed.
     pub(crate) dropped: BTreeSet<u64>,
     pub(crate) news: Vec<News>,
@@ -131,8 +134,9 @@ impl Client {
 impl World {
     /// A program begins a write transaction, if SQLite's lock lets it.
     pub(crate) fn write(&mut self, id: Id, db: &DbName, lasts: Us) {
+        let is_ill = self.illness(id).is_some();
         let node = self.node(id);
-        if !node.is_up || node.is_frozen {
+        if !node.is_up || node.is_frozen || is_ill {
             return;
         }
         if !node.disk.dbs.contains_key(db) {

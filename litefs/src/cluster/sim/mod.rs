@@ -22,6 +22,7 @@ pub(crate) mod chaos;
 pub(crate) mod client;
 mod distance;
 mod fence;
+mod illness;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod mutants;

@@ -88,10 +88,14 @@ pub(crate) enum Mutant {
     RestartForgetsLength,
     /// A primary goes by what a voter had accepted before its disk was restored.
     RestoredVoterCounts,
+    /// A primary whose disk is ill keeps its role.
+    IllPrimaryStays,
+    /// The successor of an ill primary hurries, as after a handoff.
+    UndrainedAsDrained,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 37] = [
+pub(crate) const ALL: [Mutant; 39] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -129,6 +133,8 @@ pub(crate) const ALL: [Mutant; 37] = [
     Mutant::DrainSkipped,
     Mutant::RestartForgetsLength,
     Mutant::RestoredVoterCounts,
+    Mutant::IllPrimaryStays,
+    Mutant::UndrainedAsDrained,
 ];
 
 thread_local! {

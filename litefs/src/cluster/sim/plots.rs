@@ -615,6 +615,7 @@ impl World {
         for node in self.nodes.values_mut() {
             node.delays.stalled.clear();
             node.delays.slow_disk = 0;
+            node.delays.illness = None;
         }
     }
 }

@@ -131,7 +131,7 @@ impl Raft {
         }
     }
 
-    fn last(&self) -> (u64, usize) {
+    pub(crate) fn last(&self) -> (u64, usize) {
         (
             self.log.last().map_or(0, |entry| entry.term),
             self.log.len(),
@@ -341,7 +341,7 @@ impl World {
     /// Asks all for their votes; a transfer lets them break their promises.
     fn campaign(&mut self, id: Id, is_transfer: bool) -> bool {
         let raft = &self.nodes[&id].raft;
-        if !raft.voters().contains(&id) {
+        if !raft.voters().contains(&id) || self.illness(id).is_some() {
             return false;
         }
         let (term, last, sets) = (raft.term + 1, raft.last(), raft.sets());
@@ -356,6 +356,7 @@ impl World {
             }
             let is_free = is_transfer || self.clock(other) >= voter.raft.bound_until;
             if is_free
+                && self.illness(other).is_none()
                 && !voter.raft.log.is_empty()
                 && voter.raft.term < term
                 && voter.raft.last() <= last
@@ -433,7 +434,7 @@ impl World {
     }
 
     /// Hands the lead over.
-    pub(crate) fn raft_transfer(&mut self, id: Id, to: Id) -> Transfer {
+    pub(crate) fn raft_transfer(&mut self, id: Id, to: Id, is_drained: bool) -> Transfer {
         // The other may not have the log.
         if self.nodes[&id].raft.leader != Some(id) || self.one_in(5) {
             return Transfer::NotBegun;
@@ -447,7 +448,11 @@ impl World {
         let raft = &mut self.node(to).raft;
         raft.term = term;
         raft.log = log;
-        match self.campaign(to, true) {
+        let is_elected = self.campaign(to, true);
+        if !is_drained {
+            self.node(to).raft.handed_term = 0;
+        }
+        match is_elected {
             true => Transfer::Done,
             false => Transfer::Failed,
         }

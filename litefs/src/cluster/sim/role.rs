@@ -278,7 +278,7 @@ impl World {
             }
             return;
         }
-        match self.give_up(id, epoch, to) {
+        match self.give_up(id, epoch, to, true) {
             Transfer::Done => {
                 self.count("handoffs");
                 self.moment(id, Moment::HandedOver);
@@ -290,12 +290,12 @@ impl World {
     }
 
     /// Gives the lead away, and the role with it unless that does not even begin.
-    pub(crate) fn give_up(&mut self, id: Id, epoch: u64, to: Id) -> Transfer {
+    pub(crate) fn give_up(&mut self, id: Id, epoch: u64, to: Id, is_drained: bool) -> Transfer {
         self.client.passes_on(id, epoch, &self.nodes[&id].disk);
         let process = self.process(id);
         let before = process.given_up;
         process.given_up = before.max(epoch);
-        let transfer = self.raft_transfer(id, to);
+        let transfer = self.raft_transfer(id, to, is_drained);
         if transfer == Transfer::NotBegun && !is_on(Mutant::GivenUpForNothing) {
             self.count("a transfer does not begin");
             self.process(id).given_up = before;

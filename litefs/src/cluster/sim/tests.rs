@@ -91,7 +91,14 @@ fn across_regions_the_invariants_hold() {
 #[test]
 fn while_a_platform_replaces_machines_the_invariants_hold() {
     let counts = invariants_hold(FIRST_PLATFORM_SEED, 150);
-    for reached in ["machines destroyed", "changes of the voters"] {
+    for reached in [
+        "machines destroyed",
+        "changes of the voters",
+        "volumes restored",
+        "logs that rot",
+        "a copy waits",
+        "an ill primary gives its role away",
+    ] {
         assert!(counts.contains_key(reached), "no {reached}");
     }
 }
@@ -99,6 +106,18 @@ fn while_a_platform_replaces_machines_the_invariants_hold() {
 #[test]
 fn votes_that_move_without_a_barrier_are_found() {
     assert!(run_seeds(FIRST_PLATFORM_SEED, 300, &[Mutant::NoBarrier]).is_err());
+}
+
+#[test]
+fn broken_rules_for_ill_and_restored_disks_are_found() {
+    for mutant in [
+        Mutant::IllPrimaryStays,
+        Mutant::UndrainedAsDrained,
+        Mutant::RestoredVoterCounts,
+    ] {
+        let found = run_seeds(FIRST_PLATFORM_SEED, 60, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
 }
 
 #[test]

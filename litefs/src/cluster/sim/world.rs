@@ -20,6 +20,7 @@ use super::store::Disk;
 use super::stream::{Conn, Frame};
 use super::takeover::{Attempts, Work};
 use crate::base::DbName;
+use crate::base::illness::Cause;
 use crate::cluster::decide::acks::Acks;
 use crate::cluster::decide::backlog::Backlog;
 use crate::cluster::decide::takeover::{self, Takeover};
@@ -133,6 +134,8 @@ pub(crate) struct Delays {
     pub(crate) stalled: BTreeMap<Thread, Us>,
     /// How long a sync may take, for a commit or for one of the halves of accepting an epoch.
     pub(crate) slow_disk: Us,
+    /// What is wrong with the disk, and until when.
+    pub(crate) illness: Option<(Cause, Us)>,
 }
 
 /// A request to another node, or its answer.
@@ -439,6 +442,7 @@ impl World {
                 sync_time: None,
                 stalled: BTreeMap::new(),
                 slow_disk: 0,
+                illness: None,
             },
             raft: Raft::default(),
             raft_loop: RaftLoop {
@@ -463,6 +467,7 @@ impl World {
         node.is_paused = false;
         node.is_frozen = false;
         node.delays.stalled.clear();
+        node.delays.illness = None;
         node.run += 1;
         node.process = Process {
             epoch: node.disk.seen,
@@ -734,6 +739,7 @@ impl World {
     /// Runs one round of a node's loops.
     fn tick(&mut self, id: Id) {
         self.raft_tick(id);
+        self.give_away(id);
         self.take_over(id);
         self.tell_accepted(id);
         self.follow(id);

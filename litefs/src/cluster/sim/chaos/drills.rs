@@ -127,7 +127,7 @@ impl Chaos {
         self.world.net.frozen.clear();
     }
 
-    fn stall(&mut self, ids: &[Id], thread: Thread) {
+    pub(super) fn stall(&mut self, ids: &[Id], thread: Thread) {
         let until = self.world.now + FAILOVER;
         for id in ids {
             self.world.node(*id).delays.stalled.insert(thread, until);

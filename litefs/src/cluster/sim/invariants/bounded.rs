@@ -41,7 +41,7 @@ impl Bounded {
         let lacks = |i: &usize| {
             let voters = sets.iter().flatten().copied();
             let holders = voters.filter(|id| is_lost(id) || has(id, *i));
-            !is_quorum(&sets, &holders.collect())
+            !is_quorum(&sets, &holders.collect()) && !world.client.reverted.contains(&log[*i].id)
         };
         let lacking: Vec<usize> = (0..log.len()).rev().take_while(lacks).collect();
         if lacking.len() as u64 > transactions {
@@ -75,7 +75,8 @@ impl Bounded {
             }
             let has = |id: &u64| opened.dbs.get(db).is_some_and(|all| all.contains(id));
             let client = &world.client;
-            let is_excused = |id: &u64| client.dropped.contains(id) || client.excused.contains(id);
+            let exempt = [&client.dropped, &client.excused, &client.reverted];
+            let is_excused = |id: &u64| exempt.iter().any(|ids| ids.contains(id));
             let is_gone = |id: &&u64| !has(id) && !is_excused(id);
             let gone = ids.iter().filter(is_gone).count() as u64;
             if gone > *most {

@@ -1,5 +1,5 @@
 //! Each epoch begins with all commits that a quorum acknowledged in earlier ones. Commits of
-//! removed databases are exempt.
+//! removed databases are exempt, and so are those that a voter's disk has lost.
 
 use super::Invariant;
 use crate::cluster::sim::client::{Committed, News, Opened, Promise};
@@ -11,10 +11,16 @@ pub(super) struct NoCommitLost {
     opened: Vec<Opened>,
 }
 
+fn is_exempt(world: &World, commit: &Committed) -> bool {
+    world.client.dropped.contains(&commit.id) || world.client.reverted.contains(&commit.id)
+}
+
 fn compare(world: &World, epoch: u64, commit: &Committed, opened: &Opened) -> Result<(), String> {
     let has = |ids: &std::collections::BTreeSet<u64>| ids.contains(&commit.id);
-    let is_dropped = world.client.dropped.contains(&commit.id);
-    if opened.epoch > epoch && !is_dropped && !opened.dbs.get(&commit.db).is_some_and(has) {
+    if opened.epoch > epoch
+        && !is_exempt(world, commit)
+        && !opened.dbs.get(&commit.db).is_some_and(has)
+    {
         return Err(format!(
             "{} {} of {} was acknowledged by a quorum in {epoch}, and {} opened {} without it",
             commit.db, commit.id, commit.node, opened.node, opened.epoch
@@ -57,8 +63,7 @@ impl Invariant for NoCommitLost {
                 .filter(|node| node.is_up && node.process.is_primary);
             up.any(|node| {
                 let copy = node.disk.dbs.get(&commit.db);
-                let is_dropped = world.client.dropped.contains(&commit.id);
-                !is_dropped && !copy.is_some_and(|copy| copy.has(commit.id))
+                !is_exempt(world, commit) && !copy.is_some_and(|copy| copy.has(commit.id))
             })
         });
         match lost {
