@@ -11,6 +11,7 @@ pub mod files;
 pub mod history;
 pub mod illness;
 pub mod lag;
+pub(crate) mod memory;
 pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;

@@ -71,7 +71,7 @@ impl Db {
             cursor: None,
             is_forwarded: false,
         };
-        self.commit_range(inner, &range)?;
+        self.commit_range(inner, range)?;
         self.forget_replaced(inner)
     }
 

@@ -14,8 +14,8 @@ use super::log::{Older, RecordMeta};
 use super::{Db, DbError, Inner};
 
 impl Db {
-    /// Resets the log in a burst, if no replica needs it. Returns whether it did. The log must be a
-    /// segment long, and have grown by half a segment since the last upkeep.
+    /// Resets the log in a burst, if no replica needs it. Returns whether it did. The log must be
+    /// four segments long, and have grown by two since the last upkeep.
     ///
     /// This does not sync the files. After a power cut they have what SQLite promised, and recovery
     /// captures that.
@@ -23,7 +23,7 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn forget_history(&self) -> Result<bool, DbError> {
-        let full = self.node.log_options.segment_bytes;
+        let full = self.node.log_options.segment_bytes * 4;
         let before = self.captured_at_upkeep.load(Ordering::Relaxed);
         let is_burst = self.captured_bytes() - before > full / 2;
         let is_long = || self.log.len_bytes() >= full;

@@ -7,7 +7,7 @@ use super::{Db, DbError, log};
 /// More bytes of LTX than this between two upkeeps are a burst.
 const BURST_BYTES: u64 = 8 << 20;
 /// Full segments that may wait for the end of a burst.
-const BURST_SEGMENTS: usize = 8;
+const BURST_SEGMENTS: usize = 32;
 
 impl Db {
     /// Syncs the log, if it has grown since the last sync.
@@ -80,11 +80,14 @@ impl Db {
         Ok(())
     }
 
-    /// Frees the capture buffers of an idle database.
+    /// Frees the buffers of an idle database.
     pub fn release_buffers(&self) {
         if let Some(mut inner) = self.inner.try_lock() {
             inner.frames = Vec::new();
             inner.encoded = Vec::new();
+            if let Some(wal) = inner.replica_wal() {
+                wal.release_buffer();
+            }
         }
     }
 }

@@ -39,6 +39,7 @@ use phases::{Claimed, Joined, Listeners, Mounted, Opened, Serving};
 pub fn run(config: Resolved) -> anyhow::Result<i32> {
     // SAFETY: no other thread runs until the runtime is built.
     let secrets = unsafe { security::read(&config) }?;
+    crate::base::memory::tune_allocator();
     let has_programs = !config.exec.is_empty();
     let drop_privileges = move || {
         if let Err(error) = privileges::drop_unneeded(has_programs) {

@@ -17,6 +17,8 @@ const MAINTENANCE: Duration = Duration::from_secs(1);
 const MIN_MAINTENANCE: Duration = Duration::from_millis(10);
 /// How often page checksums are written down, so that a start after a crash has little to redo.
 const PERSIST: Duration = Duration::from_secs(30);
+/// How often freed memory goes back to the system.
+const TRIM: Duration = Duration::from_secs(3);
 const UPKEEP_NICE: i32 = 10;
 /// A replica closes a database after this many rounds without a reader.
 const IDLE_TICKS: u32 = 10;
@@ -68,6 +70,7 @@ pub(super) fn run(
     // should not for it.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, UPKEEP_NICE) };
     let mut last_persist = std::time::Instant::now();
+    let mut last_trim = last_persist;
     let mut persisted: HashMap<DbName, ltx::Pos> = HashMap::new();
     let mut idle_since: HashMap<DbName, std::time::Instant> = HashMap::new();
     let mut last_seen: HashMap<DbName, ltx::Pos> = HashMap::new();
@@ -131,6 +134,10 @@ pub(super) fn run(
                     }
                 }
             }
+        }
+        if last_trim.elapsed() >= TRIM {
+            crate::base::memory::give_back();
+            last_trim = std::time::Instant::now();
         }
         if pace.is_some() {
             forget_removed(store, &attendance.node);

@@ -51,7 +51,7 @@ impl Default for Limits {
         Limits {
             turn_bytes: 256 << 10,
             db_window: 8 << 20,
-            total_window: 256 << 20,
+            total_window: 32 << 20,
             max_snapshots: 4,
             retry_after: Duration::from_secs(1),
         }

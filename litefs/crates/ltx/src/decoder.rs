@@ -71,6 +71,17 @@ pub fn verify(bytes: &[u8]) -> Result<Summary, LtxError> {
     decoder.finish()
 }
 
+/// Decompresses one page as it lies in a file, between two values of [`Decoder::offset`].
+///
+/// # Errors
+/// A page that is malformed.
+pub fn decode_page(stored: &[u8], size: PageSize) -> Result<Vec<u8>, LtxError> {
+    let page = Page::decode(stored)?.ok_or(LtxError::PageFlags { pgno: 0, flags: 0 })?;
+    let mut buf = vec![0; size.len()];
+    page.decompress(&mut buf, size)?;
+    Ok(buf)
+}
+
 impl<'a> Decoder<'a> {
     /// Starts to read `bytes`, a whole file: checks header and trailer, and finds the index.
     ///
@@ -119,6 +130,12 @@ impl<'a> Decoder<'a> {
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Returns where in the file the next page begins.
+    #[must_use]
+    pub fn offset(&self) -> usize {
+        self.cursor.at
     }
 
     /// Returns the trailer; [`Decoder::finish`] tells whether it is true.

@@ -30,7 +30,7 @@ mod txid;
 
 pub use checksum::{Checksum, page_checksum};
 pub use compact::{compact, compact_untracked};
-pub use decoder::{Decoder, Summary, verify};
+pub use decoder::{Decoder, Summary, decode_page, verify};
 pub use encoder::Encoder;
 pub use error::LtxError;
 pub use file_name::FileName;

@@ -366,8 +366,11 @@ impl SnapshotWriter for Writer {
 
     fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
         if let Some(writer) = &mut self.writer {
-            let records: Result<_, _> = records.into_iter().map(unpack_alone).collect();
-            writer.records(records.map_err(|e| sink_error(self.db.name(), e))?);
+            // One at a time: a packed record may have a hundred times its bytes.
+            for record in records {
+                let written = unpack_alone(record).and_then(|record| writer.records(vec![record]));
+                written.map_err(|e| sink_error(self.db.name(), e))?;
+            }
         }
         Ok(())
     }

@@ -1,9 +1,11 @@
 //! Appends a range of transactions to the log of a primary. Every capture goes through here.
 
+use std::ops::Deref;
 use std::sync::atomic::Ordering;
 
 use ltx::{Checksum, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
 
+use super::page_buffer::PageList;
 use crate::base::clock;
 use crate::base::disk::crash_point;
 use crate::db::log::{RecordMeta, WalCursor};
@@ -20,7 +22,7 @@ pub(in crate::db) struct Range<'a> {
     pub(in crate::db) tx_count: u64,
     /// The last version of each page, ascending. Excludes the lock page and pages past
     /// `page_count`.
-    pub(in crate::db) pages: Vec<(Pgno, &'a [u8])>,
+    pub(in crate::db) pages: PageList<'a>,
     /// Where the WAL stands after them.
     pub(in crate::db) cursor: Option<WalCursor>,
     /// The database is borrowed, so the primary must accept the range first (`write_access::loan`).
@@ -35,7 +37,7 @@ impl Db {
     pub(in crate::db) fn commit_range(
         &self,
         inner: &mut Inner,
-        range: &Range<'_>,
+        range: Range<'_>,
     ) -> Result<(), DbError> {
         let pre = inner.pos;
         let sums: Vec<(Pgno, Checksum)> = range
@@ -49,7 +51,7 @@ impl Db {
             if range.is_forwarded {
                 return Err(self.not_forwardable("changes the page size"));
             }
-            return self.restart_with_page_size(inner, range, &sums);
+            return self.restart_with_page_size(inner, &range, &sums);
         }
         let post = inner.checksums.total_after(range.page_count, &sums);
         let max_txid = Txid(pre.txid.0 + range.tx_count);
@@ -64,7 +66,8 @@ impl Db {
             page_size: range.page_size,
             wal: range.cursor,
         };
-        let encoded = self.encode(std::mem::take(&mut inner.encoded), &meta, &range.pages)?;
+        let buf = std::mem::take(&mut inner.encoded);
+        let encoded = self.encode(buf, &meta, range.pages.into_iter())?;
         crash_point(steps::COMMIT_ENCODED);
         if range.is_forwarded {
             inner.writable()?.forwarded = Some(ForwardedCommit::new(meta, encoded, sums));
@@ -140,9 +143,9 @@ impl Db {
 
     pub(in crate::db) fn encode(
         &self,
-        buf: Vec<u8>,
+        mut buf: Vec<u8>,
         meta: &RecordMeta,
-        pages: &[(Pgno, &[u8])],
+        pages: impl ExactSizeIterator<Item = (Pgno, impl Deref<Target = [u8]>)>,
     ) -> Result<Vec<u8>, DbError> {
         let header = Header {
             flags: HeaderFlags::TRACKED,
@@ -159,6 +162,9 @@ impl Db {
             wal_salt2: 0,
             node_id: self.node.node_id,
         };
+        // A buffer that grows leaves its smaller selves behind in the allocator.
+        buf.clear();
+        buf.reserve(pages.len() * (meta.page_size.len() / 32 * 35));
         let mut encoder = Encoder::new(header, buf).map_err(self.ltx_error())?;
         let travels_far = self.is_borrowed() && self.node.packed.is_wanted();
         if !travels_far && (meta.wal.is_none() || pages.len() > COMPRESS_PAGES) {
@@ -167,7 +173,7 @@ impl Db {
             encoder = encoder.stored();
         }
         for (pgno, data) in pages {
-            encoder.page(*pgno, data).map_err(self.ltx_error())?;
+            encoder.page(pgno, &data).map_err(self.ltx_error())?;
         }
         encoder
             .finish(Some(meta.post_apply_checksum))
@@ -179,4 +185,4 @@ impl Db {
 const COMPRESS_PAGES: usize = 16;
 
 /// Buffers larger than this are freed after use, in bytes.
-pub(in crate::db) const KEEP_BUFFER: usize = 16 << 20;
+pub(in crate::db) const KEEP_BUFFER: usize = 9 << 20;

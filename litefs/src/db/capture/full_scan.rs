@@ -12,6 +12,7 @@ use fuse::Current;
 use ltx::{PageSize, Pgno};
 
 use super::commit::Range;
+use super::page_buffer::PageBuffer;
 use super::stand_in::Found;
 use crate::db::files::inspect::JournalState;
 use crate::db::files::view::View;
@@ -274,12 +275,10 @@ impl Db {
                 bytes: None,
             });
         }
-        let mut bytes = vec![0; changed.len() * view.page_size.len()];
-        for (pgno, page) in changed
-            .iter()
-            .zip(bytes.chunks_exact_mut(view.page_size.len()))
-        {
-            view.page(*pgno, page).map_err(io())?;
+        let (mut bytes, mut page) = (PageBuffer::default(), vec![0; view.page_size.len()]);
+        for pgno in &changed {
+            view.page(*pgno, &mut page).map_err(io())?;
+            bytes.push(*pgno, &page);
         }
         Ok(Seen {
             sums,
@@ -296,6 +295,7 @@ impl Db {
         cursor: Option<WalCursor>,
     ) -> Result<(), DbError> {
         if !seen.changed.is_empty() && self.note_uncounted(inner, view, &seen.sums)? {
+            drop(seen);
             let rest = self.prepare_view(inner, view)?;
             return self.commit_judged(inner, view, rest, cursor);
         }
@@ -322,21 +322,15 @@ impl Db {
         crate::base::disk::crash_point(steps::CAPTURE_SCAN);
         let committed = match seen.bytes {
             Some(bytes) => {
-                let pages = seen
-                    .changed
-                    .iter()
-                    .copied()
-                    .zip(bytes.chunks_exact(view.page_size.len()))
-                    .collect();
                 let range = Range {
                     page_size: view.page_size,
                     page_count: view.page_count,
                     tx_count: 1,
-                    pages,
+                    pages: bytes.into_pages(),
                     cursor,
                     is_forwarded: false,
                 };
-                self.commit_range(inner, &range)
+                self.commit_range(inner, range)
             }
             None => self.restart_at(inner, seen.sums, view.page_size, view.page_count, cursor),
         };
@@ -359,7 +353,7 @@ pub(in crate::db) fn cursor_of(view: &View) -> Option<WalCursor> {
 pub(in crate::db) struct Seen {
     sums: crate::db::page_checksums::PageChecksums,
     pub(in crate::db) changed: Vec<Pgno>,
-    bytes: Option<Vec<u8>>,
+    bytes: Option<PageBuffer>,
 }
 
 impl Db {

@@ -21,6 +21,7 @@ use sqlite_format::journal;
 
 use super::commit::Range;
 use super::full_scan::MAX_RANGE_LEN;
+use super::page_buffer::PageBuffer;
 use crate::base::disk::crash_point;
 use crate::base::files::read_full;
 use crate::db::files::markers::Marker;
@@ -141,8 +142,7 @@ impl Db {
     ) -> Result<(), DbError> {
         let io = || DbError::io("read", &self.paths.main);
         let mut page = vec![0; page_size.len()];
-        let mut bytes = Vec::new();
-        let mut changed = Vec::new();
+        let mut changed = PageBuffer::default();
         let mut too_large: Option<PageChecksums> = None;
         for pgno in candidates {
             let n = read_full(main, &mut page, page_size.offset(pgno)).map_err(io())?;
@@ -155,16 +155,14 @@ impl Db {
                 sums.set(pgno, sum);
                 continue;
             }
-            changed.push(pgno);
-            bytes.extend_from_slice(&page);
-            if bytes.len() > MAX_RANGE_LEN {
+            changed.push(pgno, &page);
+            if changed.len() > MAX_RANGE_LEN {
                 // The change is too large for a range, so the log is reset after it.
                 let mut sums = inner.checksums.clone();
                 sums.truncate(page_count);
-                for (pgno, page) in changed.iter().zip(bytes.chunks_exact(page_size.len())) {
-                    sums.set(*pgno, page_checksum(*pgno, page));
+                for (pgno, page) in std::mem::take(&mut changed).into_pages() {
+                    sums.set(pgno, page_checksum(pgno, &page));
                 }
-                bytes = Vec::new();
                 too_large = Some(sums);
             }
         }
@@ -173,22 +171,18 @@ impl Db {
                 return Err(self.not_forwardable("is too large"));
             }
             self.restart_at(inner, sums, page_size, page_count, None)?;
-        } else if !changed.is_empty() || page_count != inner.page_count {
-            let pages = changed
-                .into_iter()
-                .zip(bytes.chunks_exact(page_size.len()))
-                .collect();
+        } else if changed.len() > 0 || page_count != inner.page_count {
             let range = Range {
                 page_size,
                 page_count,
                 tx_count: 1,
-                pages,
+                pages: changed.into_pages(),
                 cursor: None,
                 is_forwarded: self.is_borrowed(),
             };
             let counts_up = range.pages.first().is_some_and(|(p, _)| *p == Pgno::ONE);
             crash_point(steps::CAPTURE_JOURNAL);
-            self.commit_range(inner, &range)?;
+            self.commit_range(inner, range)?;
             if !counts_up {
                 // `locking_mode=EXCLUSIVE` increments the counter only once. Recovery could not
                 // tell from it that the file is newer.

@@ -15,6 +15,7 @@ pub(super) mod commit;
 pub(super) mod full_scan;
 pub(super) mod journal;
 pub(super) mod live_index;
+pub(super) mod page_buffer;
 mod replaced;
 pub(super) mod stand_in;
 pub(crate) mod super_journal;

@@ -20,8 +20,8 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::{self, WalIndexHeader};
 
 use super::commit::{KEEP_BUFFER, Range};
-use super::full_scan::MAX_RANGE_LEN;
 use super::live_index::LiveHeader;
+use super::page_buffer::{PageBuffer, PageData, PageList};
 use crate::base::files::{current_len, read_full};
 use crate::db::log::WalCursor;
 use crate::db::quorum_commit::oversized::Frames;
@@ -29,10 +29,11 @@ use crate::db::quorum_commit::pending::UNSIGNED;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// Frames are read in pieces of about this many bytes.
-pub(in crate::db) const READ_LEN: usize = 4 << 20;
+pub(in crate::db) const READ_LEN: usize = 1 << 20;
 const FIRST_READ_LEN: usize = 64 << 10;
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.
-const RANGE_LEN: usize = 8 << 20;
+/// The frames of a longer transaction are scanned in pieces (`quorum_commit::oversized`).
+pub(in crate::db) const RANGE_LEN: usize = 4 << 20;
 
 /// With fewer frames than this, all are read in order.
 const FEW_FRAMES: u32 = 16;
@@ -360,7 +361,7 @@ impl Db {
                     .keys()
                     .zip(frames.chunks_exact(frame_len))
                     .filter(|(pgno, _)| pgno.get() <= head.commit && **pgno != lock_pgno)
-                    .map(|(pgno, frame)| (*pgno, &frame[FRAME_HEADER_LEN..]))
+                    .map(|(pgno, frame)| (*pgno, PageData::Borrowed(&frame[FRAME_HEADER_LEN..])))
                     .collect();
                 inner.writable()?.wal.index_change = Some((cursor, index.change));
                 let commit = Commit {
@@ -395,7 +396,7 @@ impl Db {
         let mut scan = Scan::new(header, start, last);
         let mut at_end = false;
         while !(at_end || scan.commit.is_some() && frames.len() >= RANGE_LEN) {
-            if frames.len() >= MAX_RANGE_LEN {
+            if frames.len() >= RANGE_LEN {
                 inner.frames = Vec::new();
                 drop(frames);
                 return self.read_oversized(inner, wal, scan);
@@ -461,12 +462,12 @@ impl Db {
             .collect();
         order.sort_unstable();
         let lock_pgno = page_size.lock_pgno();
-        let mut pages: Vec<(Pgno, &[u8])> = Vec::with_capacity(order.len());
+        let mut pages = PageList::with_capacity(order.len());
         for (i, (pgno, frame)) in order.iter().enumerate() {
             let is_last = order.get(i + 1).is_none_or(|(next, _)| next != pgno);
             if is_last && pgno.get() <= commit.page_count && *pgno != lock_pgno {
                 let at = frame * frame_len + FRAME_HEADER_LEN;
-                pages.push((*pgno, &frames[at..at + page_size.len()]));
+                pages.push((*pgno, PageData::Borrowed(&frames[at..at + page_size.len()])));
             }
         }
         self.commit_pages(inner, page_size, commit, pages)
@@ -477,19 +478,18 @@ impl Db {
         inner: &mut Inner,
         page_size: PageSize,
         commit: &Commit,
-        pages: Vec<(Pgno, &[u8])>,
+        mut pages: PageList<'_>,
     ) -> Result<Step, DbError> {
-        let mut pages: Vec<(Pgno, &[u8])> = pages;
-        let mut summed = Vec::new();
         if self.has_page_sums(inner)? {
             // Add the checksums as a checkpoint does, because replicas write these pages into their
             // files.
-            summed.extend(pages.iter().flat_map(|(_, page)| page.iter().copied()));
-            summed
-                .chunks_exact_mut(page_size.len())
-                .for_each(page_sum::put);
-            let numbers = pages.iter().map(|(pgno, _)| *pgno);
-            pages = numbers.zip(summed.chunks_exact(page_size.len())).collect();
+            let (mut summed, mut page) = (PageBuffer::default(), vec![0; page_size.len()]);
+            for (pgno, data) in pages {
+                page.copy_from_slice(&data);
+                page_sum::put(&mut page);
+                summed.push(pgno, &page);
+            }
+            pages = summed.into_pages();
         }
         let known = if inner.page_size == Some(page_size) {
             inner.page_count
@@ -497,8 +497,9 @@ impl Db {
             0
         };
         let filler = self.missing_pages(known, commit.page_count, page_size, &pages)?;
-        if !filler.is_empty() {
-            pages.extend(filler.iter().map(|(pgno, data)| (*pgno, data.as_slice())));
+        let is_filled = !filler.is_empty();
+        if is_filled {
+            pages.extend(filler);
             pages.sort_unstable_by_key(|(pgno, _)| *pgno);
         }
         let range = Range {
@@ -509,11 +510,11 @@ impl Db {
             cursor: Some(commit.cursor),
             is_forwarded: commit.is_forwarded,
         };
-        if known == 0 && !filler.is_empty() && !self.is_index_open() {
+        if known == 0 && is_filled && !self.is_index_open() {
             self.mark_provisional(inner)?;
         }
         crate::base::disk::crash_point(steps::CAPTURE_WAL);
-        self.commit_range(inner, &range)?;
+        self.commit_range(inner, range)?;
         Ok(Step::More)
     }
 
@@ -534,15 +535,15 @@ impl Db {
         known: u32,
         page_count: u32,
         page_size: PageSize,
-        pages: &[(Pgno, &[u8])],
-    ) -> Result<Vec<(Pgno, Vec<u8>)>, DbError> {
+        pages: &[(Pgno, PageData<'_>)],
+    ) -> Result<PageList<'static>, DbError> {
         let grown = page_count.saturating_sub(known) as usize;
         let first = pages.partition_point(|(pgno, _)| pgno.get() <= known);
         if pages.len() - first >= grown {
             return Ok(Vec::new());
         }
         let mut have = pages[first..].iter().map(|(pgno, _)| *pgno).peekable();
-        let mut missing = Vec::new();
+        let mut missing = PageBuffer::default();
         let mut main = None;
         for pgno in (known + 1..=page_count).filter_map(Pgno::new) {
             if have.next_if_eq(&pgno).is_some() || pgno == page_size.lock_pgno() {
@@ -559,9 +560,9 @@ impl Db {
                 read_full(file, &mut data, page_size.offset(pgno))
                     .map_err(DbError::io("read", &self.paths.main))?;
             }
-            missing.push((pgno, data));
+            missing.push(pgno, &data);
         }
-        Ok(missing)
+        Ok(missing.into_pages())
     }
 }
 

@@ -213,7 +213,7 @@ pub(in crate::db) fn has_page_sums(main: &File) -> bool {
 
 const SCAN_THREADS: usize = 2;
 /// How much of a WAL is read at a time.
-const PIECE_LEN: usize = 8 << 20;
+const PIECE_LEN: usize = 256 << 10;
 
 type Wal = (
     Option<Current>,

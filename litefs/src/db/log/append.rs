@@ -20,6 +20,9 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// How much of it is left when there is more.
 const LOW_ON_ROOM: u64 = 8 << 10;
 
+/// A longer record gets a segment of its own, because a merge would have it in memory twice.
+const ALONE_LEN: usize = 8 << 20;
+
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     /// An append failed and its bytes are still in the file.
@@ -48,7 +51,7 @@ impl Log {
             .map_err(|e| Error::io(steps::APPEND, &self.paths.segments, e))?;
         let header = record::encode_header(meta, Kind::Transactions, &stored);
         match active {
-            Some(active) if !self.must_rotate(&active, meta)? => {
+            Some(active) if !self.must_rotate(&active, meta, ltx.len())? => {
                 let len = self.append_to(&mut writer, &active, &header, &stored)?;
                 self.prepare(&mut writer, &active, active.len + len);
                 let copy = self.tail_copy(meta, ltx);
@@ -101,15 +104,15 @@ impl Log {
     ///
     /// A full segment waits for the next regular sync, until it has twice its length. Each epoch
     /// begins a new segment. A sealed file then holds one epoch, so the position where two
-    /// histories diverge can still be found.
-    fn must_rotate(&self, active: &Active, meta: &RecordMeta) -> Result<bool, Error> {
-        let is_other_tenure = active.epoch != meta.epoch;
+    /// histories diverge can still be found. A large record begins one too, and is sealed alone.
+    fn must_rotate(&self, active: &Active, meta: &RecordMeta, len: usize) -> Result<bool, Error> {
+        let must_begin = active.epoch != meta.epoch || len > ALONE_LEN;
         let is_full = active.len >= self.options.segment_bytes;
-        if !active.has_records || !(is_full || is_other_tenure) {
+        if !active.has_records || !(is_full || must_begin) {
             return Ok(false);
         }
         if !active.is_durable {
-            if !is_other_tenure && active.len < self.options.segment_bytes.saturating_mul(2) {
+            if !must_begin && active.len < self.options.segment_bytes.saturating_mul(2) {
                 return Ok(false);
             }
             self.sync()?;

@@ -4,12 +4,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use ltx::Txid;
 
 use super::read::SegmentPart;
 use super::segment::{Entry, Segment};
 use super::{BoxError, Error, Finding, Log, Record, RecordMeta, Sealed, State, quarantine, steps};
 use crate::base::disk::OpenMode;
+
+/// A merge takes the memory of a page for each of its files.
+const MERGED_AT_ONCE: usize = 128;
 
 /// Makes one LTX file of several that follow each other.
 pub type Compact<'a, E> = dyn Fn(&[&[u8]]) -> Result<Vec<u8>, E> + 'a;
@@ -133,7 +137,7 @@ impl Log {
                 first: part.first,
                 entries: part.entries.iter().filter(above).copied().collect(),
             };
-            match self.read_part(&part) {
+            match self.share_part(&part) {
                 Err(Error::Corrupt { .. }) => {}
                 other => return other,
             }
@@ -317,7 +321,7 @@ fn compact_records<E: Into<BoxError>>(
     records: &[Record],
     path: &Path,
     compact: &Compact<'_, E>,
-) -> Result<Option<(RecordMeta, Vec<u8>)>, Error> {
+) -> Result<Option<(RecordMeta, Bytes)>, Error> {
     let (Some(first), Some(last)) = (records.first(), records.last()) else {
         return Ok(None);
     };
@@ -326,15 +330,19 @@ fn compact_records<E: Into<BoxError>>(
         pre_apply_checksum: first.meta.pre_apply_checksum,
         ..last.meta
     };
-    if records.len() == 1 {
-        return Ok(Some((meta, first.ltx.to_vec())));
+    let merge = |files: &[Bytes]| match files {
+        [file] => Ok(file.clone()),
+        _ => compact(&Vec::from_iter(files.iter().map(|file| &file[..]))).map(Bytes::from),
+    };
+    let mut files: Vec<Bytes> = records.iter().map(|record| record.ltx.clone()).collect();
+    while files.len() > 1 {
+        let merged: Result<_, E> = files.chunks(MERGED_AT_ONCE).map(merge).collect();
+        files = merged.map_err(|source| Error::Compact {
+            path: path.to_owned(),
+            source: source.into(),
+        })?;
     }
-    let files: Vec<&[u8]> = records.iter().map(|r| &r.ltx[..]).collect();
-    let bytes = compact(&files).map_err(|source| Error::Compact {
-        path: path.to_owned(),
-        source: source.into(),
-    })?;
-    Ok(Some((meta, bytes)))
+    Ok(files.pop().map(|bytes| (meta, bytes)))
 }
 
 fn tmp_path(path: &Path) -> PathBuf {

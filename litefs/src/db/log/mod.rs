@@ -258,14 +258,15 @@ impl Log {
         self.state.lock().total_bytes()
     }
 
-    /// Closes the files of a log that has been idle for a while. They are opened again when there
-    /// is something to write or to read.
+    /// Closes the files of a log that has been idle for a while, and frees its cache. The files are
+    /// opened again when there is something to write or to read.
     pub fn close_files(&self) {
         // An append is using the last segment.
         let Some(_writer) = self.writer.try_lock() else {
             return;
         };
         let mut state = self.state.lock();
+        (state.tail, state.tail_bytes) = Default::default();
         // The kernel reports a failed writeback reliably only while the file stays open.
         if state.durable == state.appended {
             for segment in &mut state.segments {

@@ -96,7 +96,7 @@ impl Log {
     }
 
     /// Like `read_part`, but takes a large record from another reader that holds it.
-    fn share_part(&self, part: &SegmentPart) -> Result<Vec<Record>, Error> {
+    pub(super) fn share_part(&self, part: &SegmentPart) -> Result<Vec<Record>, Error> {
         // `read_part` reports a header that cannot be read.
         let meta = match &part.entries[..] {
             [entry] if entry.len > LARGE_LEN => self.read_meta(part, entry).ok(),

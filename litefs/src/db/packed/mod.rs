@@ -104,9 +104,10 @@ impl Db {
                 break;
             }
             let mut read_old = |pgno, page: &mut [u8]| {
-                let newer = in_step.get(&pgno).or_else(|| unconfirmed?.page(pgno));
+                let newer = in_step.get(&pgno).map(|page| page.as_slice().into());
+                let newer = newer.or_else(|| unconfirmed?.page(pgno));
                 match newer.filter(|newer| newer.len() == page.len()) {
-                    Some(newer) => page.copy_from_slice(newer),
+                    Some(newer) => page.copy_from_slice(&newer),
                     None => return in_files.read(pgno, page),
                 }
                 true

@@ -1,4 +1,5 @@
-//! WAL transactions that are too large to hold in memory, and usually too large for the log.
+//! WAL transactions whose frames are too many to hold in memory. The log gets the last version of
+//! each page, unless those are too large for it too:
 //!
 //! ```text
 //! last write of the commit frame ─▶ log reset ─▶ WAL, synced ─▶ snapshots ─▶ quorum ─▶ reply
@@ -22,6 +23,7 @@ use super::pending::within;
 use crate::base::disk::crash_point;
 use crate::base::files::read_full;
 use crate::db::capture::full_scan::MAX_RANGE_LEN;
+use crate::db::capture::page_buffer::PageBuffer;
 use crate::db::capture::wal::{Commit, READ_LEN, Scan, Step};
 use crate::db::log::WalCursor;
 use crate::db::page_checksums::PageChecksums;
@@ -93,7 +95,7 @@ impl Db {
     }
 
     /// Continues a scan in pieces, up to the first commit or to the frame `until`.
-    fn scan_oversized(
+    pub(in crate::db) fn scan_oversized(
         &self,
         frames: &Frames<'_>,
         scan: &mut Scan<'_>,
@@ -122,7 +124,7 @@ impl Db {
 
     /// Logs the last version of each page. If those are still too large for a range, resets the log
     /// after them.
-    fn commit_oversized(
+    pub(in crate::db) fn commit_oversized(
         &self,
         inner: &mut Inner,
         frames: &Frames<'_>,
@@ -145,14 +147,14 @@ impl Db {
             }
             Ok::<(), DbError>(())
         };
+        let mut page = vec![0; page_size.len()];
         if latest.len() * page_size.len() <= MAX_RANGE_LEN {
-            let mut bytes = vec![0; latest.len() * page_size.len()];
-            for (frame_no, page) in latest.values().zip(bytes.chunks_exact_mut(page_size.len())) {
-                read(*frame_no, page)?;
+            let mut pages = PageBuffer::default();
+            for (pgno, frame_no) in latest {
+                read(frame_no, &mut page)?;
+                pages.push(pgno, &page);
             }
-            let pages = latest.keys().copied();
-            let pages = pages.zip(bytes.chunks_exact(page_size.len())).collect();
-            return self.commit_pages(inner, page_size, commit, pages);
+            return self.commit_pages(inner, page_size, commit, pages.into_pages());
         }
         let (mut sums, known) = if inner.page_size == Some(page_size) {
             (inner.checksums.clone(), inner.page_count)
@@ -160,7 +162,6 @@ impl Db {
             (PageChecksums::new(page_size), 0)
         };
         sums.truncate(commit.page_count);
-        let mut page = vec![0; page_size.len()];
         let grown = (known + 1..=commit.page_count).filter_map(Pgno::new);
         let grown = grown.filter(|p| *p != page_size.lock_pgno() && !latest.contains_key(p));
         let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;

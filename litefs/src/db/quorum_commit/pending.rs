@@ -45,7 +45,7 @@ use crate::db::capture::wal::{Scan, is_unsigned, start_in};
 use crate::db::files::markers::Marker;
 use crate::db::log::{ReadAfter, WalCursor};
 use crate::db::range::LtxRange;
-use crate::db::replica::apply::Merged;
+use crate::db::replica::merged::Merged;
 use crate::db::state::LastCommit;
 use crate::db::{Busy, Db, DbError, Inner, steps};
 
@@ -132,10 +132,7 @@ impl Db {
         if len > MAX_RANGE_LEN {
             return self.log_oversized_commit(&mut inner, wal, scan, frame.no, (offset, data));
         }
-        let mut frames = vec![0; len];
-        let at = frame_offset(page_size, start.frame_no + 1);
-        (frames_there.read(&mut frames, at)).map_err(DbError::io("read", &self.paths.wal))?;
-        scan.take(&frames, frame_len);
+        let frames = self.scan_pending(&frames_there, &mut scan, frame.no, len)?;
         let Some(mut commit) = scan.commit.filter(|c| c.cursor.frame_no == frame.no) else {
             return Ok(None); // SQLite rewrites the checksums after this
         };
@@ -150,14 +147,12 @@ impl Db {
             return self.log_pending_commit(wal, offset, data);
         }
         commit.is_forwarded = self.is_borrowed();
-        self.commit_frames(
-            &mut inner,
-            &frames,
-            frame_len,
-            page_size,
-            &commit,
-            &scan.pgnos,
-        )?;
+        match frames {
+            Some(all) => {
+                self.commit_frames(&mut inner, &all, frame_len, page_size, &commit, &scan.pgnos)
+            }
+            None => self.commit_oversized(&mut inner, &frames_there, &scan, &commit),
+        }?;
         if !commit.is_forwarded {
             if commit.tx_count == 1 && commit.frame_count > 1 {
                 // Further steps of a commit only repeat its commit frame (`walFrames`). So this is
@@ -167,6 +162,24 @@ impl Db {
             self.expect_to_be_shown(&mut inner, commit.cursor, before);
         }
         Ok(Some(before))
+    }
+
+    /// Scans the frames up to `last`, which have `len` bytes. Returns them, unless they are many.
+    fn scan_pending(
+        &self,
+        there: &Frames<'_>,
+        scan: &mut Scan<'_>,
+        last: u32,
+        len: usize,
+    ) -> Result<Option<Vec<u8>>, DbError> {
+        if len > crate::db::capture::wal::RANGE_LEN {
+            return self.scan_oversized(there, scan, Some(last)).map(|()| None);
+        }
+        let (mut frames, page_size) = (vec![0; len], scan.header.page_size);
+        let at = frame_offset(page_size, scan.start.frame_no + 1);
+        (there.read(&mut frames, at)).map_err(DbError::io("read", &self.paths.wal))?;
+        scan.take(&frames, FRAME_HEADER_LEN + page_size.len());
+        Ok(Some(frames))
     }
 
     /// Notes a pending commit, which its program is about to show in the wal-index.

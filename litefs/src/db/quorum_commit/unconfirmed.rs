@@ -25,7 +25,7 @@ use crate::db::files::markers::Marker;
 use crate::db::log::{Older, RecordMeta};
 use crate::db::page_checksums::PageChecksums;
 use crate::db::range::LtxRange;
-use crate::db::replica::apply::Merged;
+use crate::db::replica::merged::Merged;
 use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
 use crate::db::{Db, DbError, Inner};
@@ -56,8 +56,8 @@ impl Unconfirmed {
     }
 
     /// Returns a page that the commit wrote.
-    pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<&Vec<u8>> {
-        self.merged.pages.get(&pgno)
+    pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<std::borrow::Cow<'_, [u8]>> {
+        self.merged.page(pgno)
     }
 }
 
@@ -263,7 +263,7 @@ impl Db {
         let page_count =
             wal.map_or_else(|| self.pages_in_file(inner, true), ReplicaWal::page_count);
         let past_the_end = merged.page_count.saturating_add(1)..=page_count;
-        let changed = merged.pages.keys().copied();
+        let changed = merged.numbers();
         let lock_pgno = merged.page_size.lock_pgno();
         let touched: std::collections::BTreeSet<Pgno> = changed
             .chain(past_the_end.filter_map(Pgno::new))

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::LogHealth;
 use crate::base::DbName;
-use crate::db::capture::commit::KEEP_BUFFER;
+use crate::db::capture::wal::RANGE_LEN;
 use crate::db::files::markers::Marker;
 use crate::db::log::{self, Older, ReadAfter, WalCursor};
 use crate::db::page_checksums::{Loaded, PageChecksums, Unusable};
@@ -143,7 +143,7 @@ impl Db {
         loop {
             let read = self
                 .log
-                .read_after(inner.pos.txid, KEEP_BUFFER)
+                .read_after(inner.pos.txid, RANGE_LEN)
                 .map_err(self.log_error())?;
             let ReadAfter::Records(records) = read else {
                 break;

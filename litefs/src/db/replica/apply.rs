@@ -4,62 +4,17 @@
 //! the database open, `wal_writer` or `file_writer` writes them (adr/0002). Otherwise the pages go
 //! straight into the file, and opens wait meanwhile.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 
-use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
+use ltx::{Checksum, PageSize, Pgno, Pos};
 
+use super::merged::Merged;
 use super::pages::Pages;
 use crate::base::disk::{Disk, OpenMode, crash_point};
 use crate::db::diverged::{Divergence, Reason};
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::range::{Applied, LtxRange, Wants};
 use crate::db::{Busy, Db, DbError, Inner, steps};
-
-/// The last version of each page in a series of records.
-#[derive(Debug)]
-pub(in crate::db) struct Merged {
-    pub(in crate::db) page_size: PageSize,
-    pub(in crate::db) page_count: u32,
-    pub(in crate::db) pages: BTreeMap<Pgno, Vec<u8>>,
-}
-
-impl Merged {
-    /// Decodes records, oldest first.
-    pub(in crate::db) fn of(db: &Db, records: &[LtxRange]) -> Result<Option<Merged>, DbError> {
-        let mut merged: Option<Merged> = None;
-        for record in records {
-            let mut decoder = Decoder::new(&record.ltx).map_err(db.ltx_error())?;
-            let header = decoder.header().clone();
-            let m = merged.get_or_insert_with(|| Merged {
-                page_size: header.page_size,
-                page_count: 0,
-                pages: BTreeMap::new(),
-            });
-            if header.commit == 0 || header.page_size != m.page_size {
-                m.pages.clear();
-                m.page_size = header.page_size;
-            }
-            let mut buf = vec![0; header.page_size.len()];
-            while let Some(pgno) = decoder.next_page(&mut buf).map_err(db.ltx_error())? {
-                m.pages.insert(pgno, buf.clone());
-            }
-            decoder.finish().map_err(db.ltx_error())?;
-            m.page_count = header.commit;
-            if let Some(past) = Pgno::new(header.commit.saturating_add(1)) {
-                m.pages.split_off(&past);
-            }
-        }
-        Ok(merged)
-    }
-
-    pub(in crate::db) fn sums(&self) -> Vec<(Pgno, Checksum)> {
-        self.pages
-            .iter()
-            .map(|(pgno, data)| (*pgno, page_checksum(*pgno, data)))
-            .collect()
-    }
-}
 
 impl Db {
     /// Applies consecutive records. The first may begin before the current position. Returns the
@@ -285,11 +240,7 @@ impl Db {
         self.log.restart(&meta, older).map_err(self.log_error())?;
         inner.take_unconfirmed();
         *self.durable.lock() = Pos::ZERO;
-        let merged = Merged {
-            page_size,
-            page_count: 0,
-            pages: BTreeMap::new(),
-        };
+        let merged = Merged::empty(page_size);
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
         // The reset of the log is durable. The removal must be too, or a power cut restores the
         // file.
@@ -331,12 +282,7 @@ impl Db {
                 page_size: merged.page_size,
                 wal: None,
             };
-            let pages: Vec<(Pgno, &[u8])> = merged
-                .pages
-                .iter()
-                .map(|(p, d)| (*p, d.as_slice()))
-                .collect();
-            let ltx = self.encode(std::mem::take(&mut inner.encoded), &meta, &pages)?;
+            let ltx = self.encode(std::mem::take(&mut inner.encoded), &meta, merged.iter())?;
             let appended = if is_continued {
                 self.log.append(&meta, &ltx)
             } else {
@@ -416,7 +362,7 @@ impl Db {
         while !self.is_writable() && inner.pos.txid < self.log.end_pos().txid {
             let read = self
                 .log
-                .read_after(inner.pos.txid, crate::db::capture::commit::KEEP_BUFFER);
+                .read_after(inner.pos.txid, crate::db::capture::wal::RANGE_LEN);
             let ReadAfter::Records(records) = read.map_err(self.log_error())? else {
                 break;
             };

@@ -12,6 +12,7 @@
 
 pub(super) mod apply;
 pub(super) mod file_writer;
+pub(super) mod merged;
 pub(super) mod old_file;
 pub(super) mod pages;
 pub(super) mod readers;

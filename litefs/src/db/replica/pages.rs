@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use ltx::{Checksum, PageSize, Pgno};
 
-use super::apply::Merged;
+use super::merged::Merged;
 
 /// New pages of a database, and how long it is with them.
 pub(in crate::db) trait Pages {
@@ -31,12 +31,12 @@ impl Pages for Merged {
     }
 
     fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
-        Box::new(self.pages.keys().copied())
+        Box::new(self.numbers())
     }
 
     fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()> {
-        let page = self.pages.get(&pgno).ok_or(io::ErrorKind::NotFound)?;
-        to.extend_from_slice(page);
+        let page = self.page(pgno).ok_or(io::ErrorKind::NotFound)?;
+        to.extend_from_slice(&page);
         Ok(())
     }
 }

@@ -254,6 +254,10 @@ impl ReplicaWal {
             .map_err(|e| DbError::io("publish", &paths.shm)(e))
     }
 
+    pub(in crate::db) fn release_buffer(&mut self) {
+        self.buffer = Vec::new();
+    }
+
     /// Returns how many pages readers find.
     pub(in crate::db) fn page_count(&self) -> u32 {
         self.header.n_page

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use crate::db::diverged::{Divergence, Reason, Relation, lineage};
 use crate::db::files::markers::Marker;
 use crate::db::log::{Milestone, Older, RecordMeta};
 use crate::db::page_checksums::PageChecksums;
-use crate::db::range::{LtxRange, SnapshotStart};
-use crate::db::replica::apply::Merged;
+use crate::db::range::{LtxRange, RangeMeta, SnapshotStart};
+use crate::db::replica::merged::Merged;
 use crate::db::replica::pages::InFile;
 use crate::db::replica::readers::Serving;
 use crate::db::snapshot::install::Delta;
@@ -25,6 +26,8 @@ use crate::db::{Db, DbError, Inner, steps};
 /// meanwhile.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 const READERS_PAUSE: Duration = Duration::from_micros(200);
+/// The pages of ranges that are decoded for one write.
+const PAGES_AT_ONCE: usize = 64;
 
 /// The receiver's side of a snapshot.
 #[derive(Debug)]
@@ -40,7 +43,8 @@ pub struct IncomingSnapshot {
     file: File,
     /// Pages in the file.
     sums: BTreeMap<Pgno, Checksum>,
-    records: Vec<LtxRange>,
+    /// The last range that is in the file. Ranges come after all pages.
+    last_range: Option<RangeMeta>,
 }
 
 impl IncomingSnapshot {
@@ -76,7 +80,7 @@ impl IncomingSnapshot {
             history,
             file,
             sums: BTreeMap::new(),
-            records: Vec::new(),
+            last_range: None,
         })
     }
 
@@ -84,7 +88,7 @@ impl IncomingSnapshot {
     #[must_use]
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
         let next = self.sums.last_key_value().map_or(1, |(p, _)| p.get() + 1);
-        (self.records.is_empty() && !self.is_delta).then_some((self.start, Pgno::new(next)?))
+        (self.last_range.is_none() && !self.is_delta).then_some((self.start, Pgno::new(next)?))
     }
 
     /// Resumes an interrupted snapshot, possibly from another sender.
@@ -104,6 +108,13 @@ impl IncomingSnapshot {
     /// # Errors
     /// The disk fails, or a page has the wrong length.
     pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
+        match self.last_range {
+            Some(_) => Err(DbError::InvalidPages("pages after ranges".to_owned())),
+            None => self.write(pages),
+        }
+    }
+
+    fn write(&mut self, pages: &[(Pgno, impl Deref<Target = [u8]>)]) -> Result<(), DbError> {
         let path = self.db.files.copy_path();
         let len = self.page_size.len();
         for run in pages.chunk_by(|a, b| a.0.get() + 1 == b.0.get()) {
@@ -130,9 +141,21 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Takes ranges to be put on top of the pages.
-    pub fn records(&mut self, records: Vec<LtxRange>) {
-        self.records.extend(records);
+    /// Writes ranges on top of the pages.
+    ///
+    /// # Errors
+    /// The disk fails, or a range is damaged or has another page size.
+    pub fn records(&mut self, mut records: Vec<LtxRange>) -> Result<(), DbError> {
+        records.retain(|record| record.meta.max_txid > self.start.txid);
+        let Some(merged) = Merged::of(&self.db, &records)? else {
+            return Ok(());
+        };
+        self.last_range = records.last().map(|record| record.meta);
+        let mut pages = merged.iter();
+        while pages.len() > 0 {
+            self.write(&Vec::from_iter(pages.by_ref().take(PAGES_AT_ONCE)))?;
+        }
+        Ok(())
     }
 
     /// Verifies the snapshot and installs it.
@@ -171,23 +194,10 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Puts the ranges on top of the pages, and verifies the result. Returns its page checksums,
-    /// page count, position and time.
-    fn complete(
-        &mut self,
-        inner: &Inner,
-        end: Pos,
-    ) -> Result<(PageChecksums, u32, Pos, i64), DbError> {
-        let db = self.db.clone();
-        let path = db.files.copy_path();
-        let records: Vec<LtxRange> = self
-            .records
-            .drain(..)
-            .filter(|r| r.meta.max_txid > self.start.txid)
-            .collect();
-        let overlay = Merged::of(&db, &records)?;
-        let (page_count, target, timestamp_ms) = match records.last() {
-            Some(r) => (r.meta.commit, r.meta.post_pos(), r.meta.timestamp_ms),
+    /// Verifies the pages. Returns their checksums, the page count, the position and its time.
+    fn complete(&self, inner: &Inner, end: Pos) -> Result<(PageChecksums, u32, Pos, i64), DbError> {
+        let (page_count, target, timestamp_ms) = match self.last_range {
+            Some(meta) => (meta.commit, meta.post_pos(), meta.timestamp_ms),
             None => (self.page_count, self.start, crate::base::clock::wall_ms()),
         };
         let mut sums = if self.is_delta && inner.page_size == Some(self.page_size) {
@@ -197,11 +207,6 @@ impl IncomingSnapshot {
         };
         for (pgno, sum) in &self.sums {
             sums.set(*pgno, *sum);
-        }
-        if let Some(overlay) = &overlay {
-            for (pgno, data) in &overlay.pages {
-                sums.set(*pgno, page_checksum(*pgno, data));
-            }
         }
         sums.truncate(page_count);
         let have = Pos {
@@ -214,25 +219,10 @@ impl IncomingSnapshot {
                 want: if have == target { end } else { target },
             });
         }
-        // Add the ranges to the file, so that it has every page that changes.
-        if let Some(overlay) = &overlay {
-            for (pgno, data) in &overlay.pages {
-                db.node
-                    .disk
-                    .write_all_at(
-                        steps::COPY_WRITE,
-                        &self.file,
-                        data,
-                        self.page_size.offset(*pgno),
-                    )
-                    .map_err(DbError::io("write", &path))?;
-                self.sums.insert(*pgno, page_checksum(*pgno, data));
-            }
-        }
         Ok((sums, page_count, target, timestamp_ms))
     }
 
-    fn install(mut self, end: Pos) -> Result<Pos, DbError> {
+    fn install(self, end: Pos) -> Result<Pos, DbError> {
         let db = self.db.clone();
         let path = db.files.copy_path();
         let mut inner = db.lock();

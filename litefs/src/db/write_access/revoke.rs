@@ -26,7 +26,7 @@ use crate::base::disk::crash_point;
 use crate::db::files::inspect::is_wal_mode;
 use crate::db::files::view::View;
 use crate::db::recovery::rollback::Rollback;
-use crate::db::replica::apply::Merged;
+use crate::db::replica::merged::Merged;
 use crate::db::replica::old_file::OldFile;
 use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
