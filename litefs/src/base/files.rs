@@ -34,6 +34,12 @@ pub(crate) fn current_len(path: &Path) -> u64 {
     CurrentMetadata::at(path).map_or(0, |metadata| metadata.len)
 }
 
+/// Returns how many bytes are free on the volume of a directory, unless it has no limit.
+pub(crate) fn free_len(dir: &Path) -> Option<u64> {
+    let stat = rustix::fs::statvfs(dir).ok()?;
+    (stat.f_blocks > 0).then(|| stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
 /// Returns whether a path names an ordinary file that programs see as empty.
 pub(crate) fn is_empty_file(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|file| {

@@ -88,6 +88,7 @@ pub(crate) use files::stamp::COARSE_TICK;
 pub(crate) use quorum_commit::pending::is_same_file;
 pub(crate) use replica::apply::from_log as record_from_log;
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot};
+pub use upkeep::LogLimit;
 pub use write_access::loan::Loans;
 
 use crate::base::DbName;

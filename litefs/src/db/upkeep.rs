@@ -2,12 +2,21 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Db, DbError, log};
+use super::{Db, DbError, Inner, log};
 
 /// More bytes of LTX than this between two upkeeps are a burst.
 const BURST_BYTES: u64 = 8 << 20;
 /// Full segments that may wait for the end of a burst.
 const BURST_SEGMENTS: usize = 32;
+
+/// How long each log may be while the volume is short of space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogLimit {
+    /// Bytes.
+    pub max_len: u64,
+    /// Records go even if an outgoing snapshot needs them. That snapshot then begins again.
+    pub is_urgent: bool,
+}
 
 impl Db {
     /// Syncs the log, if it has grown since the last sync.
@@ -77,6 +86,83 @@ impl Db {
             .map_err(self.log_error())?;
         let reaped = &self.activity.reaped_count;
         reaped.fetch_add(done.removed.into(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Removes the oldest records until the log keeps a limit, or only its last segment is left.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn shorten_log(&self, limit: LogLimit) -> Result<(), DbError> {
+        if self.log.len_bytes() <= limit.max_len || self.log.file_count() < 2 || self.is_borrowed()
+        {
+            return Ok(());
+        }
+        // Only the log has the pages of later records.
+        let in_files = {
+            let inner = self.lock();
+            let undecided = inner
+                .in_doubt()
+                .or(inner.pending().map(|commit| commit.before));
+            undecided.unwrap_or(inner.pos).txid
+        };
+        let pinned = self.pinned().filter(|_| !limit.is_urgent);
+        self.note_ancestors();
+        let sync_files = || self.files.sync().map_err(std::io::Error::other);
+        let removed_count = (self.log)
+            .shorten(
+                limit.max_len,
+                in_files.min(pinned.unwrap_or(in_files)),
+                &sync_files,
+            )
+            .map_err(self.log_error())?;
+        let reaped = &self.activity.reaped_count;
+        reaped.fetch_add(removed_count.into(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Resets the log of an idle database if it is over a limit, or with `by_age` if its last record
+    /// has expired. Retention alone would leave the last segment.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn expire_idle_log(&self, by_age: bool, limit: Option<LogLimit>) -> Result<(), DbError> {
+        let (len, Some(end)) = (self.log.len_bytes(), self.log.end()) else {
+            return Ok(());
+        };
+        let is_due = by_age
+            && self
+                .log
+                .is_expired(crate::base::clock::wall_ms(), end.timestamp_ms)
+            || limit.is_some_and(|limit| len > limit.max_len && self.log.file_count() == 1);
+        let is_in_files = |inner: &Inner| {
+            inner.pos == end.pos()
+                && self.log.end_pos() == end.pos()
+                && inner.trouble.is_none()
+                && !inner.is_damaged()
+                && inner.in_doubt().is_none()
+                && inner.pending().is_none()
+                && self.damaged_count() == 0
+                && self.pinned().is_none()
+                && !self.is_borrowed()
+        };
+        if !is_due || len < log::SMALL_LEN || end.commit == 0 || !is_in_files(&self.lock()) {
+            return Ok(());
+        }
+        // Not under `inner`, because a checkpoint holds the file while it waits for that lock.
+        self.files.sync()?;
+        let mut inner = self.lock();
+        if is_in_files(&inner) {
+            self.persist_locked(&mut inner, false)?;
+            // The epoch stays that of the last commit, because a takeover compares it.
+            let base = log::RecordMeta {
+                min_txid: end.max_txid,
+                wal: inner.cursor,
+                ..end
+            };
+            self.continue_log(end.max_txid, &base, log::Older::Remove)?;
+            self.activity.reaped_count.fetch_add(1, Ordering::Relaxed);
+        }
         Ok(())
     }
 

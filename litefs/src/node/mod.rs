@@ -18,6 +18,7 @@ mod privileges;
 mod programs;
 mod proxied;
 mod reports;
+mod room;
 mod security;
 mod status;
 mod upkeep;

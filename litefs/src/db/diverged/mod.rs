@@ -212,7 +212,7 @@ pub struct Entry {
     pub lost_count: Option<u64>,
     /// The transactions that the log had.
     pub transactions: Logged,
-    /// The database; none if there were too many copies already, or no pages.
+    /// The database; none if there were too many copies already, too little room, or no pages.
     pub copy: Option<Copied>,
     /// A remark for the operator.
     pub note: Option<String>,
@@ -324,6 +324,17 @@ pub(super) fn relate(end: Pos, ours: &[Milestone], theirs: &[Milestone]) -> Rela
     } else {
         Relation::Unknown(Some(fork))
     }
+}
+
+/// When an entry gets a copy of the whole database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// No log has its pages.
+    Always,
+    /// The log lacks some of the diverged transactions.
+    UnlessMany,
+    /// As `UnlessMany`, but only on a volume with room: the entry has all diverged transactions.
+    IfRoom,
 }
 
 /// The history to save, and the reason.
@@ -468,9 +479,17 @@ impl Db {
         // The rename makes the entry durable. This sync does the same for its parent.
         disk.sync_dir(steps::DIR, &self.paths.meta)
             .map_err(DbError::io("sync", &self.paths.meta))?;
-        // Pages that no log has are copied however many copies there are (INV-FILE-1).
-        let is_needed = divergence.reason == Reason::NotInLog;
-        let (copy, note) = self.copy_database(&tmp.join(DATABASE), is_needed)?;
+        let path = tmp.join(TRANSACTIONS);
+        let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
+        let apart = write_apart(&self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
+            .map_err(DbError::io("write", &path))?;
+        let has_all = divergence.fork.is_some() && apart.is_all_there_is && apart.is_from_there;
+        let need = match divergence.reason {
+            Reason::NotInLog => Need::Always, // INV-FILE-1
+            _ if has_all && apart.last >= divergence.last.txid => Need::IfRoom,
+            _ => Need::UnlessMany,
+        };
+        let (copy, note) = self.copy_database(&tmp.join(DATABASE), need)?;
         let mut note = note.or_else(|| divergence.note.map(str::to_owned));
         if let Some(copy) = &copy
             && copy.checksum != divergence.last.post_apply_checksum.to_string()
@@ -482,10 +501,6 @@ impl Db {
                 copy.checksum
             ));
         }
-        let path = tmp.join(TRANSACTIONS);
-        let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
-        let apart = write_apart(&self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
-            .map_err(DbError::io("write", &path))?;
         let end = self.log.end();
         let epoch = end.map_or(0, |end| end.epoch);
         let entry = Entry {
@@ -528,12 +543,12 @@ impl Db {
         Ok((entry, older(apart.is_all_there_is)))
     }
 
-    /// Copies the database as its readers see it. Returns a note instead if there are too many
-    /// copies.
+    /// Copies the database as its readers see it. Returns a note instead if the copy would take
+    /// too much room.
     fn copy_database(
         &self,
         path: &Path,
-        is_needed: bool,
+        need: Need,
     ) -> Result<(Option<Copied>, Option<String>), DbError> {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok((None, None));
@@ -541,12 +556,18 @@ impl Db {
         let bytes = u64::from(view.page_count) * u64::from(view.page_size.get());
         let copies = copies_in(&self.diverged_dir());
         let are_many = copies.len() >= KEPT_COPIES;
-        if !is_needed && are_many && copies.iter().sum::<u64>() + bytes > KEPT_BYTES {
+        if need != Need::Always && are_many && copies.iter().sum::<u64>() + bytes > KEPT_BYTES {
             let note = format!(
                 "the whole database was not copied: there are {} copies already",
                 copies.len()
             );
             return Ok((None, Some(note)));
+        }
+        let free_len = crate::base::files::free_len(&self.paths.meta);
+        if need == Need::IfRoom && free_len.is_some_and(|free_len| bytes > free_len / 2) {
+            let note =
+                "the whole database was not copied: it would take over half of the free space";
+            return Ok((None, Some(note.to_owned())));
         }
         let disk = &self.node.disk;
         let copy = || -> std::io::Result<Checksum> {

@@ -87,6 +87,7 @@ impl Log {
             first: last.first,
             len: last.len,
             epoch: last.epoch,
+            begun_ms: last.begun_ms,
             has_records: last.has_records,
             is_durable: last.is_durable,
         })
@@ -107,7 +108,10 @@ impl Log {
     /// histories diverge can still be found. A large record begins one too, and is sealed alone.
     fn must_rotate(&self, active: &Active, meta: &RecordMeta, len: usize) -> Result<bool, Error> {
         let must_begin = active.epoch != meta.epoch || len > ALONE_LEN;
-        let is_full = active.len >= self.options.segment_bytes;
+        // Retention never removes the last segment, so one that fills slowly ends by its age.
+        let is_full = active.len >= self.options.segment_bytes
+            || active.len >= super::SMALL_LEN
+                && self.is_expired(meta.timestamp_ms, active.begun_ms);
         if !active.has_records || !(is_full || must_begin) {
             return Ok(false);
         }
@@ -202,6 +206,7 @@ impl Log {
             }],
             len: offset + len,
             last: *meta,
+            begun_ms: meta.timestamp_ms,
             is_base: false,
         })
     }

@@ -71,10 +71,27 @@ impl Log {
         let mut done = Maintained::default();
         let sealed = self.seal_full(compact, &mut done);
         self.abandon_unreadable()?;
-        self.retain(now_ms, pinned, sync_files, &mut done)?;
+        let max_len = self.options.retention_bytes;
+        self.retain(Some(now_ms), max_len, pinned, sync_files, &mut done)?;
         sealed?;
         done.findings = std::mem::take(&mut self.state.lock().findings);
         Ok(done)
+    }
+
+    /// Removes the oldest files while the log is longer than `max_len`, as retention does. Returns
+    /// how many it has removed.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn shorten(
+        &self,
+        max_len: u64,
+        pinned: Txid,
+        sync_files: &dyn Fn() -> io::Result<()>,
+    ) -> Result<u32, Error> {
+        let (_upkeep, mut done) = (self.upkeep.lock(), Maintained::default());
+        self.retain(None, max_len, Some(pinned), sync_files, &mut done)?;
+        Ok(done.removed)
     }
 
     fn seal_full<E: Into<BoxError>>(
@@ -233,9 +250,11 @@ impl Log {
         }
     }
 
+    /// Without `now_ms`, only the length counts.
     fn retain(
         &self,
-        now_ms: i64,
+        now_ms: Option<i64>,
+        max_len: u64,
         pinned: Option<Txid>,
         sync_files: &dyn Fn() -> io::Result<()>,
         done: &mut Maintained,
@@ -251,7 +270,10 @@ impl Log {
             if pinned.is_some_and(|pinned| oldest.max_txid() > pinned) {
                 return Ok(());
             }
-            if total <= self.options.retention_bytes {
+            if total <= max_len {
+                let Some(now_ms) = now_ms else {
+                    return Ok(());
+                };
                 match self.timestamp_ms(&oldest)? {
                     Some(ms) if self.is_expired(now_ms, ms) => {}
                     Some(_) => return Ok(()),
@@ -271,7 +293,9 @@ impl Log {
         }
     }
 
-    fn is_expired(&self, now_ms: i64, timestamp_ms: i64) -> bool {
+    /// Returns whether a record of this time is older than the retention.
+    #[must_use]
+    pub fn is_expired(&self, now_ms: i64, timestamp_ms: i64) -> bool {
         let age = now_ms.saturating_sub(timestamp_ms);
         i128::from(age)
             > i128::try_from(self.options.retention_age.as_millis()).unwrap_or(i128::MAX)

@@ -69,6 +69,9 @@ use paths::{Paths, quarantine, quarantine_path};
 use state::{Sealed, State};
 use sync::Syncer;
 
+/// A segment of fewer bytes stays however old it is: its removal would cost more than it frees.
+pub const SMALL_LEN: u64 = 64 << 10;
+
 /// Names of the disk operations of the log.
 pub mod steps {
     crate::base::disk::steps! {

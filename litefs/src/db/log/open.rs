@@ -378,6 +378,7 @@ impl Recovery<'_> {
                         is_base: segment.scan.base.is_some(),
                         entries: segment.scan.entries,
                         len: segment.scan.good_len,
+                        begun_ms: last.timestamp_ms,
                         last,
                     });
                 }

@@ -87,6 +87,7 @@ impl Log {
             entries: Vec::new(),
             len: (SEGMENT_HEADER_LEN + RECORD_HEADER_LEN) as u64,
             last: *meta,
+            begun_ms: meta.timestamp_ms,
             is_base: true,
         })
     }

@@ -38,6 +38,8 @@ pub(super) struct Segment {
     pub(super) len: u64,
     /// Meta of the last record, or of the base.
     pub(super) last: RecordMeta,
+    /// The time of its first record, or of its last one when the log was opened.
+    pub(super) begun_ms: i64,
     /// Says that nothing before belongs to this log.
     pub(super) is_base: bool,
 }

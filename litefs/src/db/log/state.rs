@@ -57,6 +57,7 @@ pub(super) struct Active<F = Arc<File>> {
     pub(super) len: u64,
     /// Epoch of its last record.
     pub(super) epoch: u64,
+    pub(super) begun_ms: i64,
     pub(super) has_records: bool,
     pub(super) is_durable: bool,
 }
@@ -111,6 +112,7 @@ impl State {
             first: segment.first,
             len: segment.len,
             epoch: segment.last.epoch,
+            begun_ms: segment.begun_ms,
             has_records: !segment.entries.is_empty(),
             is_durable: self.durable == self.appended,
         }))

@@ -170,7 +170,7 @@ impl Db {
     }
 
     /// Copies a replica's commits into its database file, as far as readers allow. Tools that copy
-    /// that file alone then get them too.
+    /// that file alone then get them too. The next call truncates a long WAL.
     ///
     /// # Errors
     /// The disk fails.
@@ -178,9 +178,12 @@ impl Db {
         let Some(mut inner) = self.inner.try_lock() else {
             return Ok(());
         };
-        let Some(wal) = inner.replica_wal().filter(|wal| !wal.is_in_file()) else {
+        let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
+        if wal.is_in_file() {
+            return wal.shrink(&self.files);
+        }
         let copied = wal.checkpoint(&self.paths);
         inner.read_only().synced = None;
         copied.map(drop)

@@ -7,13 +7,17 @@ use std::os::unix::fs::FileExt;
 use ltx::Pgno;
 use sqlite_format::locks::shm as shm_lock;
 use sqlite_format::page_sum;
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, frame_offset};
 use sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
 
 use super::{CHECKPOINT_FRAMES, ReplicaWal};
 use crate::base::disk::crash_point;
+use crate::db::files::DbFiles;
 use crate::db::write_access::lockless::Seal;
 use crate::db::{DbError, DbPaths, steps};
+
+/// A WAL of more bytes is truncated once its database is idle.
+const LONG_LEN: u64 = 16 << 20;
 
 impl ReplicaWal {
     /// Returns whether the WAL is long enough to be worth a checkpoint now.
@@ -133,6 +137,26 @@ impl ReplicaWal {
                 .map_err(DbError::io("truncate", &paths.main))?;
         }
         (self.node.show(&paths.relative)).map_err(DbError::io("read", &paths.main))
+    }
+
+    /// Truncates a WAL that a large transaction has made long, if no reader uses it.
+    pub(in crate::db) fn shrink(&mut self, files: &DbFiles) -> Result<(), DbError> {
+        let io = || DbError::io("truncate", &files.paths.wal);
+        let is_long = || self.wal.metadata().is_ok_and(|wal| wal.len() > LONG_LEN);
+        if !self.is_in_file() || self.held_off.is_some() || !is_long() {
+            return Ok(());
+        }
+        if self.header.mx_frame > 0 {
+            self.restart_if_unread().map_err(io())?;
+        }
+        if self.header.mx_frame == 0 {
+            self.write_header(&files.paths)?;
+            // Through the mount, so that the kernel's cache has the new length too.
+            let (wal, len) = (files.open_companion("-wal")?, WAL_HEADER_LEN as u64);
+            let cut = || (self.node.disk).set_len(steps::REPLICA_WAL_RESTART, &wal, len);
+            self.node.in_mount(cut).map_err(io())?;
+        }
+        Ok(())
     }
 
     /// Resets the WAL if no reader uses it.
