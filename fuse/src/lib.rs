@@ -31,6 +31,7 @@ mod lock_table;
 mod mirror;
 mod mount;
 mod notify;
+mod openings;
 mod passthrough;
 mod scheduling;
 mod signals;

@@ -64,6 +64,7 @@ pub(crate) struct Shared<V: Volume> {
     user_space_locks: bool,
     locks: Arc<Mutex<Locks>>,
     handles_made: AtomicU64,
+    openings: Arc<crate::openings::Openings>,
 }
 
 /// Session threads that never wait for other nodes. With the cache they never wait for the volume.
@@ -113,6 +114,7 @@ impl<V: Volume> MirrorFs<V> {
                 user_space_locks: options.user_space_locks,
                 locks: Arc::default(),
                 handles_made: AtomicU64::new(0),
+                openings: Arc::default(),
             }),
         })
     }
@@ -124,6 +126,7 @@ impl<V: Volume> MirrorFs<V> {
             locks: self.shared.locks.clone(),
             kernel: self.shared.kernel.clone(),
             cache: self.shared.cache.clone(),
+            openings: self.shared.openings.clone(),
         }
     }
 }

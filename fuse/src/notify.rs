@@ -90,6 +90,7 @@ pub struct Invalidator {
     pub(crate) locks: Arc<Mutex<Locks>>,
     pub(crate) kernel: Kernel,
     pub(crate) cache: Option<Arc<Cache>>,
+    pub(crate) openings: Arc<crate::openings::Openings>,
 }
 
 /// A file that the kernel knows, even after a rename or a removal.
@@ -272,6 +273,19 @@ impl Invalidator {
     #[must_use]
     pub fn handle_count(&self, path: &Path) -> u32 {
         (self.node(path)).map_or(0, |node| node.open.lock().handle_count)
+    }
+
+    /// Calls `change` if no program has a file open or is opening it, and returns whether it did.
+    /// Each later open sees the change. All opens wait meanwhile, so `change` must not block.
+    pub fn unless_open(&self, path: &Path, change: impl FnOnce()) -> bool {
+        self.openings.hold(|under_way| {
+            let is_open = |node: Arc<Node>| {
+                under_way.contains(&Some(node.ino))
+                    || (node.open.try_lock()).is_none_or(|open| open.handle_count > 0)
+            };
+            let is_free = !under_way.contains(&None) && !self.node(path).is_some_and(is_open);
+            is_free.then(change).is_some()
+        })
     }
 
     /// Returns how many handles can write the file behind a path and not read it.

@@ -311,6 +311,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             return reply.error(e);
         }
         let (writable, caller) = (request.writable, request.caller);
+        let opening = self.shared.openings.begin(Some(node.ino));
         let open = move |s: &Arc<Shared<V>>| {
             let request = OpenRequest {
                 path: &node.path(),
@@ -320,6 +321,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                 caller,
             };
             s.open_now(&node, &request, reply);
+            drop(opening);
         };
         if self.shared.volume.open_may_block(&request) {
             let shared = self.shared.clone();
@@ -617,6 +619,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(false, move |s| {
+            let _opening = s.openings.begin(None);
             let create = |parent: Arc<Node>| s.create(&parent, &name, mode, flags, caller, &reply);
             let (
                 a,

@@ -101,7 +101,7 @@ impl Db {
         if *self.cut_off.lock() == CutOff::UnderWay {
             return Err(self.busy(Busy::CuttingOff));
         }
-        while self.is_writable() {
+        while self.is_writable() && !self.revoke_idle() {
             let tried = match self.try_revoke(&mut opened, deadline) {
                 Err(error) if self.revoke_unopened(&error) => break,
                 tried => tried?,

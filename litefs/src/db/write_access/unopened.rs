@@ -1,15 +1,57 @@
-//! Revokes writes to a database whose file cannot be opened, for example after `chattr +i`.
+//! Revokes writes to a database that no program has open, without SQLite's locks.
 //!
-//! Without this, one such file would block the handoff of all other databases.
+//! Most databases of a node with many are idle, and a handoff must not open each of them. A file
+//! that cannot be opened, for example after `chattr +i`, must not block the handoff of the others.
+
+use std::sync::atomic::Ordering;
 
 use crate::db::replica::readers::Readers;
-use crate::db::{Db, DbError};
+use crate::db::{Db, DbError, Inner};
 
 /// Errors that say something about this process or the machine, not about one file.
 const OF_ALL_FILES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EINTR];
 
 impl Db {
-    /// Revokes writes without SQLite's locks, if no program has the database open. There is no
+    /// Revokes writes if no program has the database open, and its file is as it was captured.
+    /// Returns whether it did.
+    pub(in crate::db) fn revoke_idle(&self) -> bool {
+        let Some(invalidator) = self.node.invalidator() else {
+            return false;
+        };
+        if self.files.handle_count("") > 0 || self.removed_wal().is_some() || self.is_borrowed() {
+            return false;
+        }
+        let mut inner = self.lock();
+        let set_writable = |is_writable| self.is_writable.store(is_writable, Ordering::Release);
+        // From here on an open waits for `inner`, as on a replica. So the files stay as they are.
+        if !self.is_writable()
+            || !invalidator.unless_open(&self.paths.relative, || set_writable(false))
+        {
+            return false;
+        }
+        if !self.is_at_rest_as_captured(&inner) {
+            set_writable(true);
+            return false;
+        }
+        self.become_read_only(&mut inner, Readers::None, None);
+        inner.stamp = self.files.stamp();
+        true
+    }
+
+    fn is_at_rest_as_captured(&self, inner: &Inner) -> bool {
+        let companions = [&self.paths.wal, &self.paths.shm, &self.paths.journal];
+        inner.page_count > 0
+            && inner.trouble.is_none()
+            && inner.in_doubt().is_none()
+            && inner.pending().is_none()
+            && !inner.file.is_replaced()
+            && !inner.file.is_provisional()
+            && !companions.iter().any(|path| path.exists())
+            && inner.stamp.is_some()
+            && inner.stamp == self.files.stamp()
+    }
+
+    /// Revokes writes after a failed open, if no program has the database open either. There is no
     /// writer then, so everything can be captured. Returns whether writes are revoked.
     pub(in crate::db) fn revoke_unopened(&self, error: &DbError) -> bool {
         let is_of_file = match error {
