@@ -195,6 +195,9 @@ pub struct NodeStatus {
     /// it is a part of a database.
     #[serde(default)]
     pub replaced: Vec<String>,
+    /// Databases with pages that are damaged on its disk and not healed yet, and how many.
+    #[serde(default)]
+    pub damaged: BTreeMap<String, usize>,
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,
@@ -364,6 +367,9 @@ pub struct NodeRow {
     /// it is a part of a database.
     #[serde(default)]
     pub replaced: Vec<String>,
+    /// Databases with pages that are damaged on its disk and not healed yet, and how many.
+    #[serde(default)]
+    pub damaged: BTreeMap<String, usize>,
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,

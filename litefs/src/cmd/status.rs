@@ -9,12 +9,15 @@ use super::table::table;
 use crate::api::client::{Client, ClientError};
 use crate::api::cluster::Peer;
 use crate::api::status::{
-    DbCopy, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS, silent_voters_warning,
-    ttl_too_short, without_vote,
+    DbCopy, DbRow, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS,
+    silent_voters_warning, ttl_too_short, without_vote,
 };
 
 const WAITING_WITNESS: &str =
     "the witness has no vote yet: if that lasts, see its log and that of the primary";
+
+/// The most databases that are listed without `--all`.
+const MAX_LISTED_COUNT: usize = 50;
 
 /// The node gives the others two seconds to answer, and more across regions.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -29,6 +32,9 @@ pub(super) struct Args {
     /// Print JSON, as `GET /v1/status` answers.
     #[arg(long)]
     json: bool,
+    /// List every database, also if there are more than 50.
+    #[arg(long)]
+    all: bool,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -36,7 +42,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         let status = ask(&Client::new(args.node.url.clone())).await?;
         match args.json {
             true => println!("{}", serde_json::to_string_pretty(&status)?),
-            false => print!("{}", show(&status)),
+            false => print!("{}", show(&status, args.all)),
         }
         Ok(0)
     })
@@ -107,7 +113,7 @@ pub(super) fn primary(status: &Status) -> Option<&NodeRow> {
     status.nodes.iter().find(|row| row.node.id == id)
 }
 
-fn show(status: &Status) -> String {
+fn show(status: &Status, lists_all: bool) -> String {
     let fixed = match status.lease {
         LeaseType::Static => " (fixed by lease.type: static)",
         LeaseType::Raft => "",
@@ -135,6 +141,13 @@ fn show(status: &Status) -> String {
             let node = label(&row.node);
             out.push_str(&format!("warning: {node} is ill: {illness}\n"));
         }
+        for (db, count) in &row.damaged {
+            out.push_str(&format!(
+                "warning: {db} has {count} damaged page(s) on {}, and no good copy has come yet: \
+                 start the other nodes, or see docs/damaged-disks.md\n",
+                label(&row.node)
+            ));
+        }
     }
     // Not in `litefs cluster list`, whose lines with "voter" scripts count.
     for warning in warnings(status) {
@@ -142,7 +155,7 @@ fn show(status: &Status) -> String {
     }
     if !status.databases.is_empty() {
         out.push('\n');
-        out.push_str(&show_databases(status));
+        out.push_str(&show_databases(status, lists_all));
     }
     if !status.unheld.is_empty() {
         out.push_str(&unheld(&status.unheld));
@@ -326,9 +339,28 @@ pub(super) fn show_nodes(status: &Status) -> String {
     out
 }
 
-fn show_databases(status: &Status) -> String {
+/// Lists the databases. Of many, it lists only the first ones that are behind on some node.
+fn show_databases(status: &Status, lists_all: bool) -> String {
+    let mut listed: Vec<&DbRow> = status.databases.iter().collect();
+    let count = listed.len();
+    if lists_all || count <= MAX_LISTED_COUNT {
+        return table_of(&listed, status);
+    }
+    let is_level = |copy: &DbCopy| ["primary", "level"].contains(&standing(copy, status).as_str());
+    listed.retain(|db| !db.copies.iter().all(is_level));
+    let level_count = count - listed.len();
+    listed.truncate(MAX_LISTED_COUNT);
+    let table = (!listed.is_empty()).then(|| table_of(&listed, status));
+    format!(
+        "{}{level_count} of {count} databases are level on all nodes that answer; `litefs status \
+         --all` lists every database\n",
+        table.unwrap_or_default()
+    )
+}
+
+fn table_of(databases: &[&DbRow], status: &Status) -> String {
     let mut rows = Vec::new();
-    for db in &status.databases {
+    for db in databases {
         for (i, copy) in db.copies.iter().enumerate() {
             let first = |text: &str| match i {
                 0 => text.to_owned(),
@@ -394,7 +426,7 @@ fn dash(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::status::{DbRow, LeaseLength};
+    use crate::api::status::LeaseLength;
 
     fn row(n: u64, hostname: &str, role: NodeRole) -> NodeRow {
         NodeRow {
@@ -423,6 +455,7 @@ mod tests {
                 _ => Vec::new(),
             },
             replaced: Vec::new(),
+            damaged: Default::default(),
             unreplicated: Default::default(),
         }
     }
@@ -465,7 +498,7 @@ mod tests {
 
     #[test]
     fn the_table_says_who_is_primary_and_who_is_behind() {
-        let text = show(&status());
+        let text = show(&status(), false);
         for want in [
             "cluster     LFSC1\n",
             "primary     h11 (http://10.0.0.11:20202)\n",
@@ -490,12 +523,45 @@ mod tests {
         status.nodes[0].lease_length = Some(LeaseLength { ms, needed_ms });
         status.nodes[0].round_trip_ms = Some(236);
         status.nodes[2].round_trip_ms = Some(0);
-        let text = show(&status);
+        let text = show(&status, false);
         let times =
             "lease       600 ms\nmay fail    no node\nround trip  h11 236 ms, twin <1 ms\n\nNODE";
         assert!(text.contains(times), "{text}");
         assert!(text.contains("warning: lease.ttl is 600ms"), "{text}");
         assert!(text.contains("need 1200ms"), "{text}");
+    }
+
+    #[test]
+    fn of_many_databases_only_those_that_are_behind_are_listed() {
+        let mut status = status();
+        let behind = status.databases[0].clone();
+        for no in 0..100 {
+            let mut level = behind.clone();
+            level.name = format!("tenant{no}.db");
+            level
+                .copies
+                .iter_mut()
+                .for_each(|copy| copy.behind = Some(0));
+            status.databases.push(level);
+        }
+        let text = show(&status, false);
+        assert!(
+            text.contains(&behind.name) && !text.contains("tenant"),
+            "{text}"
+        );
+        assert!(text.contains("100 of 101 databases are level"), "{text}");
+        assert_eq!(show(&status, true).matches("tenant").count(), 100);
+    }
+
+    #[test]
+    fn damaged_pages_are_a_warning() {
+        let mut status = status();
+        status.nodes[1].damaged.insert("a.db".to_owned(), 2);
+        let text = show(&status, false);
+        assert!(
+            text.contains("warning: a.db has 2 damaged page(s) on h11"),
+            "{text}"
+        );
     }
 
     #[test]

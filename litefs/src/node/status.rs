@@ -140,6 +140,10 @@ impl StatusApi for Desk {
                 .map(|path| path.display().to_string())
                 .collect(),
             unreplicated: self.ports.store.unreplicated(),
+            damaged: (self.ports.store.all().iter())
+                .filter(|db| db.damaged_count() > 0)
+                .map(|db| (db.name().to_string(), db.damaged_count()))
+                .collect(),
             replaced: (self.ports.store.all().iter())
                 .filter(|db| db.is_replaced_by_other())
                 .map(|db| db.name().to_string())
@@ -373,6 +377,7 @@ fn members_of(
                 error: None,
                 local: status.local.clone(),
                 replaced: status.replaced.clone(),
+                damaged: status.damaged.clone(),
                 unreplicated: status.unreplicated.clone(),
             },
             databases: databases.collect(),
@@ -455,6 +460,7 @@ fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
         error: None,
         local: Vec::new(),
         replaced: Vec::new(),
+        damaged: Default::default(),
         unreplicated: BTreeMap::new(),
     }
 }
@@ -608,6 +614,7 @@ mod tests {
             unheld: Vec::new(),
             local: Vec::new(),
             replaced: Vec::new(),
+            damaged: Default::default(),
             unreplicated: BTreeMap::new(),
             replicas: Vec::new(),
             rivals: Vec::new(),

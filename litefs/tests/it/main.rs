@@ -55,6 +55,7 @@ mod rollback_replica;
 mod scale;
 mod security;
 mod slow_disks;
+mod small_machines;
 mod stand_ins;
 mod survivors;
 mod tools;

@@ -1,0 +1,274 @@
+//! Bounds on memory, disk and open files, as a machine of 256 MB with a small volume needs them.
+
+use std::fs;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::cli_cluster::succeeds;
+use crate::harness::{Cluster, Node, Options, assert_same, first_in_log, wait_for};
+use crate::lost;
+use crate::power::Image;
+use crate::voters::quorum;
+
+/// Returns a figure of /proc/PID/status in MiB.
+fn mib(node: &Node, key: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let rest = status.split(&format!("{key}:")).nth(1).unwrap();
+    rest.split_whitespace()
+        .next()
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
+        / 1024
+}
+
+/// Returns the most memory that a node has had, without its program file.
+fn peak_mib(node: &Node) -> u64 {
+    mib(node, "VmHWM") - mib(node, "RssFile")
+}
+
+fn create(node: &Node, name: &str, mode: &str) -> Connection {
+    let db = node.open(name);
+    db.pragma_update(None, "journal_mode", mode).unwrap();
+    db.execute_batch("PRAGMA synchronous=normal; CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
+        .unwrap();
+    db
+}
+
+/// Writes rows of random bytes in one transaction.
+fn write(db: &Connection, first: u32, count: u32, len: u32) {
+    let sql = "WITH RECURSIVE n(i) AS (SELECT ?1 UNION ALL SELECT i + 1 FROM n LIMIT ?2) \
+               REPLACE INTO t SELECT i, randomblob(?3) FROM n";
+    db.execute(sql, [first, count, len]).unwrap();
+}
+
+fn log_len(node: &Node, name: &str) -> u64 {
+    let files = ["ltx", "log"].map(|dir| fs::read_dir(node.meta(name).join(dir)).unwrap());
+    let lens = files.into_iter().flatten();
+    lens.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
+        .sum()
+}
+
+fn on(image: &Image) -> Options {
+    Options {
+        data: Some(image.at.join("data")),
+        ..Options::default()
+    }
+}
+
+#[test]
+fn a_large_transaction_is_in_memory_once_on_every_node() {
+    for (mode, mut options) in [
+        ("wal", Options::default()),
+        ("wal", quorum()),
+        ("delete", Options::default()),
+    ] {
+        let dir = testkit::fixture!();
+        options.lease_keys += ", ttl: 10s";
+        let cluster = Cluster::start(dir.path(), 2, &options);
+        let db = create(&cluster.nodes[cluster.primary()], "a.db", mode);
+        cluster.wait_until_level("a.db");
+        for node in &cluster.nodes {
+            assert!(
+                mib(node, "RssAnon") <= 12,
+                "{} MiB when idle",
+                mib(node, "RssAnon")
+            );
+        }
+        write(&db, 1, 400, 100_000);
+        write(&db, 401, 1, 1);
+        cluster.assert_same("a.db");
+        for node in &cluster.nodes {
+            let sealed = node.meta("a.db").join("ltx");
+            wait_for("the record to be sealed", || {
+                fs::read_dir(&sealed).unwrap().count() >= 2
+            });
+            assert!(
+                peak_mib(node) <= 64,
+                "{mode}: {} MiB for 38",
+                peak_mib(node)
+            );
+            wait_for("the memory to be returned", || mib(node, "RssAnon") <= 14);
+        }
+    }
+}
+
+#[test]
+fn quiet_databases_give_their_memory_back() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    for no in 0..40 {
+        let db = create(&primary, &format!("{no}.db"), "wal");
+        for id in 0..3 {
+            write(&db, id, 1, 300_000);
+        }
+    }
+    assert_same(&primary, &replica, "39.db");
+    for node in [&primary, &replica] {
+        wait_for("the memory to be returned", || mib(node, "RssAnon") <= 12);
+    }
+}
+
+#[test]
+fn the_log_gives_way_before_a_commit_fails_on_a_small_volume() {
+    let dir = testkit::fixture!();
+    let images = ["p", "r"].map(|name| Image::new(dir.path(), name, 100));
+    let [Some(first), Some(second)] = &images else {
+        return;
+    };
+    let primary = Node::primary_with(dir.path(), on(first));
+    let replica = Node::replica_with(dir.path(), "replica", &primary, on(second));
+    let db = create(&primary, "a.db", "wal");
+    for round in 0..300 {
+        write(&db, round % 20, 1, 500_000);
+        wait_for("the replica", || primary.pos("a.db") == replica.pos("a.db"));
+    }
+    assert_same(&primary, &replica, "a.db");
+    for node in [&primary, &replica] {
+        wait_for("a short log", || log_len(node, "a.db") < 22 << 20);
+        assert!(!node.log().contains("No space"), "{}", node.log());
+    }
+}
+
+#[test]
+fn the_last_segment_of_a_quiet_database_expires_and_a_replica_that_was_away_keeps_no_copy() {
+    for mode in ["wal", "delete"] {
+        let dir = testkit::fixture!();
+        let options = Options {
+            data_keys: ", retention: 200ms, retention-monitor-interval: 50ms".into(),
+            ..Options::default()
+        };
+        let mut primary = Node::primary_with(dir.path(), options.clone());
+        let replica = Node::replica_with(dir.path(), "replica", &primary, options.clone());
+        let mut away = Node::replica_with(dir.path(), "away", &primary, options);
+        let db = create(&primary, "a.db", mode);
+        assert_same(&primary, &away, "a.db");
+        away.stop();
+        write(&db, 1, 5, 100_000);
+        assert_same(&primary, &replica, "a.db");
+        for node in [&primary, &replica] {
+            wait_for("an empty log", || log_len(node, "a.db") < 1000);
+        }
+        let pos = primary.pos("a.db");
+        primary.kill();
+        drop(db);
+        primary.launch();
+        assert_eq!(primary.pos("a.db"), pos);
+        write(&primary.open("a.db"), 6, 1, 10);
+        away.launch();
+        for node in [&replica, &away] {
+            assert_same(&primary, node, "a.db");
+            assert_eq!(lost::list(node).len(), 0);
+        }
+    }
+}
+
+#[test]
+fn the_log_of_a_database_with_a_trickle_of_commits_expires() {
+    let dir = testkit::fixture!();
+    let options = Options {
+        data_keys: ", retention: 500ms".into(),
+        ..Options::default()
+    };
+    let primary = Node::primary_with(dir.path(), options);
+    let db = create(&primary, "a.db", "delete");
+    write(&db, 1, 1, 100_000);
+    wait_for("the first commits to expire", || {
+        write(&db, 2, 1, 10);
+        assert!(
+            log_len(&primary, "a.db") < 4 << 20,
+            "the segment has ended by its size"
+        );
+        first_in_log(&primary.meta("a.db")) > 2 || {
+            std::thread::sleep(std::time::Duration::from_millis(100)); // the pace of the trickle
+            false
+        }
+    });
+}
+
+#[test]
+fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    let db = create(&primary, "a.db", "wal");
+    assert_same(&primary, &replica, "a.db");
+    let reader = replica.open("a.db");
+    let count = || reader.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
+    assert_eq!(count(), Ok(0));
+    write(&db, 1, 200, 100_000);
+    wait_for("the rows", || count() == Ok(200));
+    let len = |path: &Path| fs::metadata(path).unwrap().len();
+    wait_for("a short WAL", || {
+        len(&replica.data().join("files/a.db-wal")) < 1000
+    });
+    assert!(len(&replica.path("a.db-wal")) < 1000);
+    write(&db, 201, 1, 10);
+    wait_for("the next row", || count() == Ok(201));
+    assert_same(&primary, &replica, "a.db");
+}
+
+#[test]
+fn a_former_primary_on_a_half_full_volume_keeps_its_diverged_row_and_follows() {
+    let dir = testkit::fixture!();
+    let Some(image) = Image::new(dir.path(), "volume", 60) else {
+        return;
+    };
+    let mut former = Node::primary_with(dir.path(), on(&image));
+    let mut other = Node::replica(dir.path(), "other", &former, "");
+    let db = create(&former, "a.db", "delete");
+    for id in 0..10 {
+        db.execute("INSERT INTO t VALUES(?1, zeroblob(1000000))", [id])
+            .unwrap();
+    }
+    assert_same(&former, &other, "a.db");
+    other.stop();
+    write(&db, 100, 1, 10);
+    drop(db);
+    former.stop();
+    image.fill(8 << 20);
+    other.become_primary();
+    other.launch();
+    write(&other.open("a.db"), 101, 1, 10);
+    former.become_replica(&other);
+    former.launch();
+    assert_same(&other, &former, "a.db");
+    let [entry] = &lost::list(&former)[..] else {
+        panic!("one entry")
+    };
+    let shown = lost::json(&former, &["show", lost::id(entry), "--json"]).to_string();
+    assert!(
+        shown.contains("half of the free space") && shown.contains("\"txCount\":1"),
+        "{shown}"
+    );
+}
+
+#[test]
+fn a_handoff_opens_no_idle_database() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let old = &cluster.nodes[cluster.primary()];
+    for no in 0..30 {
+        create(old, &format!("{no}.db"), ["wal", "delete"][no % 2]);
+    }
+    let open_count = || {
+        let links = fs::read_dir(format!("/proc/{}/fd", old.pid())).unwrap();
+        let paths = links.filter_map(|link| fs::read_link(link.ok()?.path()).ok());
+        paths
+            .filter(|path| path.starts_with(old.dir.join("mnt")))
+            .count()
+    };
+    cluster.assert_same("29.db");
+    succeeds(old, &["handoff"]);
+    assert!(open_count() < 10, "{} files are open", open_count());
+    let new = &cluster.nodes[cluster.primary()];
+    for name in ["0.db", "1.db"] {
+        let refused = old.open(name);
+        refused.busy_timeout(std::time::Duration::ZERO).unwrap();
+        assert!(refused.execute("INSERT INTO t VALUES(7, 7)", []).is_err());
+        write(&new.open(name), 1, 1, 10);
+        cluster.assert_same(name);
+    }
+}
