@@ -232,10 +232,9 @@ impl Election {
     async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId, is_close: bool) -> anyhow::Result<()> {
         let this = self.clone();
         let revoked = tokio::task::spawn_blocking(move || {
+            this.roles
+                .await_loans(HANDOFF_PATIENCE + this.peers.slack());
             if let Some(loans) = this.roles.loans.get() {
-                // No loan begins from now on. Wait for one that is beginning, to ask it back too.
-                drop(this.roles.changing.lock());
-                loans.ask_back(HANDOFF_PATIENCE + this.peers.slack());
                 loans.recall();
             }
             let leased_epoch = || this.lease().map(|lease| lease.epoch);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use consensus::NodeId;
 
 use super::decide::placement::{Move, Voter, choose};
+use super::decide::timing::HANDOFF_PATIENCE;
 use super::election::Election;
 use crate::api::cluster::show_id;
 
@@ -113,11 +114,26 @@ async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
     }
     // Programs cannot write while a handoff waits for a voter that is far behind.
     election.until_close_behind(to.voter()).await?;
+    election.roles.stops_lending.store(true, Ordering::Release);
+    let moved = move_unless_lent(election, to, &member.hostname).await;
+    (election.roles.stops_lending).store(false, Ordering::Release);
+    moved.map(|()| true)
+}
+
+/// A handoff ends loans, and a commit on its way fails then. Nobody has asked for this move, so it
+/// waits for a moment without loans.
+async fn move_unless_lent(election: &Arc<Election>, to: Move, name: &str) -> anyhow::Result<()> {
+    let (roles, patience) = (
+        election.roles.clone(),
+        HANDOFF_PATIENCE + election.peers.slack(),
+    );
+    let are_back = tokio::task::spawn_blocking(move || roles.await_loans(patience)).await?;
+    anyhow::ensure!(are_back, "a program on another node is writing");
     let why = match to {
         Move::Preferred(_) => "its region or priority is preferred",
         Move::Nearer(_) => "it reaches a majority sooner",
     };
-    tracing::info!(to = member.hostname, why, "moving the primary's role");
+    tracing::info!(to = name, why, "moving the primary's role");
     election.hand_over_unless_held(Some(to.voter())).await?;
-    Ok(true)
+    Ok(())
 }

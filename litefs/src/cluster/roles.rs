@@ -40,7 +40,8 @@ pub(crate) trait Forwarding: Send + Sync {
     /// Returns whether a database is lent, or is being taken back.
     fn is_lent(&self, name: &DbName) -> bool;
     /// Asks all borrowers to return their databases, and waits at most `patience` for them.
-    fn ask_back(&self, patience: Duration);
+    /// Returns whether all are back.
+    fn ask_back(&self, patience: Duration) -> bool;
     /// Ends all loans to other nodes. The databases stay closed to writers.
     fn recall(&self);
     /// Revokes writes to all borrowed databases. Blocks for at most `patience`.
@@ -70,6 +71,8 @@ pub(crate) struct Roles {
     pub(crate) holders: Arc<Holders>,
     /// Databases of this epoch that could not be opened for writing, and when that is tried again.
     closed: Mutex<Option<(Instant, Vec<Arc<Db>>)>>,
+    /// No new loan begins, because the role is about to move.
+    pub(crate) stops_lending: AtomicBool,
     /// The databases that this node lends or borrows.
     pub(crate) loans: OnceLock<Arc<dyn Forwarding>>,
 }
@@ -99,6 +102,7 @@ impl Roles {
             turns: AtomicU64::new(0),
             holders: Arc::default(),
             closed: Mutex::default(),
+            stops_lending: AtomicBool::new(false),
             loans: OnceLock::new(),
         })
     }
@@ -208,6 +212,16 @@ impl Roles {
         self.loans
             .get()
             .is_some_and(|loans| loans.is_lent(db.name()))
+    }
+
+    /// Waits at most `patience` until no database is lent, and returns whether that is so. The caller
+    /// has made sure that no new loan begins. Blocks.
+    pub(super) fn await_loans(&self, patience: Duration) -> bool {
+        self.loans.get().is_none_or(|loans| {
+            // Wait for a loan that is beginning, to ask it back too.
+            drop(self.changing.lock());
+            loans.ask_back(patience)
+        })
     }
 
     /// Learns that a database could not be opened for writing, on a full disk maybe: it is tried

@@ -651,8 +651,8 @@ impl Forwarding for Borrower {
         self.lender.is_lent(name)
     }
 
-    fn ask_back(&self, patience: Duration) {
-        self.lender.ask_back(patience);
+    fn ask_back(&self, patience: Duration) -> bool {
+        self.lender.ask_back(patience)
     }
 
     fn recall(&self) {

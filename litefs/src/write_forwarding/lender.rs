@@ -80,12 +80,13 @@ impl Lender {
     }
 
     /// Asks all borrowers to return their databases, and waits at most `patience` for them.
-    pub(crate) fn ask_back(&self, patience: Duration) {
+    /// Returns whether all are back.
+    pub(crate) fn ask_back(&self, patience: Duration) -> bool {
         let deadline = Instant::now() + patience;
         loop {
             let lent: Vec<DbName> = self.lent.lock().keys().cloned().collect();
             if lent.is_empty() || Instant::now() >= deadline {
-                return;
+                return lent.is_empty();
             }
             self.wanted.lock().extend(lent);
             std::thread::sleep(POLL);
@@ -161,6 +162,7 @@ impl Lender {
         match answer {
             Answer::Wait => return Ok(None),
             Answer::Renew => {}
+            Answer::Lend if self.roles.stops_lending.load(Ordering::Acquire) => return Ok(None),
             Answer::Lend if !self.with_turns(db.name(), |turns| turns.is_turn_of(id, pos, now)) => {
                 return Ok(None);
             }

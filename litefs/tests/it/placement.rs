@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
+use crate::loans::{HaltLock, count, insert};
 use crate::regions::{self, Regions};
 
 fn patient() -> Options {
@@ -117,4 +118,33 @@ fn the_role_leaves_a_far_voter_for_one_that_is_near_a_majority() {
             .contains("it reaches a majority sooner")
             && world.primary() != "gru"
     });
+}
+
+#[test]
+fn the_role_moves_to_a_preferred_node_only_while_no_database_is_lent() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &patient());
+    let primary = cluster.primary();
+    let [preferred, borrower] = cluster.others(primary)[..] else {
+        unreachable!()
+    };
+    let create = "CREATE TABLE t(v)";
+    cluster.nodes[primary]
+        .open("a.db")
+        .execute(create, [])
+        .unwrap();
+    cluster.wait_until_level("a.db");
+    let lock = HaltLock::take(&cluster.nodes[borrower], "a.db");
+    let node = &mut cluster.nodes[preferred];
+    node.stop();
+    node.options.lease =
+        (node.options.lease.take()).map(|keys| keys.replace('}', ", priority: 9}"));
+    node.launch();
+    wait_for("the move to be put off", || {
+        (cluster.nodes[primary].log()).contains("a program on another node is writing")
+    });
+    insert(&cluster.nodes[borrower].open("a.db"), "lent").unwrap();
+    drop(lock);
+    wait_for("the move", || cluster.nodes[preferred].is_primary());
+    assert_eq!(count(&cluster.nodes[preferred].open("a.db")), 1);
 }
