@@ -125,7 +125,6 @@ impl IncomingSnapshot {
                     return Err(DbError::InvalidPages(what));
                 }
                 bytes.extend_from_slice(page);
-                self.sums.insert(*pgno, page_checksum(*pgno, page));
             }
             self.db
                 .node
@@ -137,6 +136,11 @@ impl IncomingSnapshot {
                     self.page_size.offset(run[0].0),
                 )
                 .map_err(DbError::io("write", &path))?;
+            // Only now: a resumed snapshot continues after the last page that has a checksum.
+            (self.sums).extend(
+                run.iter()
+                    .map(|(pgno, page)| (*pgno, page_checksum(*pgno, page))),
+            );
         }
         Ok(())
     }
