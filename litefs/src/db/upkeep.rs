@@ -145,6 +145,8 @@ impl Db {
                 && self.damaged_count() == 0
                 && self.pinned().is_none()
                 && !self.is_borrowed()
+                // A commit in a rollback mode may be waiting for a quorum, or for another database.
+                && self.files.has_hot_journal().is_ok_and(|is_hot| !is_hot)
         };
         if !is_due || len < log::SMALL_LEN || end.commit == 0 || !is_in_files(&self.lock()) {
             return Ok(());

@@ -246,6 +246,25 @@ fn a_former_primary_on_a_half_full_volume_keeps_its_diverged_row_and_follows() {
 }
 
 #[test]
+fn a_snapshot_that_met_a_full_disk_is_whole_once_there_is_room() {
+    let dir = testkit::fixture!();
+    let Some(image) = Image::new(dir.path(), "volume", 60) else {
+        return;
+    };
+    let primary = Node::primary(dir.path(), "");
+    write(&create(&primary, "a.db", "delete"), 1, 100, 100_000);
+    image.fill(4 << 20);
+    let mut replica = Node::replica_of_port(dir.path(), "replica", primary.port, on(&image));
+    replica.spawn();
+    wait_for("the disk to be full", || {
+        replica.log().contains("No space left")
+    });
+    image.free();
+    replica.wait_until_ready();
+    assert_same(&primary, &replica, "a.db");
+}
+
+#[test]
 fn a_handoff_opens_no_idle_database() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());

@@ -195,7 +195,7 @@ impl World {
             Action::Resign => {
                 self.count("a winner gives up");
                 if let Some(to) = self.nodes[&id].raft.voters().into_iter().find(|v| *v != id) {
-                    self.give_up(id, epoch, to);
+                    self.give_up(id, epoch, to, true);
                 }
                 self.event_after(id, 0, Event::Resigned);
             }

@@ -129,6 +129,7 @@ impl Db {
         journal: &mut Rollback,
     ) -> Result<(), DbError> {
         match step {
+            Step::SkipTxids if restored.is_log_continued => {}
             Step::SkipTxids => self.skip_txids(inner)?,
             Step::FinishSnapshot => self.finish_installing(inner)?,
             Step::CleanDiverged { keeps_marker } => {

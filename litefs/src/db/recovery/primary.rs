@@ -228,9 +228,6 @@ impl Db {
         let Some(end) = self.log.end().filter(|end| end.pos() == inner.pos) else {
             return Ok(());
         };
-        if self.log.base() == end.max_txid {
-            return Ok(()); // it goes on from the page checksums
-        }
         let txid = Txid(end.max_txid.0 + SKIPPED_TXID_COUNT);
         let meta = log::RecordMeta {
             min_txid: txid,

@@ -33,6 +33,8 @@ pub(super) struct Restored {
     pub(super) has_checksums: bool,
     /// The database file as a clean stop left it.
     pub(super) end_stamp: Option<Stamp>,
+    /// The log had lost its end, and now continues from the page checksums.
+    pub(super) is_log_continued: bool,
 }
 
 impl Db {
@@ -66,12 +68,14 @@ impl Db {
             let extra: SavedState = serde_json::from_slice(&table.extra).unwrap_or_default();
             (table, extra)
         });
-        if log == LogHealth::EndLost
-            && let Some((table, extra)) = &loaded
-        {
-            self.continue_from_checksums(table, extra)?;
-        }
+        let is_log_continued = match &loaded {
+            Some((table, extra)) if log == LogHealth::EndLost => {
+                self.continue_from_checksums(table, extra)?
+            }
+            _ => false,
+        };
         Ok(Restored {
+            is_log_continued,
             end_stamp: loaded
                 .as_ref()
                 .and_then(|(_, extra)| extra.end)
@@ -92,12 +96,13 @@ impl Db {
     }
 
     /// Resets the log to the position of the page checksums, if damage made it end before that.
-    fn continue_from_checksums(&self, table: &Loaded, extra: &SavedState) -> Result<(), DbError> {
+    /// Returns whether it did.
+    fn continue_from_checksums(&self, table: &Loaded, extra: &SavedState) -> Result<bool, DbError> {
         let (Some(end), Some(page_size)) = (self.log.end(), PageSize::new(extra.page_size)) else {
-            return Ok(());
+            return Ok(false);
         };
         if table.at.txid <= end.max_txid {
-            return Ok(());
+            return Ok(false);
         }
         let meta = log::RecordMeta {
             min_txid: table.at.txid,
@@ -111,7 +116,8 @@ impl Db {
         tracing::warn!(db = %self.name, was = %end.pos(), now = %table.at, "the log continues from the position of the page checksums");
         self.log
             .restart(&meta, Older::Quarantine)
-            .map_err(self.log_error())
+            .map_err(self.log_error())?;
+        Ok(true)
     }
 
     /// Brings the checksums to the log's end. Returns whether they are those of its position.

@@ -95,13 +95,16 @@ impl Db {
     /// The disk or the log fails. `Locked` means that a write transaction outlasted `patience`; its
     /// program continues as before.
     pub fn revoke_writes(&self, patience: Duration) -> Result<(), DbError> {
+        if self.is_writable() && self.revoke_idle() {
+            return Ok(());
+        }
         let deadline = Instant::now() + patience;
         let mut opened = None;
         let _revoking = self.revoking.read();
         if *self.cut_off.lock() == CutOff::UnderWay {
             return Err(self.busy(Busy::CuttingOff));
         }
-        while self.is_writable() && !self.revoke_idle() {
+        while self.is_writable() {
             let tried = match self.try_revoke(&mut opened, deadline) {
                 Err(error) if self.revoke_unopened(&error) => break,
                 tried => tried?,

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::db::replica::readers::Readers;
+use crate::db::write_access::cut_off::CutOff;
 use crate::db::{Db, DbError, Inner};
 
 /// Errors that say something about this process or the machine, not about one file.
@@ -15,22 +16,30 @@ impl Db {
     /// Revokes writes if no program has the database open, and its file is as it was captured.
     /// Returns whether it did.
     pub(in crate::db) fn revoke_idle(&self) -> bool {
-        let Some(invalidator) = self.node.invalidator() else {
+        // No SQLite lock keeps other threads from revoking too, so this lock must.
+        let (Some(invalidator), Some(_alone)) =
+            (self.node.invalidator(), self.revoking.try_write())
+        else {
             return false;
         };
-        if self.files.handle_count("") > 0 || self.removed_wal().is_some() || self.is_borrowed() {
-            return false;
-        }
-        let mut inner = self.lock();
-        let set_writable = |is_writable| self.is_writable.store(is_writable, Ordering::Release);
-        // From here on an open waits for `inner`, as on a replica. So the files stay as they are.
-        if !self.is_writable()
-            || !invalidator.unless_open(&self.paths.relative, || set_writable(false))
+        if self.files.handle_count("") > 0
+            || self.removed_wal().is_some()
+            || self.is_borrowed()
+            || *self.cut_off.lock() != CutOff::None
         {
             return false;
         }
+        let mut inner = self.lock();
+        if !self.is_writable() || !self.is_at_rest_as_captured(&inner) {
+            return false;
+        }
+        let set_writable = |is_writable| self.is_writable.store(is_writable, Ordering::Release);
+        // From here on an open waits for `inner`, as on a replica. So the files stay as they are.
+        if !invalidator.unless_open(&self.paths.relative, || set_writable(false)) {
+            return false;
+        }
         if !self.is_at_rest_as_captured(&inner) {
-            set_writable(true);
+            set_writable(true); // a program has opened, written and closed it just now
             return false;
         }
         self.become_read_only(&mut inner, Readers::None, None);
