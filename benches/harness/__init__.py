@@ -2,7 +2,7 @@
 
 | module | job |
 |---|---|
-| `speed`, `peers`, `growth`, `requests`, `regions`, `instructions` | one part each |
+| `speed`, `peers`, `growth`, `small`, `requests`, `regions`, `instructions` | one part each |
 | `options` | the command line |
 | `directories`, `systems` | the contenders of `speed` and `requests`; those of `peers` |
 | `nodes` | starts litefs nodes and clusters |

@@ -16,6 +16,7 @@ from . import (
     regions,
     report,
     requests,
+    small,
     speed,
 )
 from .processes import Failure
@@ -25,6 +26,7 @@ PARTS = {
     "account": account.run,
     "peers": peers.run,
     "growth": growth.run,
+    "small": small.run,
     "requests": requests.run,
     "regions": regions.run,
     "deploys": deploys.run,

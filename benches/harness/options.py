@@ -7,7 +7,7 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "account", "peers", "growth", "requests", "regions", "deploys"]
+TABLES = ["speed", "account", "peers", "growth", "small", "requests", "regions", "deploys"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -28,10 +28,11 @@ parts (default: speed):
   account       where the time of a commit with synchronous=FULL goes
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
   growth        size, number of databases, number of replicas, and memory
+  small         memory, and the cost of idle databases, as a small machine feels them
   requests      FUSE requests for each operation; this also runs in scripts/vm
   regions       failover, round trips and bytes with real distances between the nodes; needs root
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
-  all           these seven
+  all           these eight
   instructions  compares the instruction counts of the debug build with a baseline
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
@@ -108,7 +109,7 @@ def parser() -> argparse.ArgumentParser:
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
     add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")
-    add("--databases", type=steps, default="1,10,100,1000", help="growth: COUNT,...; 0 for none")
+    add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
     add("--rows", type=words, default=list(ROWS), metavar="ROW,...", help="regions: see below")
     add("--ttl", metavar="DURATION", help="regions, deploys: sets lease.ttl")
