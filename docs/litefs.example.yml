@@ -20,7 +20,7 @@ data:
   retention-monitor-interval: "1m" # how often that is enforced; 0 for never
   retention-size: "1GiB" # and how much is kept of each database; 0 for any amount
   retain-without-replicas: false # true: also keep bursts of writes while no replica is known
-  segment-size: "16MiB" # size of one file of the transaction log
+  segment-size: "4MiB" # size of one file of the transaction log
 
 # The directory in which programs open their databases.
 fuse:

@@ -556,7 +556,7 @@ mod tests {
     #[test]
     fn damaged_pages_are_a_warning() {
         let mut status = status();
-        status.nodes[1].damaged.insert("a.db".to_owned(), 2);
+        status.nodes[0].damaged.insert("a.db".to_owned(), 2);
         let text = show(&status, false);
         assert!(
             text.contains("warning: a.db has 2 damaged page(s) on h11"),

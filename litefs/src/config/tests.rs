@@ -38,7 +38,7 @@ fn defaults_are_those_of_litefs() {
         Some(Duration::from_secs(60))
     );
     assert_eq!(config.data.retention_size_bytes, Some(1 << 30));
-    assert_eq!(config.data.segment_size_bytes, 16 << 20);
+    assert_eq!(config.data.segment_size_bytes, 4 << 20);
     assert_eq!(config.fuse.dir, Path::new("/litefs"));
     assert_eq!((config.fuse.allow_other, config.fuse.debug), (false, false));
     assert_eq!(

@@ -1120,6 +1120,10 @@ fn writes_wait_for_the_next_primary() {
     // The primary dies: writes are held, and done once.
     sites.cluster.wait_until_level("app.db");
     sites.cluster.nodes[primary].kill();
+    // `fuse-guard` has the daemon's sockets a moment longer. A write sent then has no known outcome.
+    wait_for("the sockets to close", || {
+        sites.cluster.nodes[primary].ask("GET", "/info").is_none()
+    });
     let survivors: Vec<usize> = [old, a, b].into_iter().filter(|i| *i != primary).collect();
     let answers: Vec<Answer> = std::thread::scope(|scope| {
         let proxies = &sites.proxies;

@@ -238,7 +238,7 @@ fn a_former_primary_on_a_half_full_volume_keeps_its_diverged_row_and_follows() {
     let [entry] = &lost::list(&former)[..] else {
         panic!("one entry")
     };
-    let shown = lost::json(&former, &["show", lost::id(entry), "--json"]).to_string();
+    let shown = lost::json(&former, &["show", lost::id(entry)]).to_string();
     assert!(
         shown.contains("half of the free space") && shown.contains("\"txCount\":1"),
         "{shown}"

@@ -191,6 +191,7 @@ impl Chaos {
                     self.everyday_fault();
                 }
                 if self.world.seating().is_some() {
+                    self.world.check(); // while the nodes of the last news are as they were
                     self.platform_move();
                     self.volume_move();
                 }

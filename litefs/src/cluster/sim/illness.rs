@@ -15,9 +15,10 @@ impl World {
     pub(crate) fn make_ill(&mut self, id: Id, cause: Cause, until: Us) {
         self.count("disks that fall ill");
         self.note(|| format!("the disk of {id} is ill: {cause:?}"));
+        self.unfollow(id);
         let delays = &mut self.node(id).delays;
         delays.illness = Some((cause, until));
-        for thread in [Thread::Commits, Thread::Accept, Thread::Receiver] {
+        for thread in [Thread::Commits, Thread::Accept] {
             delays.stalled.insert(thread, until);
         }
         if cause == Cause::DiskHung {

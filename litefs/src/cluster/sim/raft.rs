@@ -97,6 +97,13 @@ impl Raft {
         self.sets().into_iter().flatten().collect()
     }
 
+    /// A voter whose removal is not committed may have the only log that can win.
+    fn may_stand(&self, id: Id) -> bool {
+        let open = self.log.iter().skip(self.applied.saturating_sub(1));
+        open.flat_map(|entry| &entry.sets)
+            .any(|set| set.contains(&id))
+    }
+
     /// Forgets what only the process knew. The node waits for a promise that it may have made.
     pub(crate) fn restart(&mut self, clock: Us, asked: Timing) {
         let longest_promise = match is_on(Mutant::RestartForgetsLength) {
@@ -341,7 +348,7 @@ impl World {
     /// Asks all for their votes; a transfer lets them break their promises.
     fn campaign(&mut self, id: Id, is_transfer: bool) -> bool {
         let raft = &self.nodes[&id].raft;
-        if !raft.voters().contains(&id) || self.illness(id).is_some() {
+        if !raft.may_stand(id) || self.illness(id).is_some() {
             return false;
         }
         let (term, last, sets) = (raft.term + 1, raft.last(), raft.sets());

@@ -279,6 +279,9 @@ impl World {
 
     /// Connects to a node, or else to the one that this node has followed so far.
     pub(crate) fn follow_node(&mut self, id: Id, leader: Option<Id>) {
+        if self.illness(id).is_some() {
+            return;
+        }
         if let Some(leader) = leader
             && self.nodes[&id].process.stream.target != Some(leader)
         {

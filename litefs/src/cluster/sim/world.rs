@@ -664,7 +664,7 @@ impl World {
         }
     }
 
-    fn check(&mut self) {
+    pub(super) fn check(&mut self) {
         let mut all = std::mem::take(&mut self.invariants);
         for invariant in &mut all {
             if let Err(what) = invariant.check(self) {

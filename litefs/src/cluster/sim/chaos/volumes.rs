@@ -54,7 +54,7 @@ impl Chaos {
     }
 
     /// Returns whether a node can lose the end of its disk without a risk to Raft: another node is
-    /// the primary, and all nodes know its term and its log. docs/limits.md names that risk.
+    /// the primary, no voter is gone, and all know its term and its log. docs/limits.md has the risk.
     fn may_revert(&self, id: Id) -> bool {
         let mut nodes = self.world.nodes.values();
         let Some(primary) = nodes.find(|node| self.world.leased_epoch(node.id).is_some()) else {
@@ -64,7 +64,8 @@ impl Chaos {
         primary.id != id
             && primary.process.is_primary
             && primary.process.change.is_none()
-            && self.world.nodes.contains_key(&id)
+            && (primary.raft.voters().iter().chain([&id]))
+                .all(|id| self.world.nodes.contains_key(id))
             && (self.world.nodes.values()).all(|node| (node.raft.term, node.raft.last()) == agreed)
     }
 
