@@ -115,6 +115,8 @@ pub struct Db {
     is_closed: AtomicBool,
     /// [`Marker::HidesLast`] exists.
     is_hiding_noted: AtomicBool,
+    /// [`Marker::Traced`] exists. SQLite's write lock guards it.
+    is_traced: AtomicBool,
     published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
     durable: Mutex<Pos>,
@@ -225,6 +227,7 @@ impl Db {
             paths: files.paths.clone(),
             node: files.node.clone(),
             is_hiding_noted: AtomicBool::new(files.is_marked(Marker::HidesLast)),
+            is_traced: AtomicBool::new(files.is_marked(Marker::Traced)),
             files,
             log,
             revoking: RwLock::default(),

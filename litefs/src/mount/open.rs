@@ -64,10 +64,14 @@ impl LiteVolume {
                 },
                 _ => MARK_PLAIN,
             };
-            return Ok(OpenAnswer {
-                serve: self.open_on_primary(request, own),
-                mark,
-            });
+            let serve = self.open_on_primary(request, own);
+            if let (MARK_JOURNAL, Role::Journal(main)) = (mark, Role::of(request.path))
+                && let Some(db) = self.owner(&main)
+            {
+                let noted = db.journal_opened(serve == Serve::Direct, !request.create);
+                report(&db, "note how its journal is served", noted);
+            }
+            return Ok(OpenAnswer { serve, mark });
         }
         if own {
             return Ok(OpenAnswer {

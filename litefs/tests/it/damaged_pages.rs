@@ -169,6 +169,27 @@ fn a_primary_in_a_rollback_mode_that_starts_with_a_damaged_page_gets_it_from_its
 }
 
 #[test]
+fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_cut() {
+    for mode in ["truncate", "persist"] {
+        let dir = testkit::fixture!();
+        let (mut primary, replica) = pair(dir.path(), "delete");
+        let db = primary.open(DB);
+        text(&db, &format!("PRAGMA journal_mode={mode}"));
+        for _ in 0..3 {
+            insert(&db).unwrap();
+            assert_same(&primary, &replica, DB);
+        }
+        drop(db);
+        end(&mut primary, End::PowerCut);
+        write(&primary, Rot::Flip);
+        primary.launch();
+        assert_healed(&primary);
+        assert_same(&primary, &replica, DB);
+        assert_eq!(kept_copies(&replica), [""; 0].map(PathBuf::from), "{mode}");
+    }
+}
+
+#[test]
 fn nodes_that_all_lose_power_heal_each_other() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());

@@ -17,8 +17,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use ltx::Pgno;
+use parking_lot::MutexGuard;
 use sqlite_format::journal;
 
+use crate::db::files::markers::Marker;
 use crate::db::files::view::View;
 use crate::db::page_checksums::PageChecksums;
 use crate::db::state::FileState;
@@ -28,6 +30,42 @@ impl Db {
     /// Notes that a program may change the database file and leave its change counter alone.
     pub fn expect_uncounted_writes(&self) {
         self.has_uncounted_writer.store(true, Ordering::Release);
+    }
+
+    /// Notes on disk whether litefs serves the journal that a program opens for writing. `is_kept`
+    /// says that an earlier transaction has left the file.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn journal_opened(&self, is_served: bool, is_kept: bool) -> Result<(), DbError> {
+        let was_traced = self.is_traced.load(Ordering::Acquire);
+        let is_captured = |inner: MutexGuard<'_, Inner>| {
+            inner.trouble.is_none() && inner.stamp.is_some() && inner.stamp == self.files.stamp()
+        };
+        if was_traced && !is_served {
+            self.files.unmark(Marker::Traced)?;
+            self.is_traced.store(false, Ordering::Release);
+        } else if !was_traced
+            && is_served
+            && is_kept
+            && self.lock_if_writable().is_some_and(is_captured)
+        {
+            self.sync_log()?;
+            // First: the marker may be there after a failure too.
+            self.is_traced.store(true, Ordering::Release);
+            self.files.mark(Marker::Traced)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a journal shows, at a start, that the files may have commits which changed no
+    /// counter and which the log lacks.
+    ///
+    /// Capture syncs the log at each such commit that it sees. It sees those of a journal that it
+    /// serves, and those that truncate the journal.
+    pub(in crate::db) fn may_have_uncounted_commits(&self) -> bool {
+        let has_bytes = (self.paths.journal.metadata()).is_ok_and(|journal| journal.len() > 0);
+        has_bytes && !self.is_traced.load(Ordering::Acquire)
     }
 
     /// Returns whether each write since the last capture has changed the counter.

@@ -24,6 +24,8 @@ pub(in crate::db) enum Marker {
     Installing,
     /// The diverged transactions are saved. Holds the position that replaces them.
     DivergedSaved,
+    /// litefs serves the journal that programs keep, so it sees each of their commits.
+    Traced,
 }
 
 impl DbFiles {
@@ -35,6 +37,7 @@ impl DbFiles {
             Marker::Replaced => "replaced",
             Marker::Installing => "replacing",
             Marker::DivergedSaved => "giving-way",
+            Marker::Traced => "traced",
         })
     }
 

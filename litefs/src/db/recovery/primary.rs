@@ -171,7 +171,7 @@ impl Db {
         };
         let (Some(cursor), Some((wal, end))) = (inner.cursor, view.wal_end) else {
             // `locking_mode=EXCLUSIVE` commits without the counter, and leaves its journal.
-            if view.header.is_wal() || view.wal_end.is_some() || self.paths.journal.exists() {
+            if view.header.is_wal() || view.wal_end.is_some() || self.may_have_uncounted_commits() {
                 return Ok(false);
             }
             let mut page = vec![0; view.page_size.len()];
