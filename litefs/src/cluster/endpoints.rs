@@ -623,6 +623,10 @@ impl ClusterApi for Cluster {
                 what,
                 remedy: remedy.to_owned(),
             };
+            if !election.roster.identity.is_settled() {
+                let what = "this node has a new address, and may run on a copy of a volume";
+                return Err(conflict(what.to_owned(), "see its log"));
+            }
             let view = election.cluster.view();
             let id = election.node_id();
             let is_member = view.voters.contains_key(&id) || view.learners.contains_key(&id);

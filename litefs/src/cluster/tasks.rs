@@ -15,6 +15,7 @@ use super::identity::Identity;
 use super::membership::Members;
 use super::peers::Peers;
 use super::placement::Hold;
+use super::ports::Ports;
 use super::roles::Roles;
 use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
@@ -48,6 +49,17 @@ impl Guard {
 async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View>) {
     loop {
         security.set_removed(removed(&views.borrow_and_update()));
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Keeps the list of expelled nodes current, until Raft stops.
+async fn follow_expelled(ports: Arc<Ports>, mut views: watch::Receiver<View>) {
+    loop {
+        let expelled = views.borrow_and_update().state.expelled.clone();
+        ports.set_expelled(expelled);
         if views.changed().await.is_err() {
             return;
         }
@@ -151,6 +163,8 @@ impl Elected {
             .spawn(move || election.guard(&stopped))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
+        let (ports, views) = (self.election.ports.clone(), self.election.cluster.watch());
+        tokio::spawn(follow_expelled(ports, views));
         tokio::spawn(super::warnings::run(self.election()));
         let peers = self.config.lease.election.peers.clone();
         tokio::spawn(super::neighbours::run(self.election(), peers));

@@ -86,10 +86,20 @@ impl Election {
         self.silence_of(id) > SILENCE.max(self.cluster.timing().lease * 3)
     }
 
-    /// Returns how many more voters may fail, as this primary sees it.
+    /// Returns how many more voters may fail, as this primary sees it. A voter with an ill disk has
+    /// failed, because it takes no commit.
     pub(super) fn margin(&self, view: &View) -> Option<i64> {
+        let condition = self.ports.condition();
+        let has_ill_disk = |id| match id == self.node_id() {
+            true => condition.has_ill_disk(),
+            false => condition
+                .illness_of(id)
+                .is_some_and(|ill| ill.cause.is_of_disk()),
+        };
         let of = |set: &BTreeSet<NodeId>| {
-            let answering = set.iter().filter(|id| !self.is_absent(**id));
+            let answering = set
+                .iter()
+                .filter(|id| !self.is_absent(**id) && !has_ill_disk(**id));
             seats::margin(set.len(), answering.count())
         };
         view.voter_sets.iter().map(of).min()

@@ -320,6 +320,11 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let is_listed = |url: &str| (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url);
     let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !is_listed(url));
     let answering = (nodes.iter()).filter(|row| row.votes && row.role != NodeRole::Unreachable);
+    let answering = answering.filter(|row| {
+        row.illness
+            .as_ref()
+            .is_none_or(|ill| !ill.cause.is_of_disk())
+    });
     let voter_count = newest.voters.len();
     Status {
         failure_tolerance: (voter_count > 0).then(|| margin(voter_count, answering.count())),

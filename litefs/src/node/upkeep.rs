@@ -210,7 +210,10 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
 /// Frees the memory, the files and the disk that an idle database does not need.
 fn rest(db: &Db, round: Round) {
     let limit = (round.limit).filter(|limit| round.retains || limit.is_urgent);
-    if let Err(error) = db.expire_idle_log(round.retains, limit) {
+    if let Err(error) = db.expire_idle_log(round.retains, limit)
+        && error.errno() != libc::ENOSPC
+    // `disk_watch` reports that once
+    {
         tracing::warn!(db = %db.name(), error = chain(&error), "cannot remove the log of an idle database");
     }
     db.release_buffers();

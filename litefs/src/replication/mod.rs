@@ -124,6 +124,10 @@ pub trait Source: Send + Sync + 'static {
     fn may_resume(&self, _epoch: u64) -> bool {
         false
     }
+    /// Says whether the cluster has gone on without a node, by `litefs cluster recover`.
+    fn is_expelled(&self, _node_id: u64) -> bool {
+        false
+    }
     /// All databases with their newest position.
     fn databases(&self) -> Vec<(DbName, Pos)>;
     /// Subscribes to "this database moved, appeared or was dropped". Subscribe first, list after.

@@ -298,6 +298,12 @@ impl Sender {
                 hello.node_id
             ));
         }
+        if self.source.is_expelled(hello.node_id) {
+            let name = &hello.hostname;
+            return refuse(format!(
+                "the cluster has gone on without {name:?}, whose databases stay as they are"
+            ));
+        }
         if hello.epoch > epoch {
             return refuse(format!(
                 "this primary's epoch {epoch} is over: the replica has seen {}; if this lasts \

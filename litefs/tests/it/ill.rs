@@ -80,6 +80,14 @@ fn a_primary_with_a_full_disk_gives_its_role_away_and_gets_it_only_once_it_has_r
     let overview = ill.ask("GET", "/v1/cluster").unwrap();
     assert!(overview.contains(r#""cause":"disk_full""#), "{overview}");
     wait_for("the status", || status(primary).contains("is full"));
+    assert!(
+        status(primary).contains("may fail    no node"),
+        "{}",
+        status(primary)
+    );
+    wait_for("the metric", || {
+        (primary.ask("GET", "/metrics").unwrap()).contains("litefs_failure_tolerance 0")
+    });
     let refusal = ill.ask("POST", "/promote").unwrap();
     assert!(refusal.contains("this node is ill"), "{refusal}");
     image.free();

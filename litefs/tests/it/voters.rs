@@ -223,6 +223,7 @@ fn the_survivors_recover_with_their_newest_commit_and_the_lost_voters_stay_out()
         let node = &mut cluster.nodes[*node];
         wait_for("a lost voter to stop", || node.has_ended());
         assert!(node.log().contains("has gone on without this node"));
+        assert!(!node.log().contains("following"), "{}", node.log());
         node.stop();
     }
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();

@@ -3,7 +3,7 @@
 mod sink;
 mod source;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -51,6 +51,8 @@ pub(crate) struct Ports {
     histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
     /// Snapshots that were broken off.
     paused: Mutex<HashMap<DbName, IncomingSnapshot>>,
+    /// The voters that a recovery has shut out. A leaf lock.
+    expelled: Mutex<BTreeSet<u64>>,
     /// There is a database that the primary has not heard of.
     has_own: AtomicBool,
     /// Whether the node has had everything its primary had, once.
@@ -102,6 +104,7 @@ impl Ports {
             filter,
             histories: Mutex::default(),
             paused: Mutex::default(),
+            expelled: Mutex::default(),
             has_own: AtomicBool::new(false),
             ready: watch::Sender::new(is_primary),
             is_connected: AtomicBool::new(false),
@@ -132,6 +135,11 @@ impl Ports {
         self.node
             .is_primary()
             .then(|| self.node.role.epoch.load(Ordering::Acquire))
+    }
+
+    /// Makes this node refuse streams to these nodes.
+    pub(crate) fn set_expelled(&self, nodes: BTreeSet<u64>) {
+        *self.expelled.lock() = nodes;
     }
 
     /// Returns a channel that announces each epoch that this node accepts as a replica.

@@ -43,6 +43,10 @@ impl Source for Ports {
         self.newest_epoch() == epoch
     }
 
+    fn is_expelled(&self, node_id: u64) -> bool {
+        self.expelled.lock().contains(&node_id)
+    }
+
     fn databases(&self) -> Vec<(DbName, Pos)> {
         let all = self.store.all();
         let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
