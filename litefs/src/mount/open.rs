@@ -64,11 +64,15 @@ impl LiteVolume {
                 },
                 _ => MARK_PLAIN,
             };
-            let serve = self.open_on_primary(request, own);
+            let mut serve = self.open_on_primary(request, own);
             if let (MARK_JOURNAL, Role::Journal(main)) = (mark, Role::of(request.path))
                 && let Some(db) = self.owner(&main)
             {
                 let noted = db.journal_opened(serve == Serve::Direct, !request.create);
+                if noted.is_err() {
+                    // The marker may still say that litefs sees each commit.
+                    serve = Serve::Direct;
+                }
                 report(&db, "note how its journal is served", noted);
             }
             return Ok(OpenAnswer { serve, mark });

@@ -190,6 +190,46 @@ fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_c
 }
 
 #[test]
+fn a_commit_without_the_counter_outlasts_a_log_that_has_lost_it() {
+    for mode in ["truncate", "persist"] {
+        let dir = testkit::fixture!();
+        let mut primary = Node::primary(dir.path(), "");
+        make(&primary, mode);
+        let db = primary.open(DB);
+        text(&db, &format!("PRAGMA journal_mode={mode}"));
+        insert(&db).unwrap();
+        text(&db, "PRAGMA locking_mode=EXCLUSIVE");
+        for value in ["balance 1001", "balance 1002", "balance 1003"] {
+            db.execute("UPDATE account SET v = ?1", [value]).unwrap();
+        }
+        let journal = primary.data().join("files").join(format!("{DB}-journal"));
+        let left = fs::read(&journal).unwrap();
+        end(&mut primary, End::PowerCut);
+        drop(db);
+        fs::write(&journal, left).unwrap();
+        let is_lost = |window: &[u8]| window == b"balance 1002";
+        let mut flipped_count = 0;
+        for entry in fs::read_dir(primary.meta(DB).join("log")).unwrap() {
+            let path = entry.unwrap().path();
+            let mut bytes = fs::read(&path).unwrap();
+            if let Some(at) = bytes.windows(BALANCE.len()).position(is_lost) {
+                bytes[at] ^= 1;
+                fs::write(path, bytes).unwrap();
+                flipped_count += 1;
+            }
+        }
+        assert_eq!(flipped_count, 1, "{mode}");
+        primary.launch();
+        assert_eq!(
+            balance(&primary),
+            "balance 1003",
+            "{mode}\n{}",
+            primary.log()
+        );
+    }
+}
+
+#[test]
 fn nodes_that_all_lose_power_heal_each_other() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());

@@ -62,10 +62,11 @@ impl Db {
     /// counter and which the log lacks.
     ///
     /// Capture syncs the log at each such commit that it sees. It sees those of a journal that it
-    /// serves, and those that truncate the journal.
-    pub(in crate::db) fn may_have_uncounted_commits(&self) -> bool {
-        let has_bytes = (self.paths.journal.metadata()).is_ok_and(|journal| journal.len() > 0);
-        has_bytes && !self.is_traced.load(Ordering::Acquire)
+    /// serves, and those that truncate the journal. A damaged log may have lost any of them.
+    pub(in crate::db) fn may_have_uncounted_commits(&self, is_log_damaged: bool) -> bool {
+        let is_traced = self.is_traced.load(Ordering::Acquire);
+        (self.paths.journal.metadata())
+            .is_ok_and(|journal| is_log_damaged || journal.len() > 0 && !is_traced)
     }
 
     /// Returns whether each write since the last capture has changed the counter.

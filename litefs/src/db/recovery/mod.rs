@@ -85,7 +85,7 @@ impl Db {
     fn recover(&self, trust: Trust, log: LogHealth) -> Result<(), DbError> {
         let mut inner = self.lock();
         let restored = self.restore_state(&mut inner, trust, log)?;
-        let found = self.inspect(trust, log, &restored);
+        let found = self.inspect(trust, &restored);
         if found.is_replaced {
             inner.file = FileState::Replaced;
         }
@@ -101,7 +101,7 @@ impl Db {
         Ok(())
     }
 
-    fn inspect(&self, trust: Trust, log: LogHealth, restored: &Restored) -> plan::Found {
+    fn inspect(&self, trust: Trust, restored: &Restored) -> plan::Found {
         plan::Found {
             trust,
             role: match self.is_writable() {
@@ -109,7 +109,7 @@ impl Db {
                 true => Role::Primary,
                 false => Role::Replica,
             },
-            log,
+            log: restored.log,
             is_log_empty: self.log.end().is_none(),
             has_checksums: restored.has_checksums,
             is_healing: self.files.is_marked(Marker::Healing),
@@ -144,7 +144,7 @@ impl Db {
             Step::ComparePrimary {
                 trust,
                 is_log_right,
-            } => self.recover_primary(inner, trust, restored.end_stamp, is_log_right, *journal)?,
+            } => self.recover_primary(inner, trust, restored, is_log_right, *journal)?,
             Step::SyncFiles => self.files.sync()?,
             Step::KeepChangedFile => self.keep_changed_by_hand(inner, restored.end_stamp)?,
             Step::CompareReplica { is_trusted } => self.recover_replica(inner, is_trusted)?,

@@ -16,8 +16,10 @@ use crate::db::capture::full_scan::cursor_of;
 use crate::db::capture::stand_in::{Found, StandIn};
 use crate::db::files::view::View;
 use crate::db::log::{self, Older, WalCursor};
+use crate::db::recovery::plan::LogHealth;
 use crate::db::recovery::rollback::Rollback;
-use crate::db::{Db, DbError, Inner, Stamp, Trust};
+use crate::db::recovery::saved_state::Restored;
+use crate::db::{Db, DbError, Inner, Trust};
 
 /// How the files compare with the log's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +50,12 @@ impl Db {
         &self,
         inner: &mut Inner,
         trust: Trust,
-        end_stamp: Option<Stamp>,
+        restored: &Restored,
         is_log_right: bool,
         journal: Rollback,
     ) -> Result<(), DbError> {
         let is_clean = trust == Trust::CleanEnd && inner.page_count > 0;
-        let is_as_left = is_clean && self.files.stamp() == end_stamp;
+        let is_as_left = is_clean && self.files.stamp() == restored.end_stamp;
         // A power cut may keep a checkpoint, and lose the time that it gave the file.
         let is_untouched = !inner.file.is_replaced()
             && (trust != Trust::Nothing || !self.files.has_wal_bytes())
@@ -91,7 +93,9 @@ impl Db {
         }
         let is_log_whole = is_log_right
             || is_untouched && !self.has_wal_frames()?
-            || !is_replaced && journal != Rollback::Final && self.has_only_logged_commits(inner)?;
+            || !is_replaced
+                && journal != Rollback::Final
+                && self.has_only_logged_commits(inner, restored.log)?;
         let view = match self.find(inner, true)? {
             Found::Whole(view) => Some(view),
             Found::StandIn(StandIn::Part) => View::open(&self.paths, true)?,
@@ -165,13 +169,16 @@ impl Db {
     ///
     /// Files that are older than the log's first record do not count. A reset of the log does not
     /// wait for them, so they may be whole and still lack pages that the log never had.
-    fn has_only_logged_commits(&self, inner: &Inner) -> Result<bool, DbError> {
+    fn has_only_logged_commits(&self, inner: &Inner, log: LogHealth) -> Result<bool, DbError> {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(false);
         };
         let (Some(cursor), Some((wal, end))) = (inner.cursor, view.wal_end) else {
             // `locking_mode=EXCLUSIVE` commits without the counter, and leaves its journal.
-            if view.header.is_wal() || view.wal_end.is_some() || self.may_have_uncounted_commits() {
+            if view.header.is_wal()
+                || view.wal_end.is_some()
+                || self.may_have_uncounted_commits(log != LogHealth::Whole)
+            {
                 return Ok(false);
             }
             let mut page = vec![0; view.page_size.len()];

@@ -35,6 +35,7 @@ pub(super) struct Restored {
     pub(super) end_stamp: Option<Stamp>,
     /// The log had lost its end, and now continues from the page checksums.
     pub(super) is_log_continued: bool,
+    pub(super) log: LogHealth,
 }
 
 impl Db {
@@ -76,6 +77,7 @@ impl Db {
         };
         Ok(Restored {
             is_log_continued,
+            log,
             end_stamp: loaded
                 .as_ref()
                 .and_then(|(_, extra)| extra.end)
