@@ -13,6 +13,8 @@ use super::election::Election;
 use crate::api::cluster::show_id;
 
 const LOOK: Duration = Duration::from_millis(500);
+/// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
+const MAX_PAUSE: Duration = Duration::from_secs(300);
 
 /// Counts the commands that need the primary's role on this node: `litefs run -promote`, and the
 /// setup commands of `exec`.
@@ -46,6 +48,8 @@ pub(super) async fn run(election: Arc<Election>) {
     let mut planned: Option<(Move, u64, Instant)> = None;
     // Voters that are no candidates, with the turn in which they said so.
     let mut unfit: HashMap<NodeId, u64> = HashMap::new();
+    // The turn of the last attempt that failed, and the pause after it.
+    let mut failed: Option<(u64, Duration)> = None;
     loop {
         tokio::time::sleep(LOOK).await;
         let turn = election.roles.turn();
@@ -59,7 +63,10 @@ pub(super) async fn run(election: Arc<Election>) {
             }
             (now, _) => now.map(|now| (now, turn, Instant::now())),
         };
-        let is_due = |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= to.delay();
+        let pause =
+            (failed.filter(|(of, _)| *of == turn)).map_or(Duration::ZERO, |(_, pause)| pause);
+        let is_due =
+            |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= to.delay().max(pause);
         let Some((to, ..)) = planned.take_if(is_due) else {
             continue;
         };
@@ -67,6 +74,7 @@ pub(super) async fn run(election: Arc<Election>) {
             Ok(true) => {}
             Ok(false) => drop(unfit.insert(to.voter(), turn)),
             Err(error) => {
+                failed = Some((turn, (to.delay().max(pause) * 2).min(MAX_PAUSE)));
                 let (to, error) = (show_id(to.voter()), format!("{error:#}"));
                 tracing::warn!(to, error, "the preferred node does not take the role");
             }
