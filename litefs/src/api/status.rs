@@ -84,7 +84,8 @@ pub fn without_vote(names: &[String], voter_count: usize) -> String {
 #[must_use]
 pub fn silent_voters_warning(names: &str, margin: i64) -> String {
     let margin = match margin {
-        ..=0 => "writes stop if one more fails".to_owned(),
+        ..0 => "too few voters are well".to_owned(),
+        0 => "writes stop if one more fails".to_owned(),
         _ => format!("{margin} more may fail"),
     };
     format!(
