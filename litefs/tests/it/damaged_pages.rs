@@ -169,6 +169,22 @@ fn a_primary_in_a_rollback_mode_that_starts_with_a_damaged_page_gets_it_from_its
 }
 
 #[test]
+fn a_running_primary_makes_no_commit_of_a_flipped_bit_in_the_schema() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), "delete");
+    let (pos, whole) = (primary.pos(DB), fs::read(file(&primary)).unwrap());
+    let at = PAGE_LEN - 1;
+    let raw = File::options().write(true).open(file(&primary)).unwrap();
+    raw.write_all_at(&[whole[at] ^ 4], at as u64).unwrap();
+    drop(raw);
+    wait_for("the page to be healed", || {
+        fs::read(file(&primary)).unwrap() == whole
+    });
+    assert_eq!(primary.pos(DB), pos);
+    assert_same(&primary, &replica, DB);
+}
+
+#[test]
 fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_cut() {
     for mode in ["truncate", "persist"] {
         let dir = testkit::fixture!();

@@ -1,7 +1,7 @@
 //! Tells damage from commits, when a comparison of all pages finds changes that left no trace.
 //!
 //! Each commit without a WAL changes the counter in page 1 (`pager_incr_changecounter` in pager.c).
-//! So pages that differ beside an unchanged page 1 are damaged. There are these exceptions:
+//! So pages that differ beside an unchanged counter are damaged. There are these exceptions:
 //!
 //! | the writer | how litefs knows of it |
 //! |---|---|
@@ -78,6 +78,18 @@ impl Db {
             && !self.has_unlinked_wal()
     }
 
+    /// Returns whether page 1 is unchanged, or is the only change and has the log's counter.
+    fn has_same_counter(
+        &self,
+        inner: &Inner,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        Ok(actual.get(Pgno::ONE) == inner.checksums.get(Pgno::ONE)
+            || inner.checksums.differing_pages(actual).eq([Pgno::ONE])
+                && self.commits_ahead(inner, &view.header)? == Some(0))
+    }
+
     /// Lists the changed pages as damaged, if SQLite cannot have written them. Returns whether it
     /// did. `actual` has the checksums of `view`, as of a moment between two transactions.
     pub(in crate::db) fn note_uncounted(
@@ -91,7 +103,7 @@ impl Db {
         }
         let is_uncounted = (inner.page_size, inner.page_count)
             == (Some(view.page_size), view.page_count)
-            && actual.get(Pgno::ONE) == inner.checksums.get(Pgno::ONE);
+            && self.has_same_counter(inner, view, actual)?;
         if is_uncounted && self.are_writes_counted(inner) {
             let pages = self.differing_pages_in_use(inner, view, actual)?;
             self.note_differing(inner, actual, &pages);

@@ -318,7 +318,11 @@ impl Db {
     }
 
     /// Returns by how much the file's change counter is ahead of that of the log's newest page 1.
-    fn commits_ahead(&self, inner: &Inner, header: &DbHeader) -> Result<Option<i32>, DbError> {
+    pub(in crate::db) fn commits_ahead(
+        &self,
+        inner: &Inner,
+        header: &DbHeader,
+    ) -> Result<Option<i32>, DbError> {
         let page = self.newest_in_log(inner, Pgno::ONE)?;
         let in_log = page.and_then(|page| DbHeader::parse(&page));
         Ok(in_log.map(|in_log| {
