@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
-use super::members::{FIRST_PLATFORM_SEED, Seating};
+use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
 use super::world::{Counts, Id, MACHINE, MS, Node, Us, World};
@@ -46,6 +46,7 @@ struct Chaos {
     is_peace: bool,
     /// Whether the run also has slow disks, stopped machines and unusual programs.
     has_everyday_faults: bool,
+    has_volume_moves: bool,
     /// Machines to start or to continue, and when.
     due: Vec<(Us, Id)>,
     /// The highest number that a machine has had, as far as the platform has changed any.
@@ -89,6 +90,7 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
         dbs,
         is_peace: false,
         has_everyday_faults,
+        has_volume_moves: (FIRST_VOLUME_SEED..FIRST_FAR_SEED).contains(&seed),
         due: Vec::new(),
         last_machine: 0,
         snapshot: None,
@@ -137,7 +139,7 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     if seed % 3 == 2 && seed < FIRST_PLATFORM_SEED {
         chaos.drill(seed / 3);
         chaos.make_peace();
-    } else if seed % 3 == 2 && seed < FIRST_FAR_SEED {
+    } else if seed % 3 == 2 && chaos.has_volume_moves {
         chaos.volume_drill(seed / 3);
         chaos.make_peace();
     }
@@ -193,6 +195,8 @@ impl Chaos {
                 if self.world.seating().is_some() {
                     self.world.check(); // while the nodes of the last news are as they were
                     self.platform_move();
+                }
+                if self.has_volume_moves {
                     self.volume_move();
                 }
             }

@@ -19,6 +19,8 @@ use crate::cluster::decide::witness::may_change_voters;
 
 /// From this seed on a platform moves the machines, up to those across regions.
 pub(crate) const FIRST_PLATFORM_SEED: u64 = FIRST_FAR_SEED / 2;
+/// From this seed on it also moves volumes, which leaves time for fewer changes of the voters.
+pub(crate) const FIRST_VOLUME_SEED: u64 = FIRST_FAR_SEED / 4 * 3;
 /// A node is absent after this silence. It is shorter than a node's, so that votes move more often.
 const SILENCE: Us = 400 * MS;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
-use super::members::FIRST_PLATFORM_SEED;
+use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
 use super::world::{Counts, MS};
 
@@ -91,9 +91,15 @@ fn across_regions_the_invariants_hold() {
 #[test]
 fn while_a_platform_replaces_machines_the_invariants_hold() {
     let counts = invariants_hold(FIRST_PLATFORM_SEED, 150);
+    for reached in ["machines destroyed", "changes of the voters"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn while_a_platform_restores_volumes_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_VOLUME_SEED, 150);
     for reached in [
-        "machines destroyed",
-        "changes of the voters",
         "volumes restored",
         "logs that rot",
         "a copy waits",
@@ -115,7 +121,7 @@ fn broken_rules_for_ill_and_restored_disks_are_found() {
         Mutant::UndrainedAsDrained,
         Mutant::RestoredVoterCounts,
     ] {
-        let found = run_seeds(FIRST_PLATFORM_SEED, 60, &[mutant]);
+        let found = run_seeds(FIRST_VOLUME_SEED, 300, &[mutant]);
         assert!(found.is_err(), "{mutant:?} is not found");
     }
 }
