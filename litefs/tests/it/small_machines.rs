@@ -201,10 +201,8 @@ fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection()
     write(&db, 1, 200, 100_000);
     wait_for("the rows", || count() == Ok(200));
     let len = |path: &Path| fs::metadata(path).unwrap().len();
-    wait_for("a short WAL", || {
-        len(&replica.data().join("files/a.db-wal")) < 1000
-    });
-    assert!(len(&replica.path("a.db-wal")) < 1000);
+    wait_for("a short WAL", || len(&replica.path("a.db-wal")) < 1000);
+    assert!(len(&replica.data().join("files/a.db-wal")) < 1000);
     write(&db, 201, 1, 10);
     wait_for("the next row", || count() == Ok(201));
     assert_same(&primary, &replica, "a.db");
