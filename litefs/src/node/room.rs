@@ -6,7 +6,7 @@
 
 use crate::db::LogLimit;
 
-/// What the logs may keep now.
+/// The present limit of the logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Room {
     /// `None` while the logs are within their share.

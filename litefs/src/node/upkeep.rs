@@ -61,7 +61,7 @@ impl Attendance {
 /// How exactly it is known after a restart when a replica followed last.
 const ATTENDANCE_MS: u64 = 60_000;
 
-/// What the upkeep remembers of a database between two rounds.
+/// The notes that the upkeep keeps of a database between two rounds.
 #[derive(Debug, Default)]
 struct Noted {
     /// The position at the last round.

@@ -134,7 +134,7 @@ pub(crate) struct Delays {
     pub(crate) stalled: BTreeMap<Thread, Us>,
     /// How long a sync may take, for a commit or for one of the halves of accepting an epoch.
     pub(crate) slow_disk: Us,
-    /// What is wrong with the disk, and until when.
+    /// The illness of the disk, and its end.
     pub(crate) illness: Option<(Cause, Us)>,
 }
 
