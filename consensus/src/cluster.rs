@@ -436,7 +436,11 @@ impl Cluster {
                 Answer::Snapshot(answer.map_err(|e| stopped(&e))?)
             }
             Rpc::Transfer(rpc) => {
-                if request.is_drained && *rpc.to_node_id() == inner.node_id {
+                let is_successor = *rpc.to_node_id() == inner.node_id;
+                if is_successor {
+                    inner.distances.inherit(inner.promise.latest().timing.lease);
+                }
+                if request.is_drained && is_successor {
                     let next = rpc.from_leader().leader_id.term.saturating_add(1);
                     inner.handed_epoch.store(next, Ordering::Relaxed);
                 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::cluster::Cluster;
 use crate::member::NodeId;
 use crate::raft::{RaftInstant, TypeConfig};
-use crate::timing::{DEFAULT_LEASE, Timing, needed_lease};
+use crate::timing::{DEFAULT_LEASE, MAX_STALL_LEASE, Timing, needed_lease};
 use crate::view::View;
 use crate::wire::{Answer, Rpc};
 
@@ -28,6 +28,8 @@ const PROBE_RETRY: Duration = Duration::from_secs(1);
 const ROUND_TRIP_PERIOD: Duration = Duration::from_secs(15);
 /// A stall counts for one to two of these periods.
 const STALL_PERIOD: Duration = Duration::from_secs(120);
+/// How long a successor keeps the lease of the leader that chose it.
+const INHERIT_PERIOD: Duration = Duration::from_secs(15);
 
 /// Round trips from one node to others.
 pub(crate) type RoundTrips = BTreeMap<NodeId, Duration>;
@@ -72,6 +74,8 @@ struct Samples {
     of_others: BTreeMap<NodeId, RoundTrips>,
     /// The ages that this node's lease had when it was renewed.
     waits: Option<Recent>,
+    /// The lease of the leader that has passed the lead to this node, and until when it counts.
+    inherited: Option<(Duration, RaftInstant)>,
 }
 
 /// One node's measurements, and the lease that it asks for.
@@ -102,6 +106,13 @@ impl Distances {
             let waits = &mut self.samples.lock().waits;
             *waits = Some(Recent::with(*waits, age, STALL_PERIOD, Ord::max));
         }
+    }
+
+    /// Notes the lease of a leader that passes the lead to this node. The stalls that it has
+    /// measured may go on, and a new leader has no samples during its busiest seconds.
+    pub(crate) fn inherit(&self, lease: Duration) {
+        let until = TypeConfig::now() + INHERIT_PERIOD;
+        self.samples.lock().inherited = Some((lease.min(MAX_STALL_LEASE), until));
     }
 
     /// Forgets nodes that are not members.
@@ -166,7 +177,12 @@ impl Distances {
 
     /// Returns the lease that this node asks for.
     pub(crate) fn timing(&self) -> Timing {
-        Timing::of_lease(self.ttl.unwrap_or_else(|| self.needed().max(DEFAULT_LEASE)))
+        let inherited = self.samples.lock().inherited;
+        let least = match inherited {
+            Some((lease, until)) if TypeConfig::now() < until => lease.max(DEFAULT_LEASE),
+            _ => DEFAULT_LEASE,
+        };
+        Timing::of_lease(self.ttl.unwrap_or_else(|| self.needed().max(least)))
     }
 
     /// Returns how long a request may take that waits for a disk or opens a connection.

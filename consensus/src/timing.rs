@@ -9,6 +9,7 @@
 //! | nothing | 540 ms |
 //! | voters that are 10 ms away or more | 700 ms and two round trips |
 //! | a stall in the last minutes | 1.5 times the longest wait for a renewal |
+//! | a transfer in the last seconds | that of the former leader |
 //!
 //! The round trip is the one to the farthest voter that a majority needs once a nearer one fails.
 
@@ -20,7 +21,7 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_millis(540);
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(3600);
 /// Stalls make a lease this long at most. A failover waits for its end, and short partitions
 /// look like stalls.
-const MAX_STALL_LEASE: Duration = Duration::from_millis(2500);
+pub(crate) const MAX_STALL_LEASE: Duration = Duration::from_millis(2500);
 /// The round trip from which voters count as far apart.
 const FAR: Duration = Duration::from_millis(10);
 /// Covers a heartbeat's interval, and a link that loses all packets for half a second. TCP's

@@ -180,6 +180,26 @@ fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
 }
 
 #[test]
+fn a_successor_keeps_the_lease_that_stalls_have_made_long_for_its_first_seconds() {
+    across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
+        for stall_ms in [400, 480, 600] {
+            world.set_paused(1, true);
+            world.sleep(ms(stall_ms)).await;
+            world.set_paused(1, false);
+            world.sleep(ms(1000)).await;
+        }
+        let transfer = world.on(1, |c| async move { c.transfer_drained(2).await });
+        transfer.await.unwrap();
+        assert_eq!(world.leader_except(&[1]).await, 2);
+        world.set_paused(2, true);
+        assert!(!world.until(ms(600), |w| w.lease(2).is_none()).await);
+        world.set_paused(2, false);
+        world.sleep(ms(245_000)).await;
+        assert_eq!(world.timing_of(2).lease, ms(540));
+    });
+}
+
+#[test]
 fn a_configured_lease_counts_and_the_needed_one_is_named() {
     for (ttl, needed) in [(600, Some(ms(1200))), (2000, None)] {
         across(THREE, Some(ms(ttl)), 1, |world| async move {
