@@ -98,7 +98,9 @@ impl Db {
 
     /// Adds the log's new positions to the ancestors, before compaction or retention drops them.
     pub(in crate::db) fn note_ancestors(&self) {
-        drop(self.ancestors_upto(self.pos().txid));
+        let upto = self.pos().txid;
+        drop(self.ancestors_upto(upto));
+        self.log.leave_after(upto);
     }
 
     /// Resets the log to `meta`, whose history contains the current one up to `last`.

@@ -52,6 +52,16 @@ impl Log {
         self.segments_left.store(count, Ordering::Relaxed);
     }
 
+    /// Makes upkeep leave every file that has a record after `txid`. Upkeep drops positions, and
+    /// the caller has seen them only that far.
+    pub fn leave_after(&self, txid: Txid) {
+        self.left_after.store(txid.0, Ordering::Relaxed);
+    }
+
+    fn is_left(&self, last: Txid) -> bool {
+        last.0 > self.left_after.load(Ordering::Relaxed)
+    }
+
     /// Turns full segments into LTX files and removes what retention no longer asks for.
     ///
     /// Records above `pinned` stay, and so does the newest record. Before any goes, `sync_files`
@@ -110,6 +120,9 @@ impl Log {
             let Some(part) = self.state.lock().oldest_full(left) else {
                 break;
             };
+            if (part.entries.last()).is_some_and(|last| self.is_left(last.max_txid)) {
+                break;
+            }
             done.sealed += u32::from(self.seal(&part, compact)?);
         }
         Ok(())
@@ -267,7 +280,8 @@ impl Log {
             let Some(oldest) = oldest else {
                 return Ok(());
             };
-            if pinned.is_some_and(|pinned| oldest.max_txid() > pinned) {
+            let last = oldest.max_txid();
+            if pinned.is_some_and(|pinned| last > pinned) || self.is_left(last) {
                 return Ok(());
             }
             if total <= max_len {

@@ -187,6 +187,8 @@ pub struct Log {
     is_synced_often: std::sync::atomic::AtomicBool,
     /// Full segments that upkeep leaves as they are.
     segments_left: std::sync::atomic::AtomicUsize,
+    /// Upkeep leaves the records after this TXID.
+    left_after: std::sync::atomic::AtomicU64,
     /// How often the log was reset since it was opened.
     reset_count: std::sync::atomic::AtomicU64,
     state: Mutex<State>,
@@ -222,6 +224,7 @@ impl Log {
             large: Mutex::default(),
             is_synced_often: std::sync::atomic::AtomicBool::new(false),
             segments_left: std::sync::atomic::AtomicUsize::new(0),
+            left_after: u64::MAX.into(),
             reset_count: std::sync::atomic::AtomicU64::new(0),
             state: Mutex::new(state),
         };
@@ -259,6 +262,12 @@ impl Log {
     #[must_use]
     pub fn len_bytes(&self) -> u64 {
         self.state.lock().total_bytes()
+    }
+
+    /// Frees the newest records in memory. Readers then find them in the files.
+    pub fn free_cache(&self) {
+        let mut state = self.state.lock();
+        (state.tail, state.tail_bytes) = Default::default();
     }
 
     /// Closes the files of a log that has been idle for a while, and frees its cache. The files are

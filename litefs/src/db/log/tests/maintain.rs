@@ -258,3 +258,20 @@ fn segments_that_may_wait_are_left_until_they_may_not() {
     assert_eq!(maintain(&log).sealed, 1);
     check(&log, &parts);
 }
+
+#[test]
+fn upkeep_leaves_the_positions_that_its_caller_has_not_seen() {
+    let dir = tempdir();
+    let mut options = options();
+    options.retention_bytes = 0;
+    let (log, _) = open_with(dir.path(), options);
+    fill_synced(&log, 20);
+    let positions = || log.milestones(log.end_pos().txid, 100);
+    let all = positions();
+    log.leave_after(Txid::ZERO);
+    let done = maintain(&log);
+    assert_eq!((done.sealed, done.removed), (0, 0));
+    assert_eq!(positions(), all);
+    log.leave_after(log.end_pos().txid);
+    assert!(maintain(&log).removed > 0);
+}
