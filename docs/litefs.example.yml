@@ -12,6 +12,7 @@ exec:
 
 exit-on-error: true # false: stay up after a failed start, so that one can look around
 skip-sync: false # true: start programs without waiting for the primary
+# memory: "64MiB" # what litefs allows itself (Default: a quarter of the machine's, up to 128MiB.)
 
 # Where litefs keeps its own files. Needs a disk that survives a restart.
 data:

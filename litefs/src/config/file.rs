@@ -18,6 +18,7 @@ pub(crate) struct File {
     pub(crate) exit_on_error: Option<Flag>,
     pub(crate) skip_sync: Option<Flag>,
     pub(crate) strict_verify: Option<Flag>,
+    pub(crate) memory: Option<ByteSize>,
     pub(crate) data: Option<Data>,
     pub(crate) fuse: Option<Fuse>,
     pub(crate) http: Option<Http>,

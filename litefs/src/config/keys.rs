@@ -38,6 +38,7 @@ pub const KEYS: &[Key] = &[
     key("exit-on-error", Full),
     key("skip-sync", Full),
     key("strict-verify", Ignored),
+    key("memory", Ours),
     key("data.dir", Full),
     key("data.compress", Ignored),
     key("data.retention", Full),

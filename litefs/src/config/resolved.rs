@@ -37,6 +37,8 @@ pub struct Resolved {
     pub exit_on_error: bool,
     /// Whether programs start without waiting for the primary.
     pub skip_sync: bool,
+    /// The node's memory budget; without it, that follows the machine and the control group.
+    pub memory_bytes: Option<u64>,
     /// Where and how data is kept.
     pub data: Data,
     /// The mount.
@@ -250,6 +252,7 @@ impl Resolved {
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
+            memory_bytes: file.memory.map(|size| memory_bytes(size.0)).transpose()?,
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), overrides)?,
@@ -272,6 +275,17 @@ impl Resolved {
     #[must_use]
     pub fn is_candidate(&self) -> bool {
         matches!(self.lease.role, Role::Primary | Role::Candidate)
+    }
+}
+
+fn memory_bytes(bytes: u64) -> Result<u64, ConfigError> {
+    match bytes >= crate::base::memory::budget::LEAST_LEN {
+        true => Ok(bytes),
+        false => Err(ConfigError::setting(
+            "memory",
+            format!("{bytes} bytes is too little"),
+            "choose 32MiB or more, or leave it out",
+        )),
     }
 }
 

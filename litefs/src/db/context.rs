@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::{Db, Loans, OnPosition, diverged, log};
 use crate::base::disk::{Disk, RealDisk};
 use crate::base::history::History;
+use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
 use crate::survivors::Survivors;
 
@@ -54,6 +55,8 @@ pub struct NodeContext {
     pub packed: super::packed::PackedRanges,
     /// Settings of logs.
     pub log_options: log::LogOptions,
+    /// The memory that the node allows itself.
+    pub memory: Budget,
 }
 
 /// The directories of a node.
@@ -171,6 +174,7 @@ impl NodeContext {
             history: Arc::new(History::new(None, None)),
             packed: Default::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
+            memory: Budget::default(),
         }
     }
 

@@ -226,6 +226,12 @@ impl PageChecksums {
         self.differing_pages(other).next()
     }
 
+    /// Returns the pages whose checksums are known, in order.
+    pub fn pages(&self) -> impl DoubleEndedIterator<Item = (Pgno, Checksum)> + '_ {
+        let known = self.sums.iter().enumerate().filter(|(_, sum)| **sum != 0);
+        known.filter_map(|(i, sum)| Some((pgno_at(i)?, Checksum::new(*sum))))
+    }
+
     fn known(&self) -> impl Iterator<Item = (Pgno, u64)> + '_ {
         self.sums
             .iter()

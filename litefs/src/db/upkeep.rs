@@ -168,8 +168,9 @@ impl Db {
         Ok(())
     }
 
-    /// Frees the buffers of an idle database.
+    /// Frees the buffers and the cached records.
     pub fn release_buffers(&self) {
+        self.log.free_cache();
         if let Some(mut inner) = self.inner.try_lock() {
             inner.frames = Vec::new();
             inner.encoded = Vec::new();

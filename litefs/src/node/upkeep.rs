@@ -121,6 +121,9 @@ pub(super) fn run(
             is_written |= noted.seen != Some(db.pos());
             look_after(db, noted, round);
         }
+        if is_written && attendance.node.memory.is_short() {
+            all.iter().for_each(|db| db.release_buffers());
+        }
         drop(all);
         if retains {
             forget_removed(store, &attendance.node);

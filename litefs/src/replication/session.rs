@@ -58,6 +58,18 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// Returns the default limits, with at most so many bytes in flight.
+    #[must_use]
+    pub fn within(max_len: u64) -> Limits {
+        let default = Limits::default();
+        Limits {
+            total_window: default.total_window.min(max_len),
+            ..default
+        }
+    }
+}
+
 /// The shell's next task.
 #[derive(Debug)]
 pub enum Turn {

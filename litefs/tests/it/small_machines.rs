@@ -57,8 +57,14 @@ fn on(image: &Image) -> Options {
     }
 }
 
+fn with_least_memory(mut options: Options) -> Options {
+    options.keys += "memory: 32MiB\n";
+    options
+}
+
+/// The second copy is that of the upkeep, if it seals the record while that is still on its way.
 #[test]
-fn a_large_transaction_is_in_memory_once_on_every_node() {
+fn a_transaction_within_the_budget_is_in_memory_twice_at_most() {
     for (mode, mut options) in [
         ("wal", Options::default()),
         ("wal", quorum()),
@@ -66,6 +72,7 @@ fn a_large_transaction_is_in_memory_once_on_every_node() {
     ] {
         let dir = testkit::fixture!();
         options.lease_keys += ", ttl: 10s";
+        options.keys += "memory: 256MiB\n";
         let cluster = Cluster::start(dir.path(), 2, &options);
         let db = create(&cluster.nodes[cluster.primary()], "a.db", mode);
         cluster.wait_until_level("a.db");
@@ -85,13 +92,49 @@ fn a_large_transaction_is_in_memory_once_on_every_node() {
                 fs::read_dir(&sealed).unwrap().count() >= 2
             });
             assert!(
-                peak_mib(node) <= 64,
+                peak_mib(node) <= 100,
                 "{mode}: {} MiB for 38",
                 peak_mib(node)
             );
             wait_for("the memory to be returned", || mib(node, "RssAnon") <= 14);
         }
     }
+}
+
+#[test]
+fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
+    for (mode, options) in [
+        ("wal", Options::default()),
+        ("wal", quorum()),
+        ("delete", quorum()),
+    ] {
+        let dir = testkit::fixture!();
+        let mut options = with_least_memory(options);
+        options.lease_keys += ", ttl: 10s";
+        let cluster = Cluster::start(dir.path(), 3, &options);
+        let db = create(&cluster.nodes[cluster.primary()], "a.db", mode);
+        cluster.wait_until_level("a.db");
+        write(&db, 1, 400, 100_000);
+        write(&db, 401, 1, 1);
+        cluster.assert_same("a.db");
+        for node in &cluster.nodes {
+            assert!(peak_mib(node) <= 32, "{mode}: {} MiB", peak_mib(node));
+            assert_eq!(lost::list(node).len(), 0);
+        }
+    }
+}
+
+#[test]
+fn busy_databases_give_their_caches_back_when_memory_is_short() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), with_least_memory(Options::default()));
+    let dbs = Vec::from_iter((0..40).map(|no| create(&primary, &format!("{no}.db"), "wal")));
+    let write_all = |len| dbs.iter().for_each(|db| write(db, 1, 1, len));
+    write_all(800_000);
+    wait_for("the memory to be returned", || {
+        write_all(10);
+        mib(&primary, "RssAnon") <= 20
+    });
 }
 
 #[test]
@@ -206,6 +249,58 @@ fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection()
     write(&db, 201, 1, 10);
     wait_for("the next row", || count() == Ok(201));
     assert_same(&primary, &replica, "a.db");
+}
+
+/// The replica has room for the changed pages once. It is killed at each step of writing them.
+#[test]
+fn a_replica_without_room_for_a_wal_follows_under_an_open_connection() {
+    let dir = testkit::fixture!();
+    let Some(image) = Image::new(dir.path(), "volume", 60) else {
+        return;
+    };
+    let primary = Node::primary_with(dir.path(), with_least_memory(Options::default()));
+    let mut replica = Node::replica_with(dir.path(), "replica", &primary, on(&image));
+    let db = create(&primary, "a.db", "wal");
+    write(&db, 1, 12_000, 900);
+    db.execute_batch("CREATE TABLE small(v)").unwrap();
+    assert_same(&primary, &replica, "a.db");
+    image.fill(20 << 20);
+    let is_deadly =
+        |step: &&str| step.starts_with("replica_wal.replace:") || *step == "copy:logged";
+    let steps = litefs::steps().into_iter().filter(is_deadly).map(Some);
+    for (round, step) in (1..).zip([None].into_iter().chain(steps)) {
+        replica.stop();
+        let crash = step.map(|step| ("LITEFS_CRASH_AT".into(), format!("{step}:1")));
+        replica.options.env = Vec::from_iter(crash);
+        replica.launch();
+        let reader = replica.open("a.db");
+        let read = |sql| reader.query_row(sql, [], |row| row.get::<_, u32>(0));
+        assert_eq!(read("SELECT count(*) FROM small"), Ok(round - 1));
+        // This row is in the replica's WAL only, and the next transaction leaves page 1 alone.
+        db.execute("INSERT INTO small VALUES(1)", []).unwrap();
+        wait_for("a row", || read("SELECT count(*) FROM small") == Ok(round));
+        let update = "UPDATE t SET v = cast(printf('%900d', ?1) AS BLOB)";
+        db.execute(update, [round]).unwrap();
+        let updated = format!("SELECT count(*) FROM t WHERE cast(v AS INTEGER) = {round}");
+        if step.is_some() {
+            wait_for("the replica to die", || replica.has_ended());
+            assert!(
+                matches!(read(&updated), Ok(0 | 12_000) | Err(_)),
+                "{step:?}"
+            );
+            drop(reader);
+            replica.kill();
+            replica.options.env = Vec::new();
+            replica.launch();
+        } else {
+            wait_for("the update", || primary.pos("a.db") == replica.pos("a.db"));
+            assert_eq!(read(&updated), Ok(12_000));
+            assert_eq!(read("SELECT count(*) FROM small"), Ok(round));
+            assert!(replica.log().contains("no room for these pages in the WAL"));
+        }
+        assert_same(&primary, &replica, "a.db");
+        assert_eq!(lost::list(&replica).len(), 0);
+    }
 }
 
 #[test]

@@ -4,6 +4,10 @@
 //! keeps such blocks in the arena of each thread (mallopt(3), `M_MMAP_THRESHOLD`). A node would so
 //! hold its peak several times over. musl returns freed memory by itself.
 
+pub(crate) mod budget;
+
+pub(crate) use budget::Budget;
+
 /// A block of this many bytes or more is a mapping of its own, which `free` removes.
 pub(crate) const MAPPED_LEN: usize = 2 << 20;
 

@@ -19,7 +19,7 @@ use crate::db::files::view::View;
 use crate::db::log::WalCursor;
 use crate::db::{Busy, Db, DbError, Inner, Stamp, steps};
 
-/// The most bytes of changed pages in one range. A larger change resets the log.
+/// The most bytes of changed pages in one range, whatever the memory budget.
 pub(crate) const MAX_RANGE_LEN: usize = 64 << 20;
 
 /// The result of a scan for writes that left no trace.
@@ -268,7 +268,7 @@ impl Db {
                 .filter(|p| *p != view.page_size.lock_pgno())
                 .collect()
         };
-        if changed.len() * view.page_size.len() > MAX_RANGE_LEN {
+        if changed.len() * view.page_size.len() > self.max_range_len(false) {
             return Ok(Seen {
                 sums,
                 changed,
@@ -357,6 +357,18 @@ pub(in crate::db) struct Seen {
 }
 
 impl Db {
+    /// Returns the most bytes of changed pages that become a range. A larger change resets the log,
+    /// and travels as a snapshot.
+    ///
+    /// A commit that cannot travel so may exceed the budget: a borrower's, and one that `is_unsigned`
+    /// in the WAL (`quorum_commit::pending`).
+    pub(in crate::db) fn max_range_len(&self, is_unsigned: bool) -> usize {
+        match is_unsigned || self.is_borrowed() {
+            true => MAX_RANGE_LEN,
+            false => MAX_RANGE_LEN.min(self.node.memory.for_transaction()),
+        }
+    }
+
     /// Resets the log at a state whose changes are too large for a record.
     pub(in crate::db) fn restart_at(
         &self,

@@ -20,7 +20,6 @@ use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
 
 use super::commit::Range;
-use super::full_scan::MAX_RANGE_LEN;
 use super::page_buffer::PageBuffer;
 use crate::base::disk::crash_point;
 use crate::base::files::read_full;
@@ -144,6 +143,7 @@ impl Db {
         let mut page = vec![0; page_size.len()];
         let mut changed = PageBuffer::default();
         let mut too_large: Option<PageChecksums> = None;
+        let max_len = self.max_range_len(false);
         for pgno in candidates {
             let n = read_full(main, &mut page, page_size.offset(pgno)).map_err(io())?;
             page[n..].fill(0);
@@ -156,7 +156,7 @@ impl Db {
                 continue;
             }
             changed.push(pgno, &page);
-            if changed.len() > MAX_RANGE_LEN {
+            if changed.len() > max_len {
                 // The change is too large for a range, so the log is reset after it.
                 let mut sums = inner.checksums.clone();
                 sums.truncate(page_count);

@@ -148,7 +148,7 @@ impl Db {
             Ok::<(), DbError>(())
         };
         let mut page = vec![0; page_size.len()];
-        if latest.len() * page_size.len() <= MAX_RANGE_LEN {
+        if latest.len() * page_size.len() <= self.max_range_len(scan.ends_unsigned) {
             let mut pages = PageBuffer::default();
             for (pgno, frame_no) in latest {
                 read(frame_no, &mut page)?;

@@ -129,7 +129,7 @@ impl Db {
         let len = (frame.no - start.frame_no) as usize * frame_len;
         let mut scan = Scan::new(&frame.header, start, None);
         scan.ends_unsigned = frame.is_unsigned;
-        if len > MAX_RANGE_LEN {
+        if len > self.max_range_len(frame.is_unsigned) {
             return self.log_oversized_commit(&mut inner, wal, scan, frame.no, (offset, data));
         }
         let frames = self.scan_pending(&frames_there, &mut scan, frame.no, len)?;

@@ -7,6 +7,8 @@
 use std::fs::File;
 
 use ltx::{Checksum, PageSize, Pgno, Pos};
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
 
 use super::merged::Merged;
 use super::pages::Pages;
@@ -559,6 +561,19 @@ pub(in crate::db) fn write_file(
         file,
         u64::from(pages.page_count()) * u64::from(pages.page_size().get()),
     )
+}
+
+/// Makes a full disk show before the first page of a file is overwritten.
+pub(super) fn reserve_room(disk: &dyn Disk, file: &File, new_len: u64) -> std::io::Result<()> {
+    let len = file.metadata()?.len();
+    if new_len <= len {
+        return Ok(());
+    }
+    let reserve = || rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, len, new_len - len);
+    disk.change(steps::APPLY_FILE, &mut || match reserve() {
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        reserved => Ok(reserved?),
+    })
 }
 
 pub(in crate::db) fn to_log(meta: &crate::db::range::RangeMeta) -> Result<RecordMeta, DbError> {

@@ -24,18 +24,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ltx::{PageSize, Pgno};
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
 use sqlite_format::header::DbHeader;
 use sqlite_format::locks::{LockKind, OfdLocks, db};
 
-use super::apply::write_file;
+use super::apply::{reserve_room, write_file};
 use super::pages::Pages;
 use super::wal_writer::{lock, open_backing};
 use crate::base::files::with_suffix;
+use crate::db::DbError;
 use crate::db::files::DbFiles;
 use crate::db::write_access::lockless::Seal;
-use crate::db::{DbError, steps};
 
 /// How long new pages wait for a moment without readers.
 pub(in crate::db) const READERS_PATIENCE: Duration = Duration::from_millis(500);
@@ -113,12 +111,14 @@ impl ReplicaFile {
             if !self.is_sealed() {
                 return Ok(Written::Nothing);
             }
-            let written = self.reserve_room(pages).map(|()| {
-                match write_file(&*node.disk, &self.backing, &FirstPageLast(pages)) {
-                    Ok(()) => Written::All,
-                    Err(error) => Written::Torn(io()(error)),
-                }
-            });
+            let len = u64::from(pages.page_count()) * u64::from(pages.page_size().get());
+            let written =
+                reserve_room(&*node.disk, &self.backing, len).map(|()| {
+                    match write_file(&*node.disk, &self.backing, &FirstPageLast(pages)) {
+                        Ok(()) => Written::All,
+                        Err(error) => Written::Torn(io()(error)),
+                    }
+                });
             // After an error the old seal stays, and the file is compared.
             seal = Seal::of(&self.backing).unwrap_or(seal);
             let written = written.map(|written| match (written, node.show(&paths.relative)) {
@@ -132,27 +132,6 @@ impl ReplicaFile {
         });
         self.seal = seal;
         written?.unwrap_or(Ok(Written::Nothing))
-    }
-
-    /// Makes a full disk show before the first page is overwritten.
-    fn reserve_room(&self, pages: &dyn Pages) -> io::Result<()> {
-        let len = self.backing.metadata()?.len();
-        let new_len = u64::from(pages.page_count()) * u64::from(pages.page_size().get());
-        if new_len <= len {
-            return Ok(());
-        }
-        self.files
-            .node
-            .disk
-            .change(steps::APPLY_FILE, &mut || match rustix::fs::fallocate(
-                &self.backing,
-                FallocateFlags::KEEP_SIZE,
-                len,
-                new_len - len,
-            ) {
-                Err(Errno::OPNOTSUPP) => Ok(()),
-                reserved => Ok(reserved?),
-            })
     }
 
     /// Runs `change` behind the closed gate, and with `locks_out` also under PENDING. Returns

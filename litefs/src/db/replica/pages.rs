@@ -1,13 +1,13 @@
 //! A source of pages to write into a database. A snapshot need not fit into memory.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use ltx::{Checksum, PageSize, Pgno};
+use ltx::{PageSize, Pgno};
 
 use super::merged::Merged;
+use crate::db::page_checksums::PageChecksums;
 
 /// New pages of a database, and how long it is with them.
 pub(in crate::db) trait Pages {
@@ -47,7 +47,7 @@ pub(in crate::db) struct InFile<'a> {
     pub(in crate::db) page_size: PageSize,
     pub(in crate::db) page_count: u32,
     /// Which pages the file has; those past the end do not count.
-    pub(in crate::db) sums: &'a BTreeMap<Pgno, Checksum>,
+    pub(in crate::db) sums: &'a PageChecksums,
 }
 
 impl Pages for InFile<'_> {
@@ -60,7 +60,7 @@ impl Pages for InFile<'_> {
     }
 
     fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
-        let pgnos = self.sums.keys().copied();
+        let pgnos = self.sums.pages().map(|(pgno, _)| pgno);
         Box::new(pgnos.filter(|pgno| pgno.get() <= self.page_count))
     }
 

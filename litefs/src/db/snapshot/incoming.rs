@@ -1,6 +1,5 @@
 //! Receives a snapshot into a file of its own, verifies it, and puts it in place.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -8,9 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+use ltx::{PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::base::disk::OpenMode;
+use crate::base::files;
 use crate::db::diverged::{Divergence, Reason, Relation, lineage};
 use crate::db::files::markers::Marker;
 use crate::db::log::{Milestone, Older, RecordMeta};
@@ -22,8 +22,8 @@ use crate::db::replica::readers::Serving;
 use crate::db::snapshot::install::Delta;
 use crate::db::{Db, DbError, Inner, steps};
 
-/// How long a change of the page size waits for readers to end their transactions; new ones wait
-/// meanwhile.
+/// How long a snapshot that bypasses the WAL waits for readers to end their transactions; new ones
+/// wait meanwhile.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 const READERS_PAUSE: Duration = Duration::from_micros(200);
 /// The pages of ranges that are decoded for one write.
@@ -42,7 +42,7 @@ pub struct IncomingSnapshot {
     history: Vec<Milestone>,
     file: File,
     /// Pages in the file.
-    sums: BTreeMap<Pgno, Checksum>,
+    sums: PageChecksums,
     /// The last range that is in the file. Ranges come after all pages.
     last_range: Option<RangeMeta>,
 }
@@ -79,7 +79,7 @@ impl IncomingSnapshot {
             sender_epoch: snapshot.sender_epoch,
             history,
             file,
-            sums: BTreeMap::new(),
+            sums: PageChecksums::new(page_size),
             last_range: None,
         })
     }
@@ -87,7 +87,7 @@ impl IncomingSnapshot {
     /// Returns where the snapshot starts from and the first page that it lacks.
     #[must_use]
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
-        let next = self.sums.last_key_value().map_or(1, |(p, _)| p.get() + 1);
+        let next = self.sums.page_count().checked_add(1)?;
         (self.last_range.is_none() && !self.is_delta).then_some((self.start, Pgno::new(next)?))
     }
 
@@ -100,7 +100,7 @@ impl IncomingSnapshot {
     /// Returns how many pages were received so far.
     #[must_use]
     pub fn taken_count(&self) -> usize {
-        self.sums.len()
+        self.sums.pages().count()
     }
 
     /// Writes received pages into the snapshot's file.
@@ -137,10 +137,9 @@ impl IncomingSnapshot {
                 )
                 .map_err(DbError::io("write", &path))?;
             // Only now: a resumed snapshot continues after the last page that has a checksum.
-            (self.sums).extend(
-                run.iter()
-                    .map(|(pgno, page)| (*pgno, page_checksum(*pgno, page))),
-            );
+            for (pgno, page) in run {
+                self.sums.set(*pgno, page_checksum(*pgno, page));
+            }
         }
         Ok(())
     }
@@ -169,21 +168,29 @@ impl IncomingSnapshot {
     /// is needed.
     pub fn finish(self, end: Pos) -> Result<Pos, DbError> {
         let db = self.db.clone();
-        let finished = self.wait_for_readers().and_then(|()| self.install(end));
+        let lacks_room = self.lacks_room_for_wal();
+        let finished =
+            (self.wait_for_readers(lacks_room)).and_then(|()| self.install(end, lacks_room));
         if let Some(wal) = db.lock().replica_wal() {
             wal.let_readers_in();
         }
         finished
     }
 
-    /// If the page size changes, keeps new readers out and waits a limited time for the others to
-    /// finish.
-    fn wait_for_readers(&self) -> Result<(), DbError> {
+    /// Returns whether the volume is too full for a second copy of the pages, in a WAL.
+    fn lacks_room_for_wal(&self) -> bool {
+        let len = self.taken_count() as u64 * u64::from(self.page_size.get());
+        files::free_len(&self.db.paths.meta).is_some_and(|free_len| free_len < len + len / 4)
+    }
+
+    /// If the pages cannot go through the WAL, keeps new readers out and waits a limited time for
+    /// the others to finish.
+    fn wait_for_readers(&self, lacks_room: bool) -> Result<(), DbError> {
         let until = Instant::now() + READERS_WAIT;
         loop {
             // Hold the lock only briefly, because a reader's request may need it.
             let mut inner = self.db.lock();
-            if inner.page_size.is_none_or(|size| size == self.page_size) {
+            if !lacks_room && inner.page_size.is_none_or(|size| size == self.page_size) {
                 return Ok(());
             }
             let Some(wal) = inner.replica_wal() else {
@@ -209,8 +216,8 @@ impl IncomingSnapshot {
         } else {
             PageChecksums::new(self.page_size)
         };
-        for (pgno, sum) in &self.sums {
-            sums.set(*pgno, *sum);
+        for (pgno, sum) in self.sums.pages() {
+            sums.set(pgno, sum);
         }
         sums.truncate(page_count);
         let have = Pos {
@@ -226,7 +233,7 @@ impl IncomingSnapshot {
         Ok((sums, page_count, target, timestamp_ms))
     }
 
-    fn install(self, end: Pos) -> Result<Pos, DbError> {
+    fn install(mut self, end: Pos, lacks_room: bool) -> Result<Pos, DbError> {
         let db = self.db.clone();
         let path = db.files.copy_path();
         let mut inner = db.lock();
@@ -259,8 +266,10 @@ impl IncomingSnapshot {
                 .map_err(DbError::io("truncate", &path))?;
         }
         let is_read = is_other_size && inner.has_readers();
+        let bypasses_wal =
+            !is_whole && lacks_room && self.prepare_bypass(&mut inner, page_count)?;
         let delta = (!is_whole).then(|| {
-            let pages = self.sums.keys().copied();
+            let pages = self.sums.pages().map(|(pgno, _)| pgno);
             Delta::new(self.page_size, page_count, pages)
         });
         // The log is reset before the snapshot is installed, so sync the snapshot first. Pages that
@@ -283,9 +292,11 @@ impl IncomingSnapshot {
         }
         inner.take_unconfirmed();
         crate::base::disk::crash_point(steps::COPY_LOGGED);
-        // If programs have the empty file open, the pages go into that file.
-        if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
-            self.install_delta(&mut inner, page_count, target)?;
+        if bypasses_wal {
+            self.bypass_wal(&mut inner, page_count, target)?;
+        } else if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
+            // If programs have the empty file open, the pages go into that file.
+            db.show_pages(&mut inner, &self.in_file(page_count), target)?;
         } else if !(is_read && self.replace_for_readers(&mut inner, page_count)?) {
             if is_other_size {
                 db.abandon_readers(&mut inner)?;
@@ -355,14 +366,19 @@ impl IncomingSnapshot {
         Ok(older)
     }
 
-    /// Puts a database of another page size into the file that programs have open, if it can.
-    fn replace_for_readers(&self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
-        let pages = InFile {
+    /// Returns the pages that belong to a database of `page_count` pages.
+    fn in_file(&self, page_count: u32) -> InFile<'_> {
+        InFile {
             file: &self.file,
             page_size: self.page_size,
             page_count,
             sums: &self.sums,
-        };
+        }
+    }
+
+    /// Puts a database of another page size into the file that programs have open, if it can.
+    fn replace_for_readers(&self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
+        let pages = self.in_file(page_count);
         Ok(self.db.write_for_file_readers(inner, &pages)? || self.replace(inner, page_count))
     }
 
@@ -373,7 +389,7 @@ impl IncomingSnapshot {
         let Some(wal) = inner.replica_wal() else {
             return false;
         };
-        match wal.replace(&db.paths, &self.file, self.page_size, page_count) {
+        match wal.replace(&db.paths, &self.in_file(page_count)) {
             Ok(true) => {
                 inner.trouble = None;
                 return true;
@@ -389,18 +405,37 @@ impl IncomingSnapshot {
         false
     }
 
-    fn install_delta(
-        &self,
-        inner: &mut Inner,
-        page_count: u32,
-        target: Pos,
-    ) -> Result<(), DbError> {
-        let pages = InFile {
-            file: &self.file,
-            page_size: self.page_size,
-            page_count,
-            sums: &self.sums,
+    /// Prepares to write a delta straight into a file that programs read through a WAL. Returns
+    /// `false` if a reader is in a transaction, or if there is no such WAL.
+    fn prepare_bypass(&mut self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
+        let Some(wal) = inner.replica_wal() else {
+            return Ok(false);
         };
-        self.db.show_pages(inner, &pages, target)
+        let Some(first_page) = wal.prepare_replace(&self.db.paths, page_count)? else {
+            wal.let_readers_in();
+            return Ok(false);
+        };
+        // The first page is zeroed meanwhile, so a start after a crash needs it from the delta.
+        if self.sums.get(Pgno::ONE).is_none() {
+            self.write(&[(Pgno::ONE, first_page)])?;
+        }
+        Ok(true)
+    }
+
+    fn bypass_wal(&self, inner: &mut Inner, page_count: u32, target: Pos) -> Result<(), DbError> {
+        let db = &self.db;
+        let Some(wal) = inner.replica_wal() else {
+            return Ok(());
+        };
+        tracing::info!(db = %db.name, "the volume has no room for these pages in the WAL: readers wait while they are written");
+        db.published.lock().arriving = Some(target);
+        let Err(error) = wal.replace_unread(&db.paths, &self.in_file(page_count)) else {
+            return Ok(());
+        };
+        db.published.lock().arriving = None;
+        tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");
+        wal.end_readers(&db.paths);
+        inner.trouble = Some(error.to_string());
+        db.abandon_readers(inner).and(Err(error))
     }
 }

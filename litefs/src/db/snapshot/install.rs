@@ -9,7 +9,6 @@
 //! its history, and sends its own state. Otherwise the node could count as caught up, and install
 //! the old snapshot later.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -153,7 +152,10 @@ impl Db {
         let copy_file = File::open(copy).map_err(DbError::io("open", copy))?;
         let main = &self.paths.main;
         let io = || DbError::io("write", main);
-        let file = self.open_to_overwrite(inner)?;
+        let file = match crate::db::files::overwrite::is_blank(main) {
+            true => self.files.open_main()?, // the delta has the first page
+            false => self.open_to_overwrite(inner)?,
+        };
         let size = delta.page_size;
         let len = u64::from(delta.page_count) * u64::from(size.get());
         if file.metadata().map_err(io())?.len() < len
@@ -226,15 +228,15 @@ impl Db {
         };
         let path = self.files.copy_path();
         let file = File::open(&path).map_err(DbError::io("open", &path))?;
-        let mut sums = BTreeMap::new();
+        let mut sums = PageChecksums::new(delta.page_size);
         let mut page = vec![0; delta.page_size.len()];
         for pgno in delta.pages() {
             file.read_exact_at(&mut page, delta.page_size.offset(pgno))
                 .map_err(DbError::io("read", &path))?;
-            sums.insert(pgno, page_checksum(pgno, &page));
+            sums.set(pgno, page_checksum(pgno, &page));
         }
         let mut all = inner.checksums.clone();
-        sums.iter().for_each(|(pgno, sum)| all.set(*pgno, *sum));
+        sums.pages().for_each(|(pgno, sum)| all.set(pgno, sum));
         all.truncate(delta.page_count);
         if all.total() != end.post_apply_checksum {
             return Ok(()); // the primary sends another

@@ -266,13 +266,14 @@ impl OutgoingSnapshot {
             if self.db.is_writable() {
                 self.db.capture_wal()?;
             }
-            let live = self.db.lock().checksums.clone();
+            let inner = self.db.lock();
             let wrong: Vec<Pgno> = self
                 .other
                 .iter()
                 .copied()
-                .filter(|p| live.get(*p) == self.sums.get(*p))
+                .filter(|p| inner.checksums.get(*p) == self.sums.get(*p))
                 .collect();
+            drop(inner);
             self.other.clear();
             if wrong.is_empty() {
                 return Ok(Vec::new());

@@ -87,6 +87,7 @@ impl Opened {
             databases = store.all().len(),
             elapsed_ms = started.elapsed().as_millis(),
             ?trust,
+            memory_mib = node.memory.bytes() >> 20,
             "databases are open"
         );
 
@@ -198,6 +199,7 @@ fn make_context(
             data_dir.replicas_seen_ms(),
         )),
         log_options,
+        memory: crate::base::memory::Budget::of_setting(config.memory_bytes),
         hostname: match role {
             Role::Replica => os_hostname(),
             _ => config.lease.hostname.clone(),

@@ -14,6 +14,7 @@ use crate::node::api::Api;
 use crate::node::{diverged, proxied, status, verify};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
+use crate::replication::session::Limits;
 
 /// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
 /// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.
@@ -47,6 +48,7 @@ impl Serving {
         let (dialer, hostname) = (&ports.dialer, &ports.node.hostname);
         let send_config = || SendConfig {
             hostname: hostname.clone(),
+            limits: Limits::within(ports.node.memory.for_stream()),
             ..SendConfig::default()
         };
         let sender = Sender::new(ports.clone(), replicas.clone(), send_config());

@@ -102,7 +102,7 @@ impl ReplicaWal {
         self.seal = Seal::of(&self.main_backing).unwrap_or(self.seal);
     }
 
-    fn backfill(&self, paths: &DbPaths, done: u32, safe: u32) -> Result<(), DbError> {
+    pub(super) fn backfill(&self, paths: &DbPaths, done: u32, safe: u32) -> Result<(), DbError> {
         let page_size = self.wal_header.page_size;
         let last: BTreeMap<Pgno, u32> = (done + 1..=safe)
             .filter_map(|frame| Some((self.index.page_of(frame)?, frame)))

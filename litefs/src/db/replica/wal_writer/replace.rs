@@ -1,42 +1,85 @@
-//! Puts a database of another page size into the file that programs have open.
+//! Writes a snapshot straight into the file that programs have open, when the WAL cannot take it:
+//! it has another page size, or the volume has no room.
 
-use std::fs::File;
-use std::io::{self, Seek};
-use std::os::unix::fs::FileExt;
+use std::io;
 
-use ltx::PageSize;
+use ltx::{PageSize, Pgno};
 use sqlite_format::locks::shm as shm_lock;
 use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader, WalSalts};
 use sqlite_format::wal_index::WalIndexHeader;
 
 use super::ReplicaWal;
+use crate::base::disk::crash_point;
+use crate::db::replica::apply::{reserve_room, write_file};
+use crate::db::replica::pages::Pages;
 use crate::db::{DbError, DbPaths, steps};
 
+/// All pages but the first.
+struct LaterPages<'a>(&'a dyn Pages);
+
+impl Pages for LaterPages<'_> {
+    fn page_size(&self) -> PageSize {
+        self.0.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.0.page_count()
+    }
+
+    fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
+        Box::new(self.0.pgnos().filter(|pgno| *pgno != Pgno::ONE))
+    }
+
+    fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()> {
+        self.0.read(pgno, to)
+    }
+}
+
 impl ReplicaWal {
-    /// Puts a database of another page size into the open file. Programs see it at their next
-    /// transaction. Returns `false` if a reader is in a transaction.
-    ///
-    /// The first page is zeroed until the end. A program that outlives the daemon therefore cannot
-    /// read a half-written database.
+    /// Puts a whole database into the open file. Returns `false` if a reader is in a transaction.
     ///
     /// # Errors
-    /// The disk fails. The file is then no database, and `copy` must take its name.
+    /// The disk fails. The file is then no database, and the snapshot must take its name.
     pub(in crate::db) fn replace(
         &mut self,
         paths: &DbPaths,
-        copy: &File,
-        page_size: PageSize,
-        page_count: u32,
+        pages: &dyn Pages,
     ) -> Result<bool, DbError> {
-        if !self
-            .hold_off_readers()
-            .map_err(DbError::io("lock", &paths.shm))?
-        {
-            return Ok(false);
+        match (self.hold_off_readers()).map_err(DbError::io("lock", &paths.shm))? {
+            true => self.replace_unread(paths, pages).map(|()| true),
+            false => Ok(false),
         }
-        let replaced = self.replace_unread(paths, copy, page_size, page_count);
+    }
+
+    /// Prepares to replace some pages only: holds readers off, copies all frames into the file, and
+    /// reserves room for `page_count` pages. Returns the first page, unless a program is in the way.
+    ///
+    /// # Errors
+    /// The disk fails or is full. Readers find the database as it was.
+    pub(in crate::db) fn prepare_replace(
+        &mut self,
+        paths: &DbPaths,
+        page_count: u32,
+    ) -> Result<Option<Vec<u8>>, DbError> {
+        let is_unread = (self.hold_off_readers()).map_err(DbError::io("lock", &paths.shm))?;
+        if !is_unread || !self.is_sealed() {
+            return Ok(None); // INV-FENCE-2
+        }
+        let (disk, last) = (self.node.disk.clone(), self.header.mx_frame);
+        let len = u64::from(page_count) * u64::from(self.wal_header.page_size.get());
+        self.index.set_backfill_attempted(last);
+        let copied = (self.backfill(paths, self.index.backfill(), last)).and_then(|()| {
+            self.index.set_backfill(last);
+            reserve_room(&*disk, &self.main_backing, len)
+                .and_then(|()| disk.sync_data(steps::REPLACE_INDEX, &self.main_backing))
+                .map_err(DbError::io("write", &paths.main))
+        });
         self.seal_own_writes();
-        replaced.map(|()| true)
+        copied?;
+        let mut first_page = None;
+        let keep = |_, page: &[u8]| first_page = Some(page.to_vec());
+        self.read_seen(paths, &[Pgno::ONE].into(), keep)?;
+        Ok(first_page)
     }
 
     /// Takes each free read lock, and keeps new readers out. Returns whether litefs has all read
@@ -77,13 +120,26 @@ impl ReplicaWal {
         }
     }
 
-    fn replace_unread(
+    /// Empties the WAL, and writes pages into the file while readers are held off. They see them at
+    /// their next transaction.
+    ///
+    /// The first page must be among them, and is zeroed until the end. A program that outlives the
+    /// daemon therefore cannot read a half-written database.
+    ///
+    /// # Errors
+    /// The disk fails. The file is then no database.
+    pub(in crate::db) fn replace_unread(
         &mut self,
         paths: &DbPaths,
-        copy: &File,
-        page_size: PageSize,
-        page_count: u32,
+        pages: &dyn Pages,
     ) -> Result<(), DbError> {
+        let written = self.write_over(paths, pages);
+        self.seal_own_writes();
+        written
+    }
+
+    fn write_over(&mut self, paths: &DbPaths, pages: &dyn Pages) -> Result<(), DbError> {
+        let (page_size, page_count) = (pages.page_size(), pages.page_count());
         self.wal_header = WalHeader {
             page_size,
             checkpoint_seq: self.wal_header.checkpoint_seq.wrapping_add(1),
@@ -113,6 +169,8 @@ impl ReplicaWal {
                     .disk
                     .set_len(steps::REPLACE_INDEX, &self.wal, WAL_HEADER_LEN as u64)
             })
+            // After a power cut, old frames must not overlay the new pages.
+            .and_then(|()| self.node.disk.sync_data(steps::REPLACE_INDEX, &self.wal))
             .map_err(DbError::io("write", &paths.wal))?;
         self.header_is_written = true;
         let first = vec![0; page_size.len()];
@@ -120,23 +178,10 @@ impl ReplicaWal {
             .disk
             .write_all_at(steps::REPLACE_INDEX, &self.main_backing, &first, 0)
             .map_err(io())?;
-        let (mut from, mut to) = (copy, &self.main_backing);
-        let start = io::SeekFrom::Start(page_size.get().into());
-        from.seek(start)
-            .and_then(|_| to.seek(start))
-            .and_then(|_| {
-                self.node.disk.change(steps::REPLACE_BEGUN, &mut || {
-                    io::copy(&mut from, &mut to).map(drop)
-                })
-            })
-            .map_err(io())?;
-        let len = u64::from(page_count) * u64::from(page_size.get());
-        self.node
-            .disk
-            .set_len(steps::REPLACE_BEGUN, &self.main_backing, len)
-            .map_err(io())?;
-        let mut first = first;
-        copy.read_exact_at(&mut first, 0).map_err(io())?;
+        crash_point(steps::REPLACE_BEGUN);
+        write_file(&*self.node.disk, &self.main_backing, &LaterPages(pages)).map_err(io())?;
+        let mut first = Vec::new();
+        pages.read(Pgno::ONE, &mut first).map_err(io())?;
         self.node
             .disk
             .write_all_at(steps::REPLACE_WRITTEN, &self.main_backing, &first, 0)

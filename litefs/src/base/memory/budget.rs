@@ -1,0 +1,130 @@
+//! The memory that a node allows itself, and the shares of those who need much of it.
+//!
+//! | share | for | when it is used up |
+//! |---|---|---|
+//! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
+//! | half | the bytes on their way to a replica | the primary waits for the replica |
+//! | half | everything that stays between two transactions | the caches of all databases are freed |
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+/// The least budget that a user may set.
+pub(crate) const LEAST_LEN: u64 = 32 << 20;
+/// Without a setting, the budget is a quarter of the machine's memory within these bounds.
+const DEFAULT_LENS: RangeInclusive<u64> = LEAST_LEN..=128 << 20;
+
+/// The memory that a node allows itself, apart from the page checksums.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Budget {
+    bytes: u64,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget::for_limit(u64::MAX)
+    }
+}
+
+impl Budget {
+    /// Returns the budget that is set, or else the one for this machine and control group.
+    pub(crate) fn of_setting(bytes: Option<u64>) -> Budget {
+        bytes.map_or_else(|| Budget::for_limit(limit()), |bytes| Budget { bytes })
+    }
+
+    fn for_limit(limit: u64) -> Budget {
+        let bytes = (limit / 4).clamp(*DEFAULT_LENS.start(), *DEFAULT_LENS.end());
+        Budget { bytes }
+    }
+
+    pub(crate) fn bytes(self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the most bytes of one transaction that are held in memory.
+    pub(crate) fn for_transaction(self) -> usize {
+        usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the most bytes that may be on their way to one replica.
+    pub(crate) fn for_stream(self) -> u64 {
+        self.bytes / 2
+    }
+
+    /// Returns whether the process has so much memory that its caches must go.
+    pub(crate) fn is_short(self) -> bool {
+        anonymous_len().is_some_and(|len| len > self.bytes / 2)
+    }
+}
+
+/// Returns the resident memory of this process that no file backs (proc_pid_status(5)).
+fn anonymous_len() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/status").ok()?;
+    let (kib, _) = text.split_once("RssAnon:")?.1.split_once("kB")?;
+    Some(kib.trim().parse::<u64>().ok()? << 10)
+}
+
+/// Returns the memory of the machine, or less if a control group of this process has a limit.
+fn limit() -> u64 {
+    let machine = rustix::system::sysinfo();
+    let total = u128::from(machine.totalram) * u128::from(machine.mem_unit);
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let files = limit_files(Path::new("/sys/fs/cgroup"), &groups);
+    // A file without a limit says `max` in version 2, and a huge number in version 1.
+    let read = |file| std::fs::read_to_string(file).ok()?.trim().parse().ok();
+    (files.into_iter().filter_map(read)).fold(u64::try_from(total).unwrap_or(u64::MAX), Ord::min)
+}
+
+/// Returns the files that may limit a process, from the text of its `cgroup` file (cgroups(7)).
+///
+/// The limit of each ancestor counts too. A container may have its own group mounted as the root.
+fn limit_files(root: &Path, groups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let (top, names, group): (_, &[&str], _) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            [_, "", group] => (root.to_owned(), &["memory.max", "memory.high"], group),
+            [_, "memory", group] => (root.join("memory"), &["memory.limit_in_bytes"], group),
+            _ => continue,
+        };
+        for dir in Path::new(group.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| top.join(dir).join(name)));
+        }
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_is_a_quarter_of_the_limit_within_its_bounds() {
+        for (limit_mib, mib) in [(64, 32), (128, 32), (256, 64), (512, 128), (24_000, 128)] {
+            assert_eq!(Budget::for_limit(limit_mib << 20).bytes(), mib << 20);
+        }
+    }
+
+    #[test]
+    fn the_limits_of_a_group_and_of_its_ancestors_count() {
+        let files = |groups| {
+            let files = limit_files(Path::new("/c"), groups).into_iter();
+            Vec::from_iter(files.map(|file| file.display().to_string())).join(" ")
+        };
+        assert_eq!(files("0::/\n"), "/c/memory.max /c/memory.high");
+        assert_eq!(
+            files("0::/a:b\n"),
+            "/c/a:b/memory.max /c/a:b/memory.high /c/memory.max /c/memory.high"
+        );
+        assert_eq!(
+            files("5:cpu,cpuacct:/x\n4:memory:/a\n1:name=systemd:/y\n\n"),
+            "/c/memory/a/memory.limit_in_bytes /c/memory/memory.limit_in_bytes"
+        );
+    }
+
+    #[test]
+    fn a_process_is_short_of_memory_beyond_half_of_its_budget() {
+        let used = std::hint::black_box(vec![1_u8; 4 << 20]);
+        assert!(Budget::of_setting(Some(used.len() as u64)).is_short());
+        assert!(!Budget::of_setting(Some(1 << 50)).is_short());
+    }
+}
