@@ -8,7 +8,9 @@ from contextlib import contextmanager, nullcontext
 
 from . import (
     account,
+    capped,
     deploys,
+    endurance,
     growth,
     instructions,
     options,
@@ -27,6 +29,9 @@ PARTS = {
     "peers": peers.run,
     "growth": growth.run,
     "small": small.run,
+    "capped": capped.run,
+    "volume": endurance.run_volume,
+    "hour": endurance.run_hour,
     "requests": requests.run,
     "regions": regions.run,
     "deploys": deploys.run,

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from .machines import Machine
 from .processes import Process, free_ports, stop, unmount, wait
 from .programs import need
 
@@ -37,11 +38,14 @@ class Node:
             },
         }
         (self.home / "litefs.yml").write_text(json.dumps(config))  # JSON is YAML
+        if cluster.machine:
+            cluster.machine.make(self.home)
         self.start()
 
     def start(self) -> None:
         command = [need(self.cluster.litefs), "mount", "-config", self.home / "litefs.yml"]
-        self.process = Process(command, self.home / "log", self.cluster.env)
+        before = self.cluster.machine.command(self.home) if self.cluster.machine else []
+        self.process = Process([*before, *command], self.home / "log", self.cluster.env)
 
     def ask(self, path: str) -> dict[str, Any]:
         """Returns an answer of the API, which is empty while the node does not listen."""
@@ -81,6 +85,8 @@ class Node:
         unmount(self.mount)
         # A node that was killed leaves its mount point immutable.
         subprocess.run(["chattr", "-i", self.mount], capture_output=True)
+        if self.cluster.machine:
+            self.cluster.machine.remove(self.home)
         subprocess.run(["rm", "-rf", "--one-file-system", self.home / "data"])
 
 
@@ -94,7 +100,9 @@ class Cluster:
         voter_count: int = 1,
         settings: Settings | None = None,
         env: Mapping[str, str] | None = None,
+        machine: Machine | None = None,
     ) -> None:
+        self.machine = machine
         self.litefs, self.top, self.settings, self.env = litefs, top, settings or {}, env
         self.voter_ports = free_ports(voter_count)
         self.nodes: list[Node] = []

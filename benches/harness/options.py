@@ -7,7 +7,8 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "account", "peers", "growth", "small", "requests", "regions", "deploys"]
+TABLES = ["speed", "account", "peers", "growth", "small", "capped", "volume", "hour"]
+TABLES += ["requests", "regions", "deploys"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -29,10 +30,13 @@ parts (default: speed):
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
   growth        size, number of databases, number of replicas, and memory
   small         memory, and the cost of idle databases, as a small machine feels them
+  capped        memory in control groups of 256 MB: large transactions, and a copy; needs root
+  volume        20 minutes of updates and five kills, on volumes of 1 GB; needs root
+  hour          memory after an hour of small commits; needs root
   requests      FUSE requests for each operation; this also runs in scripts/vm
   regions       failover, round trips and bytes with real distances between the nodes; needs root
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
-  all           these eight
+  all           all of the above
   instructions  compares the instruction counts of the debug build with a baseline
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
@@ -108,7 +112,7 @@ def parser() -> argparse.ArgumentParser:
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
     add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
-    add("--sizes", type=steps, default="10,100,1000,10000", help="growth: MB,...; 0 for none")
+    add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
     add("--rows", type=words, default=list(ROWS), metavar="ROW,...", help="regions: see below")
