@@ -65,6 +65,9 @@ struct Common {
     /// The quality of the links between regions. By default the seed decides.
     #[arg(long)]
     links: Option<Links>,
+    /// Gives each node with its programs 128 MiB of memory, 5 ms of CPU in 80, and a disk of 256 MiB.
+    #[arg(long)]
+    small: bool,
     /// Sets lease.ttl, as 2s.
     #[arg(long, value_name = "DURATION")]
     lease_ttl: Option<String>,
@@ -143,6 +146,16 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// Small machines, whose programs use up the quota of CPU.
+    Small {
+        /// How many runs; 24 are each once, and the first 20 must keep their primary.
+        #[arg(long, default_value_t = 24)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// A few of them within a time, for CI; the last line is "N passed, N failed, N skipped".
     Slice {
         /// Seconds for all; what has no time left is skipped.
@@ -183,6 +196,8 @@ enum Command {
     Look { path: PathBuf },
     #[command(hide = true)]
     Content { path: PathBuf },
+    #[command(hide = true)]
+    Spin,
 }
 
 /// Does what the command line says.
@@ -201,6 +216,7 @@ pub fn main() -> ExitCode {
 fn go(cli: Cli) -> anyhow::Result<bool> {
     match &cli.command {
         Command::Client(args) => client::run(args),
+        Command::Spin => nemesis::busy::spin(),
         Command::Program(args) => http::run(args)?,
         Command::Put(args) => replaced::put(args)?,
         Command::Look { path } => replaced::look(path)?,
@@ -244,6 +260,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         }
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
+        | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
@@ -253,6 +270,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
                 Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
+                Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),
                 _ => matrix::everyday(&base, *runs, jobs.jobs),
             };
         }
@@ -351,6 +369,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             forwarding: common.write_forwarding,
             regions: common.regions.clone(),
             links: common.links,
+            is_small: common.small,
         },
         keep: common.keep,
         record: cli.record.as_ref().map(std::path::absolute).transpose()?,
@@ -377,7 +396,7 @@ fn prepare(plan: &Plan) -> anyhow::Result<Option<String>> {
         return Ok(Some(why));
     }
     if let Some(why) = plan.cannot_run() {
-        return Ok(Some(why.into()));
+        return Ok(Some(why));
     }
     interrupt::listen();
     os::own_mounts()?;

@@ -20,6 +20,7 @@ mod cluster;
 mod dice;
 mod distance;
 mod durability;
+mod group;
 mod http;
 mod interrupt;
 mod ledger;

@@ -192,6 +192,17 @@ const PLATFORM: [Cell; 25] = [
     cell("register+append", "scale", Quorum),
 ];
 
+/// Runs on small machines, in fours: each durability with and without passthrough. The last four
+/// lose their primary, so that nodes start and catch up within their limits.
+const SMALL: [(&str, &str); 6] = [
+    ("set+bank", "busy-all"),
+    ("http", "busy-primary"),
+    ("register+append", "busy-primary"),
+    ("large", "busy-all"),
+    ("mapped+journals", "busy-all"),
+    ("set+bank", "kill-primary"),
+];
+
 /// A few minutes that meet every workload and most faults, first those that have found most: for CI.
 const SLICE: [(&str, &str); 29] = [
     ("set+bank", "none"),
@@ -228,6 +239,12 @@ const SLICE: [(&str, &str); 29] = [
 /// The slice's run across regions. It comes first, so that it is never skipped for lack of time.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Passthrough {
+    On,
+    Off,
+}
+
 /// What is to be run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cell {
@@ -236,6 +253,8 @@ struct Cell {
     durability: Durability,
     /// Regions and their links, in place of those on the command line.
     distance: Option<(&'static str, Links)>,
+    /// The machines are small, and have passthrough or not.
+    small: Option<Passthrough>,
 }
 
 const fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
@@ -244,6 +263,7 @@ const fn cell(workload: &'static str, fault: &'static str, durability: Durabilit
         fault,
         durability,
         distance: None,
+        small: None,
     }
 }
 
@@ -260,6 +280,16 @@ fn cells() -> Vec<Cell> {
     let new: Vec<Cell> = new.collect();
     cells.extend(new);
     cells
+}
+
+fn small_cells() -> impl Iterator<Item = Cell> + Clone {
+    use Passthrough::{Off, On};
+    SMALL.into_iter().flat_map(|(workload, fault)| {
+        [(Quorum, On), (Async, Off), (Quorum, Off), (Async, On)].map(|(durability, way)| Cell {
+            small: Some(way),
+            ..cell(workload, fault, durability)
+        })
+    })
 }
 
 impl Cell {
@@ -284,6 +314,11 @@ impl Cell {
             plan.asked.regions = regions.map_err(anyhow::Error::msg)?;
             plan.asked.links = Some(links);
         }
+        if let Some(way) = self.small {
+            plan.asked.is_small = true;
+            plan.asked.passthrough.get_or_insert(way == Passthrough::On);
+            plan.asked.forwarding.get_or_insert(false);
+        }
         plan.add_nodes()?;
         Ok(plan)
     }
@@ -305,7 +340,7 @@ struct Counts {
 
 /// How a cell ended.
 enum Ran {
-    Skipped(&'static str),
+    Skipped(String),
     Ended(Box<Outcomes>),
     Failed(anyhow::Error),
 }
@@ -482,6 +517,12 @@ pub(crate) fn platform(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
 }
 
+/// Runs so many on small machines. Returns whether all was well.
+pub(crate) fn small(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = small_cells().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+}
+
 /// Runs a few within a time, and once more what may have failed for a slow machine: CI's is shared. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, budget: Duration, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
@@ -508,7 +549,7 @@ fn run_all(
             let is_late = begin.elapsed() + table().longest > budget;
             let started = Instant::now();
             let mut ran = match is_late {
-                true => Ran::Skipped("no time is left"),
+                true => Ran::Skipped("no time is left".into()),
                 false => Ran::of(&plan)?,
             };
             if twice && ran.is_about_time() {
@@ -559,7 +600,8 @@ mod tests {
 
     #[test]
     fn every_cell_can_be_planned() {
-        for cell in cells().into_iter().chain(REGIONS).chain(PLATFORM) {
+        let own_lists = REGIONS.into_iter().chain(PLATFORM).chain(small_cells());
+        for cell in cells().into_iter().chain(own_lists) {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(

@@ -16,6 +16,7 @@ pub(crate) struct Asked {
     /// Without any, the nodes are in one place.
     pub(crate) regions: Vec<Region>,
     pub(crate) links: Option<Links>,
+    pub(crate) is_small: bool,
 }
 
 /// How the nodes of a run are set up.
@@ -27,6 +28,8 @@ pub(crate) struct Options {
     /// Programs write on replicas too.
     pub(crate) forwards_writes: bool,
     pub(crate) distance: Option<Distance>,
+    /// Each machine has a control group (`group`), and a small disk.
+    pub(crate) is_small: bool,
 }
 
 impl Options {
@@ -49,6 +52,7 @@ impl Options {
                 regions: asked.regions.clone(),
                 links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
             }),
+            is_small: asked.is_small || faults.iter().any(|f| f.is_busy),
         }
     }
 
@@ -80,6 +84,9 @@ impl std::fmt::Display for Options {
             f,
             "--passthrough {passthrough} --write-forwarding {forwarding}"
         )?;
+        if self.is_small {
+            write!(f, " --small")?;
+        }
         self.distance
             .iter()
             .try_for_each(|distance| write!(f, " {distance}"))

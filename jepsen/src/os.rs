@@ -5,6 +5,7 @@
 //! | network namespaces | they have no names, and live as long as a process in them or our descriptor |
 //! | mounts | they are in a mount namespace of ours |
 //! | loop devices | attached by `mount -o loop`, which lets them go with the mount |
+//! | control groups | a process of their own removes them when we die (`group`) |
 //! | nodes and clients | the kernel kills them when we die |
 //!
 //! Only the directory with images and logs stays when the suite is killed.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use crate::checker::{
-    self, Acknowledged, Anomaly, Evidence, Faults, Final, Guarantee, Service, Tally, Window,
+    self, Acknowledged, Anomaly, Evidence, Faults, Final, Guarantee, Service, Small, Tally, Window,
 };
 use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
@@ -65,6 +65,8 @@ pub(crate) struct Outcomes {
     /// Registers whose linearizability was searched, and how many of those searches were given up.
     pub(crate) keys: (usize, usize),
     pub(crate) anomalies: Vec<Anomaly>,
+    /// What small machines used.
+    pub(crate) small: Option<Small>,
     /// Where the logs are, if they were kept.
     pub(crate) kept: Option<PathBuf>,
     /// The page that shows it all.
@@ -86,10 +88,17 @@ impl Plan {
         Ok(())
     }
 
-    /// Names the regions and their links after a space, or returns nothing.
+    /// Names the small machines, or the regions and their links, after a space. Returns nothing if
+    /// the run has neither.
     pub(crate) fn place(&self) -> String {
-        let distance = self.options().ok().and_then(|options| options.distance);
-        distance.map(|d| format!(" {d}")).unwrap_or_default()
+        match self.options() {
+            Ok(options) if options.is_small => format!(" {options}"),
+            Ok(Options {
+                distance: Some(distance),
+                ..
+            }) => format!(" {distance}"),
+            _ => String::new(),
+        }
     }
 
     /// How its nodes are set up: as asked for, or as the seed says.
@@ -104,15 +113,22 @@ impl Plan {
     }
 
     /// Says why this cannot be run here, if so.
-    pub(crate) fn cannot_run(&self) -> Option<&'static str> {
+    pub(crate) fn cannot_run(&self) -> Option<String> {
+        if self.options().is_ok_and(|options| options.is_small)
+            && let Some(why) = crate::group::cannot_run()
+        {
+            return Some(why);
+        }
         if !self.asked.regions.is_empty() && wan::cannot_run().is_some() {
-            return Some("regions need /dev/net/tun, and CUBIC in the kernel");
+            return Some("regions need /dev/net/tun, and CUBIC in the kernel".into());
         }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
         let needs_other = self.fault.contains("versions") && self.daemon.other.is_none();
         match (needs_clock, needs_other) {
-            (true, _) => Some("libfaketime is missing: install libfaketime"),
-            (_, true) => Some("there is no other version: build one, and name it by --other"),
+            (true, _) => Some("libfaketime is missing: install libfaketime".into()),
+            (_, true) => {
+                Some("there is no other version: build one, and name it by --other".into())
+            }
             _ => None,
         }
     }
@@ -240,6 +256,7 @@ impl Plan {
             levels: checker::tally(&evidence.operations),
             keys: checker::unknown(&evidence),
             anomalies,
+            small: evidence.small,
             kept: None,
             report,
         })
@@ -269,6 +286,7 @@ impl Plan {
             databases.iter().all(|db| c.is_level(db))
         })?;
         cluster.note("begin");
+        let first_roles = cluster.role_lines();
         for index in 0..self.nodes {
             cluster.start_clients(index)?;
         }
@@ -314,7 +332,10 @@ impl Plan {
             databases.iter().all(|db| c.is_level(db)) && (!has_copy || c.is_level(COPY))
         });
         crate::interrupt::check()?;
-        self.read_evidence(cluster, faults, windows, healed)
+        Ok(Evidence {
+            small: read_small(cluster, faults, first_roles)?,
+            ..self.read_evidence(cluster, faults, windows, healed)?
+        })
     }
 
     /// Reads the final state of all nodes, and adds everything that was seen during the run.
@@ -355,7 +376,7 @@ impl Plan {
             durability: self.durability,
             faults: Faults {
                 idle: idle(&cluster.injected.effects),
-                is_healthy: faults.iter().all(|f| ["none", "secrets"].contains(&f.name)),
+                is_healthy: faults.iter().all(Fault::breaks_nothing),
                 is_gentle: faults.iter().all(|f| f.is_gentle),
                 restarts: cluster.ever().flat_map(|n| n.restarts.clone()).collect(),
                 pauses: cluster.ever().flat_map(|n| n.pauses.clone()).collect(),
@@ -378,9 +399,30 @@ impl Plan {
                 .filter(|_| faults[0].is_platform)
                 .map(|said| said.claims.clone())
                 .unwrap_or_default(),
+            small: None,
             troubles,
         })
     }
+}
+
+/// Reads the counters and the changes of the role, in a run on small machines.
+fn read_small(
+    cluster: &Cluster,
+    faults: &[Fault],
+    first_roles: Vec<String>,
+) -> Result<Option<Small>> {
+    let mut usages = Vec::new();
+    for node in cluster.ever() {
+        usages.extend(node.usage()?.map(|usage| (node.host, usage)));
+    }
+    let mut later_roles = cluster.role_lines();
+    later_roles.retain(|line| !first_roles.contains(line));
+    Ok(cluster.settings.options.is_small.then(|| Small {
+        usages,
+        first_roles,
+        later_roles,
+        must_keep_role: faults.iter().all(Fault::breaks_nothing),
+    }))
 }
 
 /// What each node has of a database.
@@ -555,7 +597,21 @@ pub(crate) fn print_proofs(outcomes: &Outcomes) {
     if let (keys @ 1.., given_up) = outcomes.keys {
         println!("  linearizable: {keys} registers searched, {given_up} of them not to the end");
     }
+    outcomes.small.iter().for_each(print_small);
     print_levels(outcomes);
+}
+
+/// Says how near each machine came to its limits.
+fn print_small(small: &Small) {
+    let machines = small.usages.iter().map(|(host, usage)| {
+        let mib = usage.most_anonymous_bytes >> 20;
+        let percent = 100 * usage.throttled_count / usage.period_count.max(1);
+        format!("n{host} {mib} MiB, {percent} %")
+    });
+    println!(
+        "  most anonymous memory, and periods with the quota used up: {}",
+        machines.collect::<Vec<_>>().join("; ")
+    );
 }
 
 /// Says what clients of the proxy got. A number in brackets was not promised.

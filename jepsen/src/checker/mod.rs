@@ -1,6 +1,6 @@
 //! Checkers: each names a guarantee, and reads only the history and the final state.
 //!
-//! Only `one_primary` asks litefs what happened. What a checker cannot see it must not excuse: an acknowledged row that is missing
+//! Only `one_primary` and `small` ask litefs what happened. What a checker cannot see it must not excuse: an acknowledged row that is missing
 //! is lost unless a rule written here accounts for it.
 
 pub(crate) mod alive;
@@ -21,6 +21,7 @@ mod refused;
 mod replaced;
 mod same;
 mod sessions;
+mod small;
 mod turned;
 mod undone;
 mod unique;
@@ -53,6 +54,7 @@ pub(crate) use replaced::SOON;
 pub use replaced::replaced;
 pub use same::same;
 pub use sessions::{BOUND, Broken, Guarantee, Tally, broken, sessions, tally};
+pub use small::{Small, Usage, small};
 pub use turned::turned;
 pub use unique::unique;
 pub use whole::whole;
@@ -133,6 +135,8 @@ pub struct Evidence {
     pub healed: Micros,
     /// When machines said that they were the primary, in a run with the moves of a platform.
     pub claims: Vec<Claim>,
+    /// What the kernel and the logs tell, in a run on small machines.
+    pub small: Option<Small>,
     /// What the suite itself saw: a node that ended, a log with a panic.
     pub troubles: Vec<String>,
 }
@@ -185,6 +189,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
         anomaly(PROOF, "", text)
     }));
     all.extend(one_primary(evidence));
+    all.extend(small(evidence));
     if let Some(restored) = evidence.faults.lost_majority {
         all.extend(kept(evidence, restored));
         return all;

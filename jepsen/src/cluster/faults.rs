@@ -140,6 +140,7 @@ impl Cluster {
             node.disk.free()?;
             node.syncs.take(Duration::ZERO);
             node.set_clock("+0")?;
+            node.end_busy_program();
             node.resume();
             self.start_node(index)?;
         }

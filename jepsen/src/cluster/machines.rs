@@ -75,6 +75,7 @@ impl Cluster {
             host % self.nodes.len(),
             dir,
             self.machines.nets[host].clone(),
+            &self.settings,
         )?;
         node.host = host;
         self.machines.extras.push(node);

@@ -130,7 +130,7 @@ impl Cluster {
             if host < settings.nodes {
                 let dir = settings.dir.join(format!("n{host}"));
                 fs::create_dir_all(dir.join("mnt"))?;
-                nodes.push(Node::new(host, dir, net.clone())?);
+                nodes.push(Node::new(host, dir, net.clone(), &settings)?);
             }
         }
         let mut cluster = Cluster {
@@ -199,6 +199,7 @@ impl Cluster {
     /// Starts again what has ended by itself, and remembers that it has.
     fn see_to_daemons(&mut self) {
         for node in self.nodes.iter_mut().chain(&mut self.machines.extras) {
+            node.sample_memory();
             let Some(what) = node.take_unexpected_end() else {
                 continue;
             };
@@ -279,6 +280,21 @@ impl Cluster {
             .iter()
             .map(|node| node.read(&format!("{db}-pos")))
             .collect()
+    }
+
+    /// Returns the lines of all logs that tell of a role won or lost.
+    pub(crate) fn role_lines(&self) -> Vec<String> {
+        const WORDS: [&str; 2] = [
+            "this node is the primary",
+            "this node is no longer the primary",
+        ];
+        let mut all = Vec::new();
+        for node in self.ever() {
+            let logs = node.logs();
+            let lines = (logs.lines()).filter(|line| WORDS.iter().any(|w| line.contains(w)));
+            all.extend(lines.map(|line| format!("n{}: {line}", node.host)));
+        }
+        all
     }
 
     /// How long a sync takes where it takes longest.

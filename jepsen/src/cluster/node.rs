@@ -12,13 +12,15 @@ use serde::Deserialize;
 use wan::Namespace;
 
 use super::{END, PORT, Settings, Trouble, address};
-use crate::checker::Restart;
+use crate::checker::{Restart, Usage};
+use crate::group::Group;
 use crate::history::{Micros, now};
 use crate::os::{self, Disk};
 use crate::syncs::Syncs;
 use crate::{http, workload};
 
 const DISK_BYTES: u64 = 512 << 20;
+const SMALL_DISK_BYTES: u64 = 256 << 20;
 
 /// How long a daemon may take to stop when asked.
 const STOP: Duration = Duration::from_secs(40);
@@ -36,7 +38,11 @@ pub(crate) struct Node {
     net: Namespace,
     pub(crate) disk: Disk,
     pub(crate) syncs: Syncs,
+    /// Holds all its processes, if it is a small machine.
+    group: Option<Group>,
     daemon: Option<Child>,
+    /// Uses up its quota of CPU.
+    busy_program: Option<Child>,
     /// Programs that use the mount, each with its log; more than one, since locks are between programs.
     pub(super) clients: BTreeMap<u64, (Child, PathBuf)>,
     client_starts: u64,
@@ -85,16 +91,29 @@ pub(crate) struct Overview {
 
 impl Node {
     /// Makes a machine with an empty disk. Nothing runs on it yet.
-    pub(super) fn new(index: usize, dir: PathBuf, net: Namespace) -> Result<Node> {
+    pub(super) fn new(
+        index: usize,
+        dir: PathBuf,
+        net: Namespace,
+        settings: &Settings,
+    ) -> Result<Node> {
+        let is_small = settings.options.is_small;
+        let disk_bytes = if is_small {
+            SMALL_DISK_BYTES
+        } else {
+            DISK_BYTES
+        };
         let node = Node {
             index,
             host: index,
             peers: Peers::Hosts(Vec::new()),
             syncs: Syncs::default(),
-            disk: Disk::new(&dir, DISK_BYTES.max(workload::most_mib() << 24))?,
+            group: is_small.then(Group::new).transpose()?,
+            disk: Disk::new(&dir, disk_bytes.max(workload::most_mib() << 24))?,
             dir,
             net,
             daemon: None,
+            busy_program: None,
             clients: BTreeMap::new(),
             client_starts: 0,
             starts: 0,
@@ -158,9 +177,38 @@ impl Node {
         Ok(fs::write(self.clock_file(), format!("{offset}\n"))?)
     }
 
-    /// A program that will run in its network.
+    /// A program that will run in its network and its control group.
     pub(crate) fn command(&self, program: &Path) -> Command {
-        self.net.command(program)
+        let mut command = self.net.command(program);
+        if let Some(group) = &self.group {
+            group.admit(&mut command);
+        }
+        command
+    }
+
+    /// Returns what it has used, if it is a small machine.
+    pub(crate) fn usage(&self) -> Result<Option<Usage>> {
+        self.group.as_ref().map(Group::usage).transpose()
+    }
+
+    pub(super) fn sample_memory(&mut self) {
+        self.group.iter_mut().for_each(Group::sample);
+    }
+
+    pub(crate) fn start_busy_program(&mut self) -> Result<()> {
+        if self.busy_program.is_none() {
+            let mut command = self.command(&std::env::current_exe()?);
+            os::die_with_us(command.arg("spin"));
+            self.busy_program = Some(command.spawn().context("start a busy program")?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_busy_program(&mut self) {
+        if let Some(mut child) = self.busy_program.take() {
+            os::signal(&child, libc::SIGKILL);
+            os::wait_end(&mut child, END);
+        }
     }
 
     /// Its network loses one packet in so many, or none.
@@ -249,7 +297,7 @@ impl Node {
         let log = File::create(self.log_path(self.starts))?;
         let other = settings.daemon.other.as_ref().filter(|_| self.runs_other);
         let litefs = other.unwrap_or(&settings.daemon.litefs);
-        let mut command = self.net.command(litefs);
+        let mut command = self.command(litefs);
         command.arg("mount").arg("-config").arg(&config);
         if settings.daemon.debug {
             command.arg("-debug");
@@ -432,6 +480,7 @@ impl Node {
         os::abort_fuse(&self.mount());
         self.kill();
         self.kill_clients(None);
+        self.end_busy_program();
         os::detach(&self.mount());
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{Fault, copies, disks, platform, replaced, secrets};
+use super::{Fault, busy, copies, disks, platform, replaced, secrets};
 use crate::client::PROGRAMS;
 use crate::cluster::{Cluster, Node};
 use crate::dice::Dice;
@@ -71,6 +71,8 @@ fn in_processes(
             cluster.nodes.iter_mut().for_each(Node::suspend);
             said = "all".into();
         }
+        "busy-primary" => return Ok(Some((said, busy::begin(cluster, &[target])?))),
+        "busy-all" => return Ok(Some(("all".into(), busy::begin(cluster, &all)?))),
         "client-kill" => {
             let turns = dice.between(6, 20);
             for _ in 0..turns {

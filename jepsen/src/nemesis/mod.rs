@@ -3,6 +3,7 @@
 //! A fault is injected, holds for a while, and is taken back. Which node, how long, and what next is drawn from the seed; who
 //! is primary at that moment is not, so that a replay meets the same schedule, if not the same moment.
 
+pub(crate) mod busy;
 pub(crate) mod copies;
 mod disks;
 mod inject;
@@ -41,6 +42,8 @@ pub(crate) struct Fault {
     is_long: bool,
     /// It is one of [`platform::MOVES`].
     pub(crate) is_platform: bool,
+    /// It is one of [`busy::FAULTS`].
+    pub(crate) is_busy: bool,
 }
 
 const fn fault(name: &'static str, says: &'static str) -> Fault {
@@ -54,10 +57,16 @@ const fn fault(name: &'static str, says: &'static str) -> Fault {
         is_quiet: false,
         is_long: false,
         is_platform: false,
+        is_busy: false,
     }
 }
 
 impl Fault {
+    /// Returns whether the fault leaves every daemon, disk and link alone.
+    pub(crate) fn breaks_nothing(&self) -> bool {
+        self.is_busy || ["none", "secrets"].contains(&self.name)
+    }
+
     const fn leaves_majority(self) -> Fault {
         Fault {
             leaves_majority: true,
@@ -96,7 +105,7 @@ impl Fault {
     }
 }
 
-/// All kinds of faults, apart from the moves of a platform.
+/// All kinds of faults, apart from the moves of a platform and busy programs.
 pub(crate) const FAULTS: &[Fault] = &[
     fault("none", "nothing").leaves_majority().gentle(),
     fault(
@@ -245,7 +254,7 @@ pub(crate) const FAULTS: &[Fault] = &[
 
 /// Returns all faults and moves.
 pub(crate) fn all() -> impl Iterator<Item = &'static Fault> {
-    FAULTS.iter().chain(platform::MOVES)
+    FAULTS.iter().chain(busy::FAULTS).chain(platform::MOVES)
 }
 
 /// Finds faults by `a` or `a+b`.
