@@ -69,6 +69,8 @@ impl Recent {
 
 #[derive(Debug, Default)]
 struct Samples {
+    /// The wait for a renewal that this node's machine may cause at any time.
+    expected_wait: Duration,
     own: BTreeMap<NodeId, Recent>,
     /// The round trips that other voters have reported.
     of_others: BTreeMap<NodeId, RoundTrips>,
@@ -172,7 +174,11 @@ impl Distances {
         // Only a leader takes these samples.
         let is_recent = |waits: &Recent| TypeConfig::now() < waits.sampled_at + STALL_PERIOD;
         let waits = self.samples.lock().waits.filter(is_recent);
-        needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value))
+        let expected = self.samples.lock().expected_wait;
+        needed_lease(
+            self.far(),
+            waits.map_or(expected, |w| w.value.max(expected)),
+        )
     }
 
     /// Returns the lease that this node asks for.
@@ -196,6 +202,12 @@ impl Cluster {
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.inner.distances.timing()
+    }
+
+    /// Makes this node's lease outlast stalls of a length, as if it had just measured one. The
+    /// first stall comes without a warning, so a measurement alone is too late for it.
+    pub fn expect_stalls(&self, length: Duration) {
+        self.inner.distances.samples.lock().expected_wait = length;
     }
 
     /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is

@@ -7,6 +7,7 @@
 //! | because of | lease |
 //! |---|---|
 //! | nothing | 540 ms |
+//! | a machine that is known to stall | 1.5 times the expected wait for a renewal |
 //! | voters that are 10 ms away or more | 700 ms and two round trips |
 //! | a stall in the last minutes | 1.5 times the longest wait for a renewal |
 //! | a transfer in the last seconds | that of the former leader |

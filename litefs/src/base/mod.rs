@@ -3,6 +3,7 @@
 pub mod cache_note;
 mod changes;
 pub mod clock;
+pub(crate) mod cpu_quota;
 pub mod db_filter;
 mod db_name;
 pub mod disk;

@@ -107,6 +107,7 @@ impl Elected {
             transport: Arc::new(peers.clone()),
         });
         let cluster = cluster.await.context("open the files of the election")?;
+        cluster.expect_stalls(crate::base::cpu_quota::expected_stall());
         if let Some(security) = ports.dialer.security() {
             tokio::spawn(follow_members(security.clone(), cluster.watch()));
         }

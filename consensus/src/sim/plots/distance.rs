@@ -164,6 +164,20 @@ fn late_responses_count_while_a_deep_buffer_fills() {
 }
 
 #[test]
+fn a_leader_that_expects_stalls_keeps_its_lease_through_the_first() {
+    across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
+        let expect = |c: Cluster| async move { c.expect_stalls(ms(1600)) };
+        world.on(1, expect).await;
+        world.sleep(ms(245_000)).await;
+        assert_eq!(world.timing_of(1).lease, ms(2400));
+        world.set_paused(1, true);
+        assert!(keeps_lease(&world, ms(1600)).await);
+        world.set_paused(1, false);
+        assert!(keeps_lease(&world, ms(3000)).await);
+    });
+}
+
+#[test]
 fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
     across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
         let lease = |w: &World| w.timing_of(1).lease;
