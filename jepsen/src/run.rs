@@ -256,7 +256,7 @@ impl Plan {
             levels: checker::tally(&evidence.operations),
             keys: checker::unknown(&evidence),
             anomalies,
-            small: evidence.small,
+            small: evidence.faults.small,
             kept: None,
             report,
         })
@@ -332,10 +332,10 @@ impl Plan {
             databases.iter().all(|db| c.is_level(db)) && (!has_copy || c.is_level(COPY))
         });
         crate::interrupt::check()?;
-        Ok(Evidence {
-            small: read_small(cluster, faults, first_roles)?,
-            ..self.read_evidence(cluster, faults, windows, healed)?
-        })
+        let small = read_small(cluster, faults, first_roles)?;
+        let mut evidence = self.read_evidence(cluster, faults, windows, healed)?;
+        evidence.faults.small = small;
+        Ok(evidence)
     }
 
     /// Reads the final state of all nodes, and adds everything that was seen during the run.
@@ -385,6 +385,7 @@ impl Plan {
                 lost_disks: cluster.injected.lost_disks.clone(),
                 damaged_disks: cluster.injected.damaged_disks.clone(),
                 windows,
+                small: None,
             },
             puts: cluster.replaced.puts.clone(),
             looks: cluster
@@ -399,7 +400,6 @@ impl Plan {
                 .filter(|_| faults[0].is_platform)
                 .map(|said| said.claims.clone())
                 .unwrap_or_default(),
-            small: None,
             troubles,
         })
     }

@@ -135,8 +135,6 @@ pub struct Evidence {
     pub healed: Micros,
     /// When machines said that they were the primary, in a run with the moves of a platform.
     pub claims: Vec<Claim>,
-    /// What the kernel and the logs tell, in a run on small machines.
-    pub small: Option<Small>,
     /// What the suite itself saw: a node that ended, a log with a panic.
     pub troubles: Vec<String>,
 }
@@ -164,6 +162,8 @@ pub struct Faults {
     pub lost_majority: Option<Micros>,
     /// Times in which a majority was there.
     pub windows: Vec<Window>,
+    /// How the machines fared within their limits, if they are small.
+    pub small: Option<Small>,
 }
 
 impl Evidence {

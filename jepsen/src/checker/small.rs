@@ -35,7 +35,7 @@ pub struct Small {
 /// Checks runs on small machines.
 #[must_use]
 pub fn small(evidence: &Evidence) -> Vec<Anomaly> {
-    let Some(small) = &evidence.small else {
+    let Some(small) = &evidence.faults.small else {
         return Vec::new();
     };
     let mut all = Vec::new();
@@ -66,10 +66,8 @@ mod tests {
             must_keep_role: true,
         };
         change(&mut run);
-        let evidence = Evidence {
-            small: Some(run),
-            ..Evidence::default()
-        };
+        let mut evidence = Evidence::default();
+        evidence.faults.small = Some(run);
         small(&evidence).iter().map(|a| a.guarantee).collect()
     }
 

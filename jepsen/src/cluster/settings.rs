@@ -8,6 +8,9 @@ use crate::durability::Durability;
 use crate::options::Options;
 use crate::workload::{self, Workloads};
 
+/// A node under a quota of CPU asks for a longer lease, and a failover waits for its end.
+const SMALL_ALLOWANCE: Duration = Duration::from_secs(3);
+
 /// The program under test, and how it is started.
 #[derive(Debug, Clone)]
 pub(crate) struct Daemon {
@@ -43,7 +46,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns what the distance may add to a failover and the commit after it.
+    /// Returns what the distance and small machines may add to a failover and the commit after it.
     pub(crate) fn allowance(&self) -> Duration {
         let is_large = self.workload.to_string().contains("large");
         let largest = if is_large {
@@ -53,7 +56,8 @@ impl Settings {
         };
         let largest = usize::try_from(largest).unwrap_or(0);
         let distance = self.options.distance.as_ref();
-        distance.map_or(Duration::ZERO, |distance| distance.allowance(largest))
+        let for_distance = distance.map_or(Duration::ZERO, |distance| distance.allowance(largest));
+        for_distance + SMALL_ALLOWANCE * u32::from(self.options.is_small)
     }
 
     /// Where nodes reach each other.
