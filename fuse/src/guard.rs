@@ -5,9 +5,10 @@
 //! kernel releases `/dev/fuse` only afterwards, so the daemon and every program in the mount would
 //! hang for ever. The guard therefore
 //!
-//! 1. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
-//! 2. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
-//! 3. saves what programs have written to the kernel's cache (`cache::rescue`).
+//! 1. lets the kernel write back its cache, if programs have written to it (`cache::drain`);
+//! 2. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
+//! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
+//! 4. saves the cached pages that the backing files still lack (`cache::rescue`).
 //!
 //! A daemon with such a cache does not end before the guard (`cache::holder`).
 //! `last_resort` covers some of the cases in which the guard is killed too.
@@ -23,16 +24,20 @@
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Write};
+use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::ptr;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Mode, OFlags, openat};
+use rustix::fs::{Mode, OFlags, RawDir, openat};
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::net::AddressFamily;
+use rustix::net::sockopt::socket_domain;
 
 use crate::Invalidator;
+use crate::cache::drain::drain;
 use crate::cache::holder::{Holder, is_lasting_thread};
 use crate::cache::rescue::{LEASES_END, List};
 use crate::last_resort::Parked;
@@ -223,12 +228,24 @@ unsafe fn watch(watched: &Watched) -> ! {
         libc::pthread_mutex_lock(watched.life);
         let died_at = Instant::now();
         let has_writes = watched.list.has_writes();
-        libc::write(watched.abort, c"1".as_ptr().cast(), 1);
-        // First, because a close in the mount would wait for the daemon.
-        if let Some(parked) = watched.parked {
-            parked.discard();
+        let (abort, parked, device) = (watched.abort, watched.parked, watched.device);
+        let end_connection = || {
+            libc::write(abort, c"1".as_ptr().cast(), 1);
+            parked.into_iter().for_each(Parked::discard);
+            libc::close(device);
+        };
+        let wait_for_writers = || {
+            close_network_sockets();
+            std::thread::sleep(LEASES_END.saturating_sub(died_at.elapsed()));
+            watched.list.wait_for_locks();
+        };
+        // The connection ends first, because a close in the mount would wait for the daemon.
+        if has_writes && device >= 0 {
+            let device = BorrowedFd::borrow_raw(device);
+            drain(watched.list, device, wait_for_writers, &end_connection);
+        } else {
+            end_connection();
         }
-        libc::close(watched.device);
         crate::bare_dir::release_raw(watched.bare);
         let kept = watched.holder.into_iter().flat_map(Holder::descriptors);
         watched.list.close_others(kept.chain([watched.held]));
@@ -244,6 +261,31 @@ unsafe fn watch(watched: &Watched) -> ! {
             watched.list.save();
         }
         libc::_exit(0)
+    }
+}
+
+/// Closes the daemon's TCP and UDP sockets, so that its peers need not wait for the drain.
+///
+/// # Safety
+/// The daemon must have died.
+unsafe fn close_network_sockets() {
+    let how = OFlags::RDONLY | OFlags::DIRECTORY;
+    // After an error, the sockets are closed with the other descriptors.
+    let Ok(dir) = rustix::fs::open(c"/proc/thread-self/fd", how, Mode::empty()) else {
+        return;
+    };
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut entries = RawDir::new(dir, &mut buffer);
+    while let Some(Ok(entry)) = entries.next() {
+        let name = entry.file_name().to_str().unwrap_or_default();
+        let Ok(fd) = name.parse() else { continue };
+        // SAFETY: the descriptor is open, and the guard itself uses no such socket.
+        unsafe {
+            let domain = socket_domain(BorrowedFd::borrow_raw(fd));
+            if matches!(domain, Ok(AddressFamily::INET | AddressFamily::INET6)) {
+                libc::close(fd);
+            }
+        }
     }
 }
 

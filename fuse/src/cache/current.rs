@@ -67,10 +67,11 @@ impl Listed {
     /// Lists a file. The guard saves its cache into `backing`, if there is one.
     pub(super) fn new(
         key: BackingKey,
+        ino: u64,
         own: Arc<OwnFile>,
         backing: Option<&Arc<File>>,
     ) -> io::Result<Listed> {
-        let rescue = Entry::new(own.as_raw_fd(), backing.cloned())?;
+        let rescue = Entry::new(own.as_raw_fd(), ino, backing.cloned())?;
         let key = (key.dev, key.ino);
         LISTED.write().insert(key, own.clone());
         Ok(Listed { key, rescue, own })

@@ -9,7 +9,7 @@
 //!   lock while it sleeps (`splice_file_to_pipe` in fs/splice.c), and so until the guard ends.
 //!
 //! A guard that is stopped or frozen leaves the call, and does not keep the daemon meanwhile.
-//! No manual promises that splice keeps the lock. `it::kills` fails on a kernel that does not.
+//! No manual promises that splice keeps the lock. The daemon checks it at the start (`pipe_lock`).
 //!
 //! The holder must not use any other descriptor of the process, and so it handles no signals.
 
@@ -20,13 +20,11 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::{OnceLock, mpsc};
 
-use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
-use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
+use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with};
 
-use super::rescue::close_range;
+use super::pipe_lock;
+use super::rescue::{close_range, spawn_bare};
 
-/// The guard's thread only makes one system call.
-const SMALL_STACK_LEN: usize = 64 << 10;
 /// That of a main thread under Linux's default limit.
 const STACK_LEN: usize = 8 << 20;
 
@@ -102,7 +100,8 @@ impl Holder {
                  container, the last commits may be lost; allow splice and unshare(CLONE_FILES)"
             );
         };
-        HOLDER.get_or_init(|| Holder::start().inspect_err(warn).ok());
+        let start = || Holder::start().inspect_err(warn).ok();
+        HOLDER.get_or_init(|| start().inspect(|_| check_kernel()));
     }
 
     /// Returns the holder of this process, if it has one.
@@ -141,8 +140,7 @@ impl Holder {
     }
 
     fn splice(&self, len: usize) -> rustix::io::Result<usize> {
-        let (from, to) = (&self.socket, &self.writing_end);
-        rustix::io::retry_on_intr(|| splice(from, None, to, None, len, SpliceFlags::empty()))
+        splice(&self.socket, &self.writing_end, len)
     }
 
     /// Returns the descriptors that the guard must keep open.
@@ -160,16 +158,8 @@ impl Holder {
             // SAFETY: the argument is the static holder.
             c_int::from(unsafe { &*holder.cast::<Holder>() }.splice(1).is_err())
         }
-        let shared = libc::CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SIGHAND;
-        let (access, how) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE);
-        let holder = std::ptr::from_ref(self).cast_mut().cast();
-        // SAFETY: the stack is new and never unmapped.
-        unsafe {
-            if let Ok(stack) = mmap_anonymous(std::ptr::null_mut(), SMALL_STACK_LEN, access, how) {
-                let top = stack.byte_add(SMALL_STACK_LEN);
-                libc::clone(hold_lock, top, shared | libc::CLONE_THREAD, holder);
-            }
-        }
+        // SAFETY: the caller's promise.
+        unsafe { spawn_bare(hold_lock, std::ptr::from_ref(self).cast_mut().cast()) };
     }
 
     /// Returns whether all other threads of a daemon that was killed have ended.
@@ -178,6 +168,27 @@ impl Holder {
         let left = if MAIN_THREAD.get().is_some() { 1 } else { 2 };
         // The directory has two links, and one for each thread (`proc_task_getattr`, fs/proc/base.c).
         rustix::fs::fstat(&self.threads).is_ok_and(|found| found.st_nlink <= 2 + left)
+    }
+}
+
+pub(super) fn splice(from: &UnixDatagram, to: &OwnedFd, len: usize) -> rustix::io::Result<usize> {
+    let how = SpliceFlags::empty();
+    rustix::io::retry_on_intr(|| rustix::pipe::splice(from, None, to, None, len, how))
+}
+
+/// Warns if the holder cannot work on this kernel.
+fn check_kernel() {
+    match pipe_lock::is_held_by(|from, to| _ = splice(from, to, 1)) {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(
+            "this kernel does not let a killed daemon wait for its guard: if this process is killed \
+             under systemd or in a container, the last commits may be lost; use passthrough, \
+             `synchronous=FULL` or `durability: quorum`"
+        ),
+        Err(error) => tracing::warn!(
+            %error,
+            "cannot check that a killed daemon waits for its guard"
+        ),
     }
 }
 

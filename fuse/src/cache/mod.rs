@@ -16,7 +16,7 @@
 //! | state | the newest bytes are | [`Current`] reads | after a kill |
 //! |---|---|---|---|
 //! | `Backed` | in the backing file | the backing file | nothing is to do |
-//! | `Written` | in the cache | through the mount | the guard saves the cache ([`rescue`]) |
+//! | `Written` | in the cache | through the mount | the guard saves the cache ([`drain`], [`rescue`]) |
 //! | `Mapped` | in the cache, by shared memory | through the mount | the bytes do not matter |
 //!
 //! - INV-CACHE-1: a `write` succeeds only while its file is `Written`.
@@ -28,8 +28,10 @@
 
 pub(crate) mod backlog;
 mod current;
+pub(crate) mod drain;
 pub(crate) mod holder;
 pub(crate) mod intent;
+mod pipe_lock;
 pub(crate) mod rescue;
 mod show;
 mod upkeep;
@@ -199,7 +201,7 @@ impl Cache {
         }
         followed.state = State::Backed; // ends an earlier listing first
         followed.state = State::Written(Written {
-            listed: current::Listed::new(key, own, Some(&backing))?,
+            listed: current::Listed::new(key, node.ino, own, Some(&backing))?,
             backing,
             is_leased: false,
             dirty_until: None,
@@ -248,7 +250,7 @@ impl Cache {
         if let (Some(followed), Some(key)) = (&mut *node.cached.followed.lock(), node.key)
             && matches!(followed.state, State::Backed)
         {
-            followed.state = State::Mapped(current::Listed::new(key, own, None)?);
+            followed.state = State::Mapped(current::Listed::new(key, node.ino, own, None)?);
         }
         Ok(())
     }

@@ -1,11 +1,13 @@
 //! Saves what programs wrote to the cache of a daemon that was killed.
 //!
 //! The guard shares the daemon's table of descriptors, and a list in shared memory says which of
-//! them it needs. Cached pages can still be read after the connection has ended
-//! (`fuse_cache_read_iter` in fs/fuse/file.c). A page that is not cached was written back before.
+//! them it needs. The guard first lets the kernel write the dirty pages back (`drain`). Then it
+//! compares the pages that are still cached, for writebacks that failed or died with the daemon.
+//! They can be read after the connection has ended (`fuse_cache_read_iter` in fs/fuse/file.c).
 //!
 //! The guard is the child of a process with threads, so [`List`] only makes system calls there.
 
+use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -14,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, AtFlags, StatxFlags};
-use rustix::io::{pread, pwrite};
+use rustix::io::{Errno, pread, pwrite};
 use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 
 /// Descriptors with higher numbers cannot be listed. Untouched slots take no memory.
@@ -36,6 +38,8 @@ const POLL: Duration = Duration::from_micros(200);
 const MAX_PAGE_LEN: usize = 64 << 10;
 /// The guard asks about this many pages at a time.
 const WINDOW_PAGE_COUNT: usize = 4096;
+/// The guard's other threads only make system calls.
+const SMALL_STACK_LEN: usize = 64 << 10;
 
 #[derive(Debug)]
 #[repr(C)]
@@ -43,6 +47,8 @@ struct Slot {
     role: AtomicI32,
     /// The guard saves only the bytes before this offset.
     limit: AtomicU64,
+    /// The file's inode number in the mount.
+    ino: AtomicU64,
 }
 
 /// The descriptors that the guard needs, by their numbers. All zeros is an empty list.
@@ -62,7 +68,7 @@ pub(super) struct Entry {
 
 impl Entry {
     /// Lists a descriptor in the mount, which must stay open for as long as the entry lives.
-    pub(super) fn new(own: RawFd, backing: Option<Arc<File>>) -> io::Result<Entry> {
+    pub(super) fn new(own: RawFd, ino: u64, backing: Option<Arc<File>>) -> io::Result<Entry> {
         let list = List::get()?;
         let slot = list.slot(own)?;
         let (role, backing) = match backing {
@@ -70,6 +76,7 @@ impl Entry {
             None => (LOCKED, None),
         };
         slot.limit.store(u64::MAX, Ordering::SeqCst);
+        slot.ino.store(ino, Ordering::SeqCst);
         slot.role.store(role, Ordering::SeqCst);
         Ok(Entry { slot, backing })
     }
@@ -148,20 +155,41 @@ impl List {
         self.written().next().is_some()
     }
 
-    /// Returns the descriptors in the mount and of the backing file, and the limit.
-    fn written(&self) -> impl Iterator<Item = (BorrowedFd<'_>, BorrowedFd<'_>, u64)> {
+    /// Returns the descriptors in the mount and of the backing file, and the slot.
+    fn written(&self) -> impl Iterator<Item = (BorrowedFd<'_>, BorrowedFd<'_>, &Slot)> {
         self.used().filter_map(|(fd, slot)| {
             let backing = Some(slot.role.load(Ordering::SeqCst) - 1).filter(|fd| *fd >= 0)?;
             // SAFETY: listed descriptors are open.
             let [cached, backing] = [fd, backing].map(|fd| unsafe { BorrowedFd::borrow_raw(fd) });
-            Some((cached, backing, slot.limit.load(Ordering::SeqCst)))
+            Some((cached, backing, slot))
         })
     }
 
-    /// Saves all files. The connection has ended, and so has each lease.
-    pub(crate) fn save(&self) {
-        // A write may have passed the lease's check and not have been scheduled since. Its program
-        // holds a lock if the write matters to others.
+    /// Returns the descriptors in the mount of the files that programs may have written.
+    pub(super) fn cached_files(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.written().map(|(cached, ..)| cached)
+    }
+
+    /// Writes the bytes before a file's limit into its backing file.
+    pub(super) fn write(&self, ino: u64, mut offset: u64, data: &[u8]) -> rustix::io::Result<()> {
+        let found = (self.written()).find(|(.., slot)| slot.ino.load(Ordering::SeqCst) == ino);
+        let (_, backing, slot) = found.ok_or(Errno::NOTCONN)?;
+        let room = slot.limit.load(Ordering::SeqCst).saturating_sub(offset);
+        let mut rest = &data[..usize::try_from(room).map_or(data.len(), |n| n.min(data.len()))];
+        while !rest.is_empty() {
+            match pwrite(backing, rest, offset)? {
+                0 => return Err(Errno::IO),
+                n => (rest, offset) = (&rest[n..], offset + n as u64),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for programs to release their write locks, for a limited time.
+    ///
+    /// A write may have passed the lease's check and not have been scheduled since. Its program
+    /// holds a lock if the write matters to others.
+    pub(crate) fn wait_for_locks(&self) {
         let deadline = Instant::now() + LOCKS_WAIT;
         for (fd, _) in self
             .used()
@@ -171,10 +199,36 @@ impl List {
                 std::thread::sleep(POLL);
             }
         }
-        for (cached, backing, limit) in self.written() {
+    }
+
+    /// Saves all files. The connection has ended, and so has each lease.
+    pub(crate) fn save(&self) {
+        // The end of the connection wakes the writes that waited behind a request.
+        self.wait_for_locks();
+        for (cached, backing, slot) in self.written() {
             // There is no one to tell. The next start compares all pages in any case.
-            let _ = save_file(cached, backing, limit);
+            let _ = save_file(cached, backing, slot.limit.load(Ordering::SeqCst));
         }
+    }
+}
+
+/// Starts a thread in the guard, and returns whether it runs. This only makes system calls.
+///
+/// # Safety
+/// All signals must be blocked, because the thread has no thread-local storage of its own. `run`
+/// must be sound with `argument`.
+pub(super) unsafe fn spawn_bare(
+    run: extern "C" fn(*mut c_void) -> c_int,
+    argument: *mut c_void,
+) -> bool {
+    let shared = libc::CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SIGHAND;
+    let (access, how) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE);
+    // SAFETY: the stack is new and never unmapped.
+    unsafe {
+        mmap_anonymous(std::ptr::null_mut(), SMALL_STACK_LEN, access, how).is_ok_and(|stack| {
+            let top = stack.byte_add(SMALL_STACK_LEN);
+            libc::clone(run, top, shared | libc::CLONE_THREAD, argument) != -1
+        })
     }
 }
 

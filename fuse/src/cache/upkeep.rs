@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -66,6 +67,8 @@ fn run(cache: &Weak<Cache>, queue: &Receiver<Job>) {
             for node in cache.all() {
                 if is_due && take_dirty(&node) {
                     write_back(&node);
+                } else if is_due {
+                    send_mapped_writes(&node);
                 }
                 cache.retire(&node, LINGER);
             }
@@ -82,6 +85,14 @@ fn take_dirty(node: &Node) -> bool {
         until.is_some()
     };
     node.cached.with_written(take) == Some(true) || !node.cached.backlog.is_empty()
+}
+
+/// A write through a shared mapping takes no lease (`fuse_page_mkwrite` in fs/fuse/file.c), so only
+/// the kernel knows of it. A file without dirty pages costs one system call, and no request.
+fn send_mapped_writes(node: &Node) {
+    if let Some(own) = node.cached.with_written(|written| written.listed.own()) {
+        super::drain::start_write_back(own.as_fd());
+    }
 }
 
 fn write_back(node: &Node) {

@@ -84,6 +84,62 @@ fn assert_kill_loses_nothing(mut primary: Node, kill: impl FnOnce(&mut Node)) {
     assert!(primary.log().contains("the last daemon died"));
 }
 
+/// The kernel does the same when memory is short.
+fn evict(file: &File) {
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+/// Returns whether the kernel can send the requests again that a killed daemon had taken.
+fn kernel_resends() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let numbers = release.split(['.', '-']).map_while(|n| n.parse().ok());
+    numbers.collect::<Vec<u32>>() >= vec![6, 9]
+}
+
+#[test]
+fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
+    let dir = testkit::fixture!();
+    assert_kill_loses_nothing(Node::primary(dir.path(), OFF), |primary| {
+        let wal = File::open(primary.path("a.db-wal")).unwrap();
+        let threads = format!("/proc/{}/task", primary.pid());
+        let thread_count = || fs::read_dir(&threads).map_or(0, Iterator::count);
+        let resends = kernel_resends();
+        std::thread::scope(|scope| {
+            let killer = scope.spawn(|| primary.kill());
+            while !killer.is_finished() {
+                // Only the main thread and the holder stay, and they take no requests.
+                if resends || thread_count() <= 2 {
+                    evict(&wal);
+                }
+            }
+        });
+    });
+}
+
+#[test]
+fn a_write_through_a_mapping_reaches_the_data_directory_without_a_sync() {
+    use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), OFF);
+    let (path, backing) = (primary.path("index"), primary.data().join("files/index"));
+    fs::write(&path, [0]).unwrap();
+    let file = File::options().read(true).write(true).open(&path).unwrap();
+    let (anywhere, access) = (std::ptr::null_mut(), ProtFlags::READ | ProtFlags::WRITE);
+    // SAFETY: the mapping is new, and the file has the byte that is written.
+    unsafe {
+        let map = mmap(anywhere, 1, access, MapFlags::SHARED, &file, 0).unwrap();
+        // The lease of the open covers the first write, and perhaps the second.
+        for byte in 1..=3 {
+            map.cast::<u8>().write_volatile(byte);
+            let written_at = std::time::Instant::now();
+            wait_for("the byte", || fs::read(&backing).unwrap() == [byte]);
+            // The kernel's own writeback comes after 30 s.
+            assert!(written_at.elapsed().as_secs() < 25);
+        }
+        munmap(map, 1).unwrap();
+    }
+}
+
 /// Kills the daemon, and its guard as soon as the daemon has ended. systemd does that.
 fn kill_as_a_unit(node: &mut Node) {
     let guard = Pid::from_raw(guard_of(node)).unwrap();
