@@ -69,8 +69,8 @@ impl Recent {
 
 #[derive(Debug, Default)]
 struct Samples {
-    /// The wait for a renewal that this node's machine may cause at any time.
-    expected_wait: Duration,
+    /// The lease that outlasts the stalls which this node's machine may cause at any time.
+    for_expected_stalls: Duration,
     own: BTreeMap<NodeId, Recent>,
     /// The round trips that other voters have reported.
     of_others: BTreeMap<NodeId, RoundTrips>,
@@ -174,11 +174,8 @@ impl Distances {
         // Only a leader takes these samples.
         let is_recent = |waits: &Recent| TypeConfig::now() < waits.sampled_at + STALL_PERIOD;
         let waits = self.samples.lock().waits.filter(is_recent);
-        let expected = self.samples.lock().expected_wait;
-        needed_lease(
-            self.far(),
-            waits.map_or(expected, |w| w.value.max(expected)),
-        )
+        let expected = self.samples.lock().for_expected_stalls;
+        needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value)).max(expected)
     }
 
     /// Returns the lease that this node asks for.
@@ -204,10 +201,10 @@ impl Cluster {
         self.inner.distances.timing()
     }
 
-    /// Makes this node's lease outlast stalls of a length, as if it had just measured one. The
-    /// first stall comes without a warning, so a measurement alone is too late for it.
+    /// Makes this node's lease outlast stalls of a length. The first stall comes without a
+    /// warning, so a measurement is too late for it.
     pub fn expect_stalls(&self, length: Duration) {
-        self.inner.distances.samples.lock().expected_wait = length;
+        self.inner.distances.samples.lock().for_expected_stalls = crate::timing::lease_for(length);
     }
 
     /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is

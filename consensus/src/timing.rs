@@ -28,6 +28,8 @@ const FAR: Duration = Duration::from_millis(10);
 /// Covers a heartbeat's interval, and a link that loses all packets for half a second. TCP's
 /// retransmission and the response then take a round trip each.
 const FAR_LEASE: Duration = Duration::from_millis(700);
+/// Stalls that are known in advance cannot be partitions, so they may make a lease longer.
+const MAX_EXPECTED_STALL_LEASE: Duration = Duration::from_secs(5);
 /// Measured leases are multiples of this, because voters write each longer one to disk.
 const STEP_MS: u64 = 50;
 
@@ -92,6 +94,11 @@ pub(crate) fn needed_lease(round_trip: Duration, longest_wait: Duration) -> Dura
         true => needed,
         false => Duration::from_millis(millis(needed).next_multiple_of(STEP_MS)),
     }
+}
+
+/// Returns the lease for a machine that is known to stall for so long.
+pub(crate) fn lease_for(expected_stall: Duration) -> Duration {
+    (expected_stall.saturating_mul(3) / 2).min(MAX_EXPECTED_STALL_LEASE)
 }
 
 /// Returns whole milliseconds.

@@ -14,7 +14,9 @@
 //! date. `mincore` denies such a folio (`mincore_page` in mm/mincore.c).
 //!
 //! The daemon may have taken requests with it. From Linux 6.9 on the kernel sends those again
-//! (`fuse_resend` in fs/fuse/dev.c). On older kernels only [`List::save`] can save their pages.
+//! (`fuse_resend` in fs/fuse/dev.c). Only [`List::save`] can save their pages on older kernels. The
+//! same holds on all kernels for a request that the kill meets while it is copied into untouched
+//! memory: the page fault fails, and `fuse_dev_do_read` ends the request with `EIO`.
 //!
 //! All of this runs in the guard, and so it only makes system calls.
 

@@ -155,10 +155,16 @@ fn silent(evidence: &Evidence) -> Vec<Anomaly> {
 #[must_use]
 pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
     let mut all = silent(evidence);
+    // On a small machine, the turns between two rows can fill a whole window.
+    let counts = |op| match op {
+        Op::Write(_) => true,
+        Op::Turn(..) => evidence.faults.small.is_some(),
+        Op::Read => false,
+    };
     for db in evidence.finals.keys() {
         let written: Vec<Micros> = evidence
             .of(db)
-            .filter(|o| o.outcome == Outcome::Ok && matches!(o.op, Op::Write(_)))
+            .filter(|o| o.outcome == Outcome::Ok && counts(o.op))
             .filter_map(|o| o.end)
             .collect();
         let is_written =

@@ -9,7 +9,7 @@ use crate::options::Options;
 use crate::workload::{self, Workloads};
 
 /// A node under a quota of CPU asks for a longer lease, and a failover waits for its end.
-const SMALL_ALLOWANCE: Duration = Duration::from_secs(3);
+const SMALL_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// The program under test, and how it is started.
 #[derive(Debug, Clone)]
@@ -48,8 +48,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Returns what the distance and small machines may add to a failover and the commit after it.
     pub(crate) fn allowance(&self) -> Duration {
-        let is_large = self.workload.to_string().contains("large");
-        let largest = if is_large {
+        let largest = if self.is_large() {
             workload::most_mib() << 20
         } else {
             0
@@ -58,6 +57,11 @@ impl Settings {
         let distance = self.options.distance.as_ref();
         let for_distance = distance.map_or(Duration::ZERO, |distance| distance.allowance(largest));
         for_distance + SMALL_ALLOWANCE * u32::from(self.options.is_small)
+    }
+
+    /// Returns whether transactions have megabytes.
+    pub(crate) fn is_large(&self) -> bool {
+        self.workload.to_string().contains("large")
     }
 
     /// Where nodes reach each other.

@@ -313,7 +313,9 @@ pub(crate) fn run(
         let loud = order.iter().filter(|fault| !fault.is_quiet).count();
         // Over a long way, TCP itself stands for many seconds if it loses one packet in three.
         let stalls_tcp = !travel.is_zero() && order.iter().any(|f| f.name == "lossy-links");
-        if loud <= 1 && !stalls_tcp && order.iter().all(|fault| fault.leaves_majority) {
+        // Beside busy threads, one large transaction can take longer than the fault.
+        let starves = cluster.settings.is_large() && order.iter().any(|f| f.is_busy);
+        if loud <= 1 && !stalls_tcp && !starves && order.iter().all(|fault| fault.leaves_majority) {
             windows.push(Window {
                 fault: order[0].name.to_owned(),
                 begin,

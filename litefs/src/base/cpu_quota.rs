@@ -8,8 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The CPU time that a group may use before the daemon has renewed its lease. Each thread that can
-/// run gets a time slice of some milliseconds, and a renewal takes several turns.
-const CPU_PER_RENEWAL: Duration = Duration::from_millis(100);
+/// run gets a time slice of some milliseconds, and a renewal takes several turns. With half of
+/// this, the role lapses in the chaos suite's small machines.
+const CPU_PER_RENEWAL: Duration = Duration::from_millis(200);
 
 /// Returns how long a renewal of the lease may wait for the CPU. It is zero without a quota.
 pub(crate) fn expected_stall() -> Duration {
@@ -64,8 +65,8 @@ mod tests {
             std::fs::write(path, text).unwrap();
         }
         let stall_ms = |groups| longest_stall(root.path(), groups).as_millis();
-        assert_eq!(stall_ms("0::/a/b/c\n"), 400);
-        assert_eq!(stall_ms("3:cpu,cpuacct:/x\n0::/\n"), 1600);
+        assert_eq!(stall_ms("0::/a/b/c\n"), 800);
+        assert_eq!(stall_ms("3:cpu,cpuacct:/x\n0::/\n"), 3200);
         assert_eq!(stall_ms("4:cpuset:/x\n3:cpu:/\n\n"), 0);
     }
 }

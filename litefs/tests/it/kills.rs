@@ -96,21 +96,32 @@ fn kernel_resends() -> bool {
     numbers.collect::<Vec<u32>>() >= vec![6, 9]
 }
 
+/// Stops the daemon, and returns once none of its threads can take a request.
+fn stop_threads(node: &Node) {
+    // SAFETY: the process is the child of this test, and still runs.
+    unsafe { libc::kill(node.pid().try_into().unwrap(), libc::SIGSTOP) };
+    wait_for("the daemon to stop", || {
+        let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+        let stat = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("stat"));
+        let all: String = threads.flatten().flat_map(stat).collect();
+        all.contains(") T ") && !all.contains(") R ")
+    });
+}
+
+/// The daemon is stopped first. A kill in the middle of a writeback is an exception of the manual.
 #[test]
 fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
     let dir = testkit::fixture!();
     assert_kill_loses_nothing(Node::primary(dir.path(), OFF), |primary| {
         let wal = File::open(primary.path("a.db-wal")).unwrap();
-        let threads = format!("/proc/{}/task", primary.pid());
-        let thread_count = || fs::read_dir(&threads).map_or(0, Iterator::count);
-        let resends = kernel_resends();
+        if kernel_resends() {
+            evict(&wal); // the daemon may stop with these requests
+        }
+        stop_threads(primary);
         std::thread::scope(|scope| {
             let killer = scope.spawn(|| primary.kill());
             while !killer.is_finished() {
-                // Only the main thread and the holder stay, and they take no requests.
-                if resends || thread_count() <= 2 {
-                    evict(&wal);
-                }
+                evict(&wal);
             }
         });
     });
@@ -121,21 +132,28 @@ fn a_write_through_a_mapping_reaches_the_data_directory_without_a_sync() {
     use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
-    let (path, backing) = (primary.path("index"), primary.data().join("files/index"));
-    fs::write(&path, [0]).unwrap();
+    let wait_for_bytes = |name: &str, bytes: &[u8]| {
+        let backing = primary.data().join("files").join(name);
+        wait_for(name, || fs::read(&backing).unwrap() == bytes);
+    };
+    let path = primary.path("index");
+    fs::write(&path, "a").unwrap();
     let file = File::options().read(true).write(true).open(&path).unwrap();
+    // The open gives a lease. Another file counts the daemon's rounds until that is forgotten.
+    let mut clock = File::create(primary.path("clock")).unwrap();
+    for round_count in 1..=3 {
+        clock.write_all(b"x").unwrap();
+        wait_for_bytes("clock", &b"xxx"[..round_count]);
+    }
     let (anywhere, access) = (std::ptr::null_mut(), ProtFlags::READ | ProtFlags::WRITE);
     // SAFETY: the mapping is new, and the file has the byte that is written.
     unsafe {
         let map = mmap(anywhere, 1, access, MapFlags::SHARED, &file, 0).unwrap();
-        // The lease of the open covers the first write, and perhaps the second.
-        for byte in 1..=3 {
-            map.cast::<u8>().write_volatile(byte);
-            let written_at = std::time::Instant::now();
-            wait_for("the byte", || fs::read(&backing).unwrap() == [byte]);
-            // The kernel's own writeback comes after 30 s.
-            assert!(written_at.elapsed().as_secs() < 25);
-        }
+        map.cast::<u8>().write_volatile(b'b');
+        let written_at = std::time::Instant::now();
+        wait_for_bytes("index", b"b");
+        // The kernel's own writeback comes after 30 s.
+        assert!(written_at.elapsed().as_secs() < 25);
         munmap(map, 1).unwrap();
     }
 }

@@ -166,12 +166,12 @@ fn late_responses_count_while_a_deep_buffer_fills() {
 #[test]
 fn a_leader_that_expects_stalls_keeps_its_lease_through_the_first() {
     across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
-        let expect = |c: Cluster| async move { c.expect_stalls(ms(1600)) };
+        let expect = |c: Cluster| async move { c.expect_stalls(ms(3200)) };
         world.on(1, expect).await;
         world.sleep(ms(245_000)).await;
-        assert_eq!(world.timing_of(1).lease, ms(2400));
+        assert_eq!(world.timing_of(1).lease, ms(4800));
         world.set_paused(1, true);
-        assert!(keeps_lease(&world, ms(1600)).await);
+        assert!(keeps_lease(&world, ms(3200)).await);
         world.set_paused(1, false);
         assert!(keeps_lease(&world, ms(3000)).await);
     });
