@@ -6,7 +6,7 @@
 //! | `GET /info` | who this node is |
 //! | `GET /export?name`, `POST /import?name` | a database as SQLite bytes; an import is passed on to the primary |
 //! | `GET /events` | what happens, see `events` |
-//! | `GET /metrics` | Prometheus |
+//! | `GET /metrics` | Prometheus; `?databases=all` or `recent` chooses the form |
 //! | `GET /debug/vars` | positions, here and on replicas |
 //!
 //! Others are in `cluster`, `status`, `diverged`, `verify`, `loans` and `crate::proxy`.
@@ -40,7 +40,7 @@ use super::cluster::relay_with;
 use super::connection::{Connections, Guards};
 use super::error::NodeError;
 use super::events::{self, Event};
-use super::metrics::{MetricKind, MetricsText};
+use super::metrics::{LISTED_COUNT, MetricKind, MetricsText};
 use super::stream::{TAKEOVER, accept};
 use crate::base::DbName;
 use crate::net::{Clients, Dialer, Lobby, LocalClients};
@@ -114,6 +114,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn primary_url(&self) -> Option<String>;
     /// All databases and where they are.
     fn databases(&self) -> Vec<(DbName, Pos)>;
+    /// Returns the `count` databases with the newest commits.
+    fn written_last(&self, count: usize) -> Vec<DbName>;
     /// Opens a consistent copy of a database.
     ///
     /// # Errors
@@ -481,15 +483,51 @@ async fn events_route(State(server): State<Server>) -> Response {
     ([(header::CONTENT_TYPE, kind)], body).into_response()
 }
 
-async fn metrics(State(server): State<Server>) -> Result<Response, NodeError> {
-    let text = blocking(move || Ok(metrics_text(&server))).await?;
-    let kind = HeaderValue::from_static("text/plain; version=0.0.4");
-    Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
+#[derive(Deserialize)]
+struct MetricsQuery {
+    databases: Option<String>,
 }
 
-fn metrics_text(server: &Server) -> String {
-    let mut text = MetricsText::default();
+async fn metrics(
+    State(server): State<Server>,
+    Query(query): Query<MetricsQuery>,
+    headers: HeaderMap,
+) -> Result<Response, NodeError> {
+    let lists_all = match query.databases.as_deref() {
+        Some("all") => true,
+        Some("recent") => false,
+        None => is_collector(&headers),
+        Some(other) => {
+            return Err(NodeError::BadValue {
+                what: format!("databases={other} is not known"),
+                remedy: "write databases=all or databases=recent".to_owned(),
+            });
+        }
+    };
+    let text = blocking(move || Ok(metrics_text(&server, lists_all))).await?;
+    let kind = HeaderValue::from_static("text/plain; version=0.0.4");
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::VARY, HeaderValue::from_static("accept")),
+    ];
+    Ok((headers, text).into_response())
+}
+
+/// Returns whether a request names a format of metrics, as collectors do. Dashboards rely on
+/// series that never vanish.
+fn is_collector(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT).into_iter();
+    values.filter_map(|value| value.to_str().ok()).any(|value| {
+        (["text/plain", "openmetrics", "protobuf"].iter()).any(|format| value.contains(format))
+    })
+}
+
+fn metrics_text(server: &Server, lists_all: bool) -> String {
     let databases = server.node.databases();
+    let mut text = match lists_all || databases.len() <= LISTED_COUNT {
+        true => MetricsText::default(),
+        false => MetricsText::short(server.node.written_last(LISTED_COUNT)),
+    };
     let is_primary = f64::from(u8::from(server.node.info().is_primary));
     let replicas = server.sender.replicas();
     let count = |n: usize| u32::try_from(n).map_or(f64::MAX, f64::from);
@@ -507,7 +545,9 @@ fn metrics_text(server: &Server) -> String {
     text.single("litefs_subscriber_count", gauge, help, connected);
     text.family("litefs_db_txid", gauge, "Last transaction of a database.");
     for (db, pos) in &databases {
-        text.sample("litefs_db_txid", &[("db", db.as_str())], number(pos));
+        if text.admit(db, false) {
+            text.sample("litefs_db_txid", &[("db", db.as_str())], number(pos));
+        }
     }
     let listed = replicas.list();
     let ours: std::collections::HashMap<&DbName, u64> =
@@ -525,6 +565,9 @@ fn metrics_text(server: &Server) -> String {
                 .copied()
                 .unwrap_or(0)
                 .saturating_sub(state.acked.pos.txid.0);
+            if !text.admit(db, behind > 0) {
+                continue;
+            }
             #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
             let behind = behind as f64;
             let labels = [("node", replica.hostname.as_str()), ("db", db.as_str())];
@@ -544,6 +587,9 @@ fn metrics_text(server: &Server) -> String {
         text.family(name, gauge, help);
         for replica in listed.iter().filter(|r| r.is_connected) {
             for (db, state) in &replica.dbs {
+                if !text.admit(db, false) {
+                    continue;
+                }
                 let is_durable = name.contains("durable");
                 let acked = &state.acked;
                 let pos = if is_durable {

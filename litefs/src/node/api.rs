@@ -216,6 +216,12 @@ impl NodeApi for Api {
         Sink::positions(&*self.ports)
     }
 
+    fn written_last(&self, count: usize) -> Vec<DbName> {
+        let mut all = self.ports.store.all();
+        all.sort_by_cached_key(|db| std::cmp::Reverse(db.published().timestamp_ms));
+        all.iter().take(count).map(|db| db.name().clone()).collect()
+    }
+
     fn export(&self, name: &DbName) -> Result<Export, NodeError> {
         let db = self.find(name)?;
         let (path, file) = self.tmp()?;

@@ -169,12 +169,16 @@ impl DivergedApi for Diverged {
 /// Adds how many entries there are, by database.
 pub(super) fn metrics(store: &Store, text: &mut MetricsText) {
     let help = "Entries of diverged transactions that this node keeps: see litefs lost list.";
+    let all = store.all();
+    let count =
+        |db: &crate::db::Db| u32::try_from(diverged::count(&db.paths().meta)).unwrap_or(u32::MAX);
+    let counts: Vec<u32> = all.iter().map(|db| count(db)).collect();
     for name in ["litefs_diverged_entries", "litefs_lost_branches"] {
         text.family(name, MetricKind::Gauge, help);
-        for db in store.all() {
-            let count =
-                u32::try_from(diverged::count(&db.paths().meta)).map_or(f64::MAX, f64::from);
-            text.sample(name, &[("db", db.name().as_str())], count);
+        for (db, count) in all.iter().zip(&counts) {
+            if text.admit(db.name(), *count > 0) {
+                text.sample(name, &[("db", db.name().as_str())], f64::from(*count));
+            }
         }
     }
 }

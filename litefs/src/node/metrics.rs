@@ -11,6 +11,11 @@ use crate::store::Store;
 
 type Family = (&'static str, MetricKind, &'static str, fn(&Db) -> f64);
 
+const DAMAGED: &str = "litefs_db_damaged_pages";
+const HEALED: &str = "litefs_db_healed_pages_total";
+/// The families in which a value above zero is a fault.
+const FAULTS: [&str; 2] = [DAMAGED, HEALED];
+
 const OF_DATABASES: [Family; 7] = [
     (
         "litefs_db_commit_count",
@@ -37,13 +42,13 @@ const OF_DATABASES: [Family; 7] = [
         |db| db.activity().reaped_count.load(Relaxed) as f64,
     ),
     (
-        "litefs_db_damaged_pages",
+        DAMAGED,
         Gauge,
         "Pages that are damaged on this disk, and not healed yet.",
         |db| db.damaged_count() as f64,
     ),
     (
-        "litefs_db_healed_pages_total",
+        HEALED,
         Counter,
         "Damaged pages that were restored from the log or from another node.",
         |db| db.activity().healed_count.load(Relaxed) as f64,
@@ -56,7 +61,10 @@ pub(super) fn add(store: &Store, text: &mut MetricsText) {
     for (name, kind, help, value) in OF_DATABASES {
         text.family(name, kind, help);
         for db in databases.iter().filter(|db| db.pos().txid.0 > 0) {
-            text.sample(name, &[("db", db.name().as_str())], value(db));
+            let value = value(db);
+            if text.admit(db.name(), FAULTS.contains(&name) && value > 0.0) {
+                text.sample(name, &[("db", db.name().as_str())], value);
+            }
         }
     }
     let frames = crate::replication::frame::sent_count();

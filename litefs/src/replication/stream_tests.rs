@@ -61,6 +61,10 @@ impl NodeApi for Node {
         SourcePort(Arc::clone(&self.0)).databases()
     }
 
+    fn written_last(&self, _count: usize) -> Vec<DbName> {
+        Vec::new()
+    }
+
     fn export(&self, db: &DbName) -> Result<Export, NodeError> {
         if db.as_str() != "a" {
             return Err(NodeError::NotFound(db.clone()));
