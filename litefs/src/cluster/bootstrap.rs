@@ -173,7 +173,7 @@ impl Election {
 
 /// Returns how far a node's databases have come: its accepted epoch, and the sum of their TXIDs.
 pub(super) fn progress(ports: &Ports) -> (u64, u64) {
-    let txids = ports.positions().into_iter().map(|(_, pos)| pos.txid.0);
+    let txids = ports.store.all().into_iter().map(|db| db.pos().txid.0);
     let accepted = ports.accepted_epoch.load(Ordering::Acquire);
     (accepted, txids.fold(0, u64::saturating_add))
 }

@@ -275,7 +275,7 @@ impl ClusterApi for Cluster {
             voters: list(&view.voters),
             learners: list(&view.learners),
             is_changing: view.voter_sets.len() > 1,
-            database_count: Sink::positions(&*election.ports).len() as u64,
+            database_count: election.ports.database_count(),
             unheld: match is_primary {
                 true => election.ports.unheld(),
                 false => Vec::new(),

@@ -24,7 +24,7 @@ impl Election {
                 Step::FinishLogged => self.finish_logged(),
                 Step::ReportAndSync => {
                     report = Some(self.report());
-                    crate::base::parallel::try_each(&ports.store.all(), |db| db.sync_log())?;
+                    ports.store.sync_logs()?;
                 }
                 Step::RecordEpoch => ports.observe_epoch(epoch)?,
                 Step::Demote(patience) => {

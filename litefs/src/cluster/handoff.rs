@@ -5,7 +5,6 @@
 //!                                              └─ not in time ─▶ programs write here again
 //! ```
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -170,13 +169,7 @@ impl Election {
     }
 
     fn choose(&self, view: &View, to: Option<NodeId>) -> anyhow::Result<NodeId> {
-        let connected: BTreeSet<NodeId> = self
-            .replicas
-            .list()
-            .iter()
-            .filter(|r| r.is_connected)
-            .map(|r| r.node_id)
-            .collect();
+        let connected = self.replicas.connected();
         if let Some(to) = to {
             anyhow::ensure!(to != self.node_id(), "this node is the primary already");
             anyhow::ensure!(

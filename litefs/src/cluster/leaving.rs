@@ -71,9 +71,7 @@ impl Election {
     /// Returns the nodes that follow this primary, and have asked to become members.
     pub(super) fn newcomers(&self) -> Vec<NodeId> {
         let (view, asked) = (self.cluster.view(), self.roster.joining.requests());
-        let replicas = self.replicas.list().into_iter();
-        let followers = replicas.filter(|r| r.is_connected).map(|r| r.node_id);
-        followers
+        (self.replicas.connected().into_iter())
             .filter(|id| asked.contains_key(id) && !is_member(&view, *id))
             .collect()
     }

@@ -84,11 +84,9 @@ pub(super) async fn run(election: Arc<Election>) {
 
 /// Returns the replicas that follow this node, and are well.
 fn connected(election: &Election) -> Vec<NodeId> {
-    let replicas = election.replicas.list().into_iter();
+    let replicas = election.replicas.connected().into_iter();
     replicas
-        .filter(|r| r.is_connected)
-        .filter(|r| election.ports.condition().illness_of(r.node_id).is_none())
-        .map(|r| r.node_id)
+        .filter(|id| election.ports.condition().illness_of(*id).is_none())
         .collect()
 }
 

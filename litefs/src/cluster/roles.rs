@@ -118,7 +118,8 @@ impl Roles {
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
             let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
-            parallel::try_each(&self.ports.store.all(), |db| db.prepare_for_writers())?;
+            let prepared = for_grant(self.ports.store.all(), |db| db.prepare_for_writers());
+            prepared.into_iter().collect::<Result<(), _>>()?;
             let joined = noting
                 .join()
                 .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
@@ -165,7 +166,7 @@ impl Roles {
             loans.recall(); // also in a new turn of the same epoch
         }
         *self.closed.lock() = None;
-        parallel::map(&self.ports.store.all(), |db| {
+        for_grant(self.ports.store.all(), |db| {
             db.loan_ended();
             if has_unconfirmed(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
@@ -469,6 +470,16 @@ impl Roles {
         let are_compared = !self.ports.store.has_broken();
         self.data_dir.begin_session(false, are_compared)
     }
+}
+
+/// Runs a step of a grant for all databases. Those that may wait do so at the same time. The idle
+/// ones only compute, and share one thread: many would take the processor from Raft's heartbeats.
+fn for_grant<R: Send>(all: Vec<Arc<Db>>, step: impl Fn(&Arc<Db>) -> R + Sync) -> Vec<R> {
+    let (idle, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|db| db.is_quick_to_grant());
+    let mut groups: Vec<&[Arc<Db>]> = others.chunks(1).collect();
+    groups.extend((!idle.is_empty()).then_some(&idle[..]));
+    let done = parallel::map(&groups, |dbs| dbs.iter().map(&step).collect::<Vec<R>>());
+    done.into_iter().flatten().collect()
 }
 
 /// Returns whether a database has an unconfirmed commit that no majority is known to have.

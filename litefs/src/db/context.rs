@@ -92,6 +92,8 @@ pub struct NodeRole {
     pub was_primary: AtomicBool,
     /// The node died as a replica and is starting as the primary. Only its logs are whole.
     pub was_replica: AtomicBool,
+    /// The node is starting, and will sync its whole volume before it records the session.
+    pub syncs_volume: AtomicBool,
     /// Some database has a commit in doubt.
     pub has_doubts: AtomicBool,
     /// A database was found damaged, and the primary has not been told yet.

@@ -62,7 +62,7 @@ mod state;
 pub mod steps;
 mod upkeep;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -88,7 +88,7 @@ pub(crate) use files::stamp::COARSE_TICK;
 pub(crate) use quorum_commit::pending::is_same_file;
 pub(crate) use replica::apply::from_log as record_from_log;
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot};
-pub use upkeep::LogLimit;
+pub use upkeep::{Attention, LogLimit};
 pub use write_access::loan::Loans;
 
 use crate::base::DbName;
@@ -117,6 +117,8 @@ pub struct Db {
     is_hiding_noted: AtomicBool,
     /// [`Marker::Traced`] exists. SQLite's write lock guards it.
     is_traced: AtomicBool,
+    /// An [`Attention`].
+    attention: AtomicU8,
     published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
     durable: Mutex<Pos>,
@@ -234,6 +236,7 @@ impl Db {
             inner: Mutex::new(Inner::new(access)),
             is_writable: AtomicBool::new(is_writable),
             is_closed: AtomicBool::new(false),
+            attention: AtomicU8::new(Attention::Awake as u8),
             published: Mutex::default(),
             durable: Mutex::new(Pos::ZERO),
             handles: Mutex::default(),
@@ -384,6 +387,7 @@ impl Db {
                 .inner
                 .try_lock_for(std::time::Duration::from_millis(50))
             {
+                self.stir();
                 return self.is_writable().then_some(inner);
             }
         }
@@ -391,7 +395,9 @@ impl Db {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
+        let inner = self.inner.lock();
+        self.stir();
+        inner
     }
 
     /// Publishes a new position. No other function does.
@@ -405,6 +411,7 @@ impl Db {
             arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);
+        self.wake();
         self.node.hub.publish(&self.name);
         self.report(&before, &now);
     }

@@ -252,6 +252,10 @@ impl PageChecksums {
         let mut sums = vec![0; page_count as usize];
         let chunk_pages = SCAN_CHUNK_LEN / page_size.len();
         let per_thread = sums.len().div_ceil(threads.max(1)).max(chunk_pages);
+        if sums.len() <= per_thread {
+            scan_part(file, page_size, 0, &mut sums)?;
+            return Ok(PageChecksums::of(page_size, sums));
+        }
         thread::scope(|scope| {
             let parts: Vec<_> = sums
                 .chunks_mut(per_thread)

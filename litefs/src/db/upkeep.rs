@@ -18,6 +18,18 @@ pub struct LogLimit {
     pub is_urgent: bool,
 }
 
+/// How soon the upkeep has to look after a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attention {
+    /// Nothing has used it since [`Db::fall_asleep`]. Only its log may expire.
+    Asleep,
+    /// A thread has taken its lock, and has published no position. A change of the role does that
+    /// to all databases.
+    Stirred,
+    /// It is in use.
+    Awake,
+}
+
 impl Db {
     /// Syncs the log, if it has grown since the last sync.
     ///
@@ -166,6 +178,43 @@ impl Db {
             self.activity.reaped_count.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Lets the upkeep pass this database over, if it is still at `pos`, is synced, and no program
+    /// has it open.
+    pub fn fall_asleep(&self, pos: ltx::Pos) {
+        if self.handles_in_mount() > 0 || self.old_file.lock().is_some() {
+            return;
+        }
+        let Some(inner) = self.inner.try_lock() else {
+            return;
+        };
+        let is_done = inner.pos == pos
+            && inner.page_count > 0
+            && inner.trouble.is_none()
+            && !inner.has_readers()
+            && !super::write_access::grant::is_unsynced(&inner)
+            && self.log.is_synced()
+            && !self.log.is_broken();
+        if is_done {
+            (self.attention).store(Attention::Asleep as u8, Ordering::Release);
+        }
+    }
+
+    /// Returns how soon the upkeep has to look after this database.
+    #[must_use]
+    pub fn attention(&self) -> Attention {
+        let all = [Attention::Asleep, Attention::Stirred, Attention::Awake];
+        all[usize::from(self.attention.load(Ordering::Acquire))]
+    }
+
+    /// Makes each round of the upkeep look after this database, until it falls asleep.
+    pub fn wake(&self) {
+        (self.attention).store(Attention::Awake as u8, Ordering::Release);
+    }
+
+    pub(super) fn stir(&self) {
+        (self.attention).fetch_max(Attention::Stirred as u8, Ordering::AcqRel);
     }
 
     /// Frees the buffers and the cached records.

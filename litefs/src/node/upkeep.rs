@@ -1,4 +1,7 @@
 //! The periodic maintenance of a running node.
+//!
+//! A round looks after the databases in use, and a few of those that are asleep, in turn. So the
+//! logs of these expire too, and a round costs little more with ten thousand databases.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::bare_dir::Below;
 use super::room::{self, Room};
 use crate::base::{DbName, chain, files, memory};
-use crate::db::{Db, LogLimit, NodeContext};
+use crate::db::{Attention, Db, LogLimit, NodeContext};
 use crate::replication::replicas::Replicas;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
@@ -24,6 +27,10 @@ const PERSIST: Duration = Duration::from_secs(30);
 /// How often freed memory goes back to the system.
 const TRIM: Duration = Duration::from_secs(3);
 const UPKEEP_NICE: i32 = 10;
+/// The most databases that are asleep and that one round looks after.
+const ASLEEP_PER_ROUND: usize = 100;
+/// The most databases that are only stirred and that one round takes up.
+const STIRRED_PER_ROUND: usize = 500;
 /// A replica closes a database after this many rounds without a reader.
 const IDLE_TICKS: u32 = 10;
 
@@ -68,8 +75,12 @@ struct Noted {
     seen: Option<ltx::Pos>,
     /// The position whose checksums are on disk.
     persisted: Option<ltx::Pos>,
+    /// The checksums were saved while a replica served readers, so without the file's stamp.
+    lacks_stamp: bool,
     /// Since when no program has had it open.
     unread_since: Option<Instant>,
+    /// The length of its log when the upkeep last looked.
+    log_len: u64,
 }
 
 /// The settings of one round.
@@ -95,11 +106,13 @@ pub(super) fn run(
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, UPKEEP_NICE) };
     let [mut last_round, mut last_persist, mut last_trim] = [Instant::now(); 3];
     let mut noted: HashMap<DbName, Noted> = HashMap::new();
+    note_logs(&store.all(), &mut noted);
     let tick = pace.map_or(MAINTENANCE, |pace| pace.clamp(MIN_MAINTENANCE, MAINTENANCE));
-    let (mut wait, mut was_short) = (tick, false);
+    let (mut wait, mut was_short, mut round_index) = (tick, false, 0);
     while stopped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
-        let (all, retains) = (store.all(), pace.is_some());
-        let room = make_room(&all, &attendance.node, retains);
+        let (due, retains) = (due(store, round_index), pace.is_some());
+        note_logs(&due, &mut noted);
+        let room = make_room(store, &noted, &attendance.node, retains);
         if room.limit.is_some() && !std::mem::replace(&mut was_short, true) {
             tracing::info!("the volume is small: the logs keep less than `data.retention` allows");
         }
@@ -115,22 +128,25 @@ pub(super) fn run(
             persists: last_persist.elapsed() >= PERSIST,
             limit: room.limit,
         };
-        let mut is_written = false;
-        for db in &all {
+        let (mut is_written, mut is_any_removed) = (false, false);
+        for db in &due {
             let noted = noted.entry(db.name().clone()).or_default();
             is_written |= noted.seen != Some(db.pos());
+            is_any_removed |= db.published().page_count == 0;
             look_after(db, noted, round);
         }
         if is_written && attendance.node.memory.is_short() {
-            all.iter().for_each(|db| db.release_buffers());
+            due.iter().for_each(|db| db.release_buffers());
         }
-        drop(all);
-        if retains {
+        drop(due);
+        if retains && is_any_removed {
             forget_removed(store, &attendance.node);
         }
-        last_round = Instant::now();
+        (last_round, round_index) = (Instant::now(), round_index + 1);
         if round.persists {
             last_persist = last_round;
+        }
+        if noted.len() > store.count() {
             noted.retain(|name, _| store.get(name.as_str()).is_some());
         }
         if last_trim.elapsed() >= TRIM {
@@ -145,15 +161,47 @@ pub(super) fn run(
     }
 }
 
+/// Returns the databases that a round looks after.
+fn due(store: &Store, round_index: usize) -> Vec<Arc<Db>> {
+    let (count, mut index, mut stirred_count) = (store.count(), 0, 0);
+    store.matching(|db| {
+        index += 1;
+        match db.attention() {
+            Attention::Awake => true,
+            Attention::Stirred if stirred_count < STIRRED_PER_ROUND => {
+                stirred_count += 1;
+                true
+            }
+            _ => has_turn(index - 1, count, round_index),
+        }
+    })
+}
+
+/// Returns whether a round looks after the database at an index, even if that is asleep.
+fn has_turn(index: usize, count: usize, round_index: usize) -> bool {
+    let round_count = count.div_ceil(ASLEEP_PER_ROUND).max(1);
+    index / ASLEEP_PER_ROUND == round_index % round_count
+}
+
+fn note_logs(dbs: &[Arc<Db>], noted: &mut HashMap<DbName, Noted>) {
+    for db in dbs {
+        noted.entry(db.name().clone()).or_default().log_len = db.log().len_bytes();
+    }
+}
+
 /// Shortens the logs if they have more than their share of the volume.
-fn make_room(all: &[Arc<Db>], node: &NodeContext, retains: bool) -> Room {
+fn make_room(
+    store: &Store,
+    noted: &HashMap<DbName, Noted>,
+    node: &NodeContext,
+    retains: bool,
+) -> Room {
     let free_len = files::free_len(&node.dirs.metas).unwrap_or(u64::MAX);
-    let room = room::share(
-        all.iter().map(|db| db.log().len_bytes()).collect(),
-        free_len,
-    );
+    let room = room::share(noted.values().map(|n| n.log_len).collect(), free_len);
     if let Some(limit) = room.limit.filter(|limit| retains || limit.is_urgent) {
-        for db in all {
+        let too_long = noted.iter().filter(|(_, n)| n.log_len > limit.max_len);
+        for db in too_long.filter_map(|(name, _)| store.get(name.as_str())) {
+            db.wake(); // a round may reset its log
             if let Err(error) = db.shorten_log(limit) {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot shorten the log");
             }
@@ -163,6 +211,7 @@ fn make_room(all: &[Arc<Db>], node: &NodeContext, retains: bool) -> Room {
 }
 
 fn look_after(db: &Db, noted: &mut Noted, round: Round) {
+    db.wake();
     db.tell_of_removed_wal();
     db.release_old_file();
     if let Err(error) = db.check_for_foreign_writes() {
@@ -183,7 +232,8 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
         tracing::warn!(db = %db.name(), error = chain(&error), "log upkeep");
     }
     let pos = db.pos();
-    if noted.seen.replace(pos) == Some(pos) {
+    let is_idle = noted.seen.replace(pos) == Some(pos);
+    if is_idle {
         rest(db, round);
     }
     if !db.serves_readers() || db.reader_count() > 0 {
@@ -200,13 +250,19 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     // A start needs checksums from which the log continues, to tell which page is damaged.
     let saved = noted.persisted.unwrap_or_default();
     let is_outrun = db.log().base() > saved.txid && db.sound_pos().is_some();
-    if (round.persists || is_outrun) && noted.persisted != Some(db.pos()) {
+    let (now_at, is_read) = (db.pos(), db.serves_readers());
+    let is_stale = noted.persisted != Some(now_at) || noted.lacks_stamp && !is_read;
+    if (round.persists || is_outrun) && is_stale {
         match db.persist(false) {
-            Ok(()) => noted.persisted = Some(db.pos()),
+            Ok(()) => (noted.persisted, noted.lacks_stamp) = (Some(now_at), is_read),
             Err(error) => {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot write checksums");
             }
         }
+    }
+    noted.log_len = db.log().len_bytes();
+    if is_idle && noted.persisted == Some(pos) && !noted.lacks_stamp {
+        db.fall_asleep(pos);
     }
 }
 
@@ -234,5 +290,94 @@ fn forget_removed(store: &Store, node: &NodeContext) {
             error = chain(&error),
             "cannot clean up removed databases, will try again"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+    use std::path::Path;
+    use std::sync::atomic::Ordering;
+
+    use super::*;
+    use crate::db::Trust;
+
+    const SAVING: Round = Round {
+        tick: MAINTENANCE,
+        retains: true,
+        persists: true,
+        limit: None,
+    };
+
+    fn write(root: &Path, sql: &str) {
+        let path = DataDir::open(root).unwrap().files().join("a.db");
+        (rusqlite::Connection::open(path).unwrap().execute_batch(sql)).unwrap();
+    }
+
+    fn open(root: &Path, is_primary: bool, trust: Trust) -> Arc<Db> {
+        let data_dir = DataDir::open(root).unwrap();
+        let node = NodeContext::new(data_dir.files(), data_dir.metas(), root.join("mnt"));
+        node.role.is_primary.store(is_primary, Ordering::Release);
+        let store = Store::open(Arc::new(node), trust).unwrap();
+        store.get("a.db").unwrap()
+    }
+
+    /// Makes the file look as if it was written long ago.
+    fn age(db: &Db) {
+        let file = std::fs::File::open(&db.paths().main).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+
+    #[test]
+    fn a_database_sleeps_once_it_is_idle_and_saved_and_a_commit_wakes_it() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "CREATE TABLE t(v)");
+        let (db, mut noted) = (open(dir.path(), true, Trust::PageCache), Noted::default());
+        for _ in 0..2 {
+            for persists in [false, false, true] {
+                assert_eq!(db.attention(), Attention::Awake);
+                look_after(&db, &mut noted, Round { persists, ..SAVING });
+            }
+            assert_eq!(db.attention(), Attention::Asleep);
+            assert!(db.log().is_synced() && !db.is_in_trouble());
+            assert_eq!(db.attention(), Attention::Stirred);
+            let before = db.pos();
+            write(dir.path(), "INSERT INTO t VALUES(1)");
+            age(&db);
+            db.capture_now().unwrap();
+            assert_ne!(db.pos(), before);
+        }
+    }
+
+    #[test]
+    fn a_start_after_a_kill_reads_no_page_of_an_idle_replica_and_one_after_a_power_cut_does() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "CREATE TABLE t(v)");
+        drop(open(dir.path(), true, Trust::PageCache));
+        let db = open(dir.path(), false, Trust::Nothing);
+        age(&db);
+        look_after(&db, &mut Noted::default(), SAVING);
+        // Only a start that reads the pages heals this byte.
+        let main = db.paths().main.clone();
+        let file = std::fs::File::options().write(true).open(&main).unwrap();
+        file.write_all_at(&[7], 5000).unwrap();
+        age(&db);
+        drop(db);
+        for (trust, byte) in [(Trust::PageCache, 7), (Trust::Nothing, 0)] {
+            drop(open(dir.path(), false, trust));
+            assert_eq!(std::fs::read(&main).unwrap()[5000], byte, "{trust:?}");
+        }
+    }
+
+    #[test]
+    fn a_round_looks_after_few_sleeping_databases_and_each_has_its_turn() {
+        for count in [1, 100, 101, 1050_usize] {
+            let mut turns = vec![0; count];
+            for round_index in 7..7 + count.div_ceil(ASLEEP_PER_ROUND) {
+                let due = (0..count).filter(|index| has_turn(*index, count, round_index));
+                assert!(due.map(|index| turns[index] += 1).count() <= ASLEEP_PER_ROUND);
+            }
+            assert_eq!(turns, vec![1; count]);
+        }
     }
 }

@@ -36,6 +36,12 @@ const FIRST_RESERVE: usize = 1 << 20;
 /// with its lock held (tokio's runtime/blocking/pool.rs), so that thread often has to wake twice.
 const LINGER: Duration = Duration::from_millis(20);
 
+/// The most workers that are started for the first frames of databases. A new connection has those
+/// for each idle database, and many threads would take the processor from Raft's heartbeats.
+const OPENING_WORKERS: usize = 4;
+/// That limit does not apply to a connection with so few databases.
+const FEW_STREAMS: usize = 8;
+
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
 
@@ -381,13 +387,13 @@ impl Receiver {
     }
 
     /// Gives a lane to a worker, and starts one if all are busy and there may be more.
-    fn schedule(self: &Arc<Self>, lane: Arc<Lane>) {
+    fn schedule(self: &Arc<Self>, lane: Arc<Lane>, max_workers: usize) {
         self.workers.lock().ready.push_back(lane);
         if self.scheduled.notify_one() {
             return;
         }
         let mut workers = self.workers.lock();
-        if workers.running < self.config.max_workers {
+        if workers.running < max_workers.min(self.config.max_workers) {
             workers.running += 1;
             drop(workers);
             let receiver = Arc::clone(self);
@@ -424,7 +430,7 @@ impl Receiver {
                             // A new connection must not wait because of a failure on the old one.
                             () = lane.attached.notified() => {}
                         }
-                        receiver.schedule(lane);
+                        receiver.schedule(lane, usize::MAX);
                     });
                 }
             }
@@ -540,6 +546,11 @@ impl Inbound {
         cost: u64,
         what: What,
     ) -> Result<(), ReceiveError> {
+        let is_opening = matches!(what, What::Opened | What::Permissions(..));
+        let max_workers = match is_opening && self.streams.len() > FEW_STREAMS {
+            true => OPENING_WORKERS,
+            false => usize::MAX,
+        };
         let slot = self.stream(stream)?;
         let item = Item {
             generation,
@@ -548,7 +559,7 @@ impl Inbound {
         };
         if slot.lane.push(&slot.link, item) {
             let lane = Arc::clone(&slot.lane);
-            self.receiver.schedule(lane);
+            self.receiver.schedule(lane, max_workers);
         }
         Ok(())
     }

@@ -164,6 +164,15 @@ impl Replicas {
         entries.iter().filter_map(of_entry).collect()
     }
 
+    /// Returns the replicas that follow now. Unlike [`list`](Replicas::list), it does not copy an
+    /// entry for each database.
+    #[must_use]
+    pub fn connected(&self) -> BTreeSet<u64> {
+        let entries = self.entries.lock();
+        let connected = entries.iter().filter(|(_, e)| e.connection.is_some());
+        connected.map(|(node_id, _)| *node_id).collect()
+    }
+
     /// Returns how many replicas follow now.
     #[must_use]
     pub fn connected_count(&self) -> usize {

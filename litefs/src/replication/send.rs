@@ -41,6 +41,8 @@ const INBOX_LEN: usize = 256;
 const RESUME_POLL: Duration = Duration::from_millis(5);
 /// Most bytes of pages in one frame, whatever a reader hands out.
 const PAGES_LEN: usize = 1 << 20;
+/// A new stream has a small frame for each idle database. So many bytes of these share a write.
+const GATHER_LEN: usize = 16 << 10;
 /// How long a replica's messages may wait after everything was sent. A busy writer's next commit
 /// comes sooner, and wakes the thread anyway.
 const INBOX_DELAY: Duration = Duration::from_millis(2);
@@ -475,9 +477,10 @@ impl Writer {
             self.session.adapt(self.distance.slice_len(), self.packs());
             let turn = self.session.next_turn(now);
             let is_idle = turn.is_none();
+            let mut found_nothing = false;
             if let Some(turn) = turn {
                 has_sent |= matches!(turn, Turn::Send);
-                self.run_turn(turn, now)?;
+                found_nothing = self.run_turn(turn, now)?;
             }
             let bulk = self.encode_frames();
             let is_caught_up = is_idle && self.session.is_caught_up();
@@ -491,6 +494,8 @@ impl Writer {
                 };
                 beat.encode(0, &mut self.wire);
                 self.measure(now);
+            } else if found_nothing && bulk.is_none() && self.wire.remaining() < GATHER_LEN {
+                continue;
             }
             self.distance.sending(self.wire.remaining(), now);
             self.write_out()?;
@@ -619,10 +624,11 @@ impl Writer {
         }
     }
 
-    fn run_turn(&mut self, turn: Turn, now: Instant) -> Result<(), SendError> {
-        let source = Arc::clone(&self.sender.source);
+    /// Returns whether the turn has only found that the replica has all of a database.
+    fn run_turn(&mut self, turn: Turn, now: Instant) -> Result<bool, SendError> {
+        let (source, mut found_nothing) = (Arc::clone(&self.sender.source), false);
         let (stream, result) = match turn {
-            Turn::Send => return Ok(()),
+            Turn::Send => return Ok(false),
             Turn::Fetch {
                 stream,
                 db,
@@ -630,6 +636,7 @@ impl Writer {
                 max_bytes,
             } => {
                 let mut fetched = source.read_after(&db, after, max_bytes);
+                found_nothing = matches!(fetched, Ok(Fetch::UpToDate));
                 if let Ok(fetch) = &mut fetched {
                     self.send_permissions(stream, &db, fetch);
                     self.pack(stream, &db, after, fetch)?;
@@ -646,7 +653,7 @@ impl Writer {
                 if let Some(took_place) = source.decided(&db, unconfirmed) {
                     self.session.decided(stream, unconfirmed, took_place);
                 }
-                return Ok(());
+                return Ok(false);
             }
             Turn::OpenSnapshot {
                 stream,
@@ -664,7 +671,7 @@ impl Writer {
         for stream in self.session.take_closed_snapshots() {
             self.snapshots.remove(&stream);
         }
-        Ok(())
+        Ok(found_nothing)
     }
 
     fn open_snapshot(

@@ -17,6 +17,7 @@ pub mod rekey;
 mod removed;
 mod retire;
 mod unreplicated;
+mod volume_sync;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
@@ -28,7 +29,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::files::is_database;
-use crate::base::{DbName, chain};
+use crate::base::{DbName, chain, parallel};
 use crate::db::{Db, DbError, NodeContext, Trust};
 
 #[doc(hidden)] // for litefs/fuzz
@@ -46,6 +47,7 @@ pub mod steps {
         GIVE_UP = "store.give_up:keep",
         KEEP_NAME = "store.name:keep",
         RESTORE_NAME = "store.name:write",
+        SYNC_VOLUME = "store.sync_volume",
         DISCARD = "store.discard",
         ADOPT_WRITE = "original.adopt:write",
         ADOPT_RENAME = "original.adopt:rename",
@@ -95,6 +97,7 @@ impl Broken {
 
 impl Store {
     /// Opens every database that the node knows, and those it does not know yet among the files.
+    /// [`finish_syncs`](Store::finish_syncs) must follow.
     ///
     /// # Errors
     /// When the directories cannot be read. A database that cannot be opened is left alone with its
@@ -121,6 +124,7 @@ impl Store {
             .filter_map(|entry| Some((store.name_of(&entry.path())?, entry.path())))
             .collect();
         let found = retire::one_of_each(&*store.node.disk, found);
+        store.plan_syncs(found.len());
         let next = Mutex::new(found.into_iter());
         std::thread::scope(|scope| {
             for _ in 0..OPEN_THREADS {
@@ -238,6 +242,29 @@ impl Store {
         self.dbs.read().values().cloned().collect()
     }
 
+    /// Syncs all logs that have grown, at the same time.
+    ///
+    /// # Errors
+    /// The first of a log; the others are synced all the same.
+    pub fn sync_logs(&self) -> Result<(), DbError> {
+        let mut due = self.all();
+        due.retain(|db| !db.log().is_synced() || db.log().is_broken());
+        parallel::try_each(&due, |db| db.sync_log())
+    }
+
+    /// Returns how many databases there are.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.dbs.read().len()
+    }
+
+    /// Returns the databases that `is_wanted`, which must take no lock.
+    #[must_use]
+    pub fn matching(&self, mut is_wanted: impl FnMut(&Db) -> bool) -> Vec<Arc<Db>> {
+        let dbs = self.dbs.read();
+        dbs.values().filter(|db| is_wanted(db)).cloned().collect()
+    }
+
     /// Returns databases that could not be opened, with why.
     #[must_use]
     pub fn broken(&self) -> Vec<(DbName, String)> {
@@ -332,12 +359,16 @@ impl Store {
             if let Err(error) = db.settle_as_replica() {
                 let why = chain(&error);
                 tracing::error!(db = %db.name(), error = why, "cannot finish the previous epoch of this database; the other databases continue without it");
-                let meta = db.paths().meta.clone();
-                self.dbs.write().remove(db.name());
-                let broken = Broken::new(why, meta);
-                self.broken.write().insert(db.name().clone(), broken);
+                self.leave_out(&db, why);
             }
         }
+    }
+
+    /// Counts a database among those that could not be opened.
+    fn leave_out(&self, db: &Db, why: String) {
+        self.dbs.write().remove(db.name());
+        let broken = Broken::new(why, db.paths().meta.clone());
+        self.broken.write().insert(db.name().clone(), broken);
     }
 
     /// Returns a database, making the record of it if it is new.

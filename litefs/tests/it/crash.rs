@@ -827,6 +827,10 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
         "needs a damaged name; the next start repeats the repair",
     ),
     (
+        "store.sync_volume",
+        "needs many databases; it::idle_databases dies there",
+    ),
+    (
         "store.discard",
         "removes a directory without data, after a failure",
     ),
@@ -903,6 +907,10 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
     (
         "store.name:",
         "needs a damaged name; the next start repeats the repair",
+    ),
+    (
+        "store.sync_volume",
+        "needs many databases; it::idle_databases dies there",
     ),
     (
         "store.discard",

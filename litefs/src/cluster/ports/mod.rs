@@ -170,6 +170,12 @@ impl Ports {
         unheld.map(|db| db.name().to_string()).collect()
     }
 
+    /// Returns how many databases have a transaction. It waits for none of them.
+    pub(crate) fn database_count(&self) -> u64 {
+        let all = self.store.all();
+        all.iter().filter(|db| db.pos().txid.0 > 0).count() as u64
+    }
+
     /// Logs the databases that `unheld` returns.
     pub(crate) fn warn_of_unheld(&self) {
         let unheld = self.unheld();
@@ -203,7 +209,7 @@ impl Ports {
     /// # Errors
     /// Disk.
     pub(crate) fn accept_epoch(&self, epoch: u64) -> anyhow::Result<bool> {
-        crate::base::parallel::try_each(&self.store.all(), |db| db.sync_log())?;
+        self.store.sync_logs()?;
         // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
         // that it accepted, and the answer must stay true.
         let seen = self.seen_epoch.read();

@@ -359,7 +359,7 @@ impl Db {
     /// `target`.
     pub(super) fn mark_diverged_saved(&self, target: Pos) -> Result<(), DbError> {
         let (mark, tmp) = (
-            self.files.marker_path(Marker::DivergedSaved),
+            self.files.begin_marker(Marker::DivergedSaved),
             self.paths.meta.join("giving-way.tmp"),
         );
         self.node
@@ -371,8 +371,8 @@ impl Db {
 
     /// Returns whether the files may be a mix of a saved history and its replacement.
     pub(super) fn is_diverged_saved(&self) -> bool {
-        fs::read_to_string(self.files.marker_path(Marker::DivergedSaved))
-            .is_ok_and(|target| target == self.log.end_pos().to_string())
+        (self.files.read_marker(Marker::DivergedSaved))
+            .is_some_and(|target| target == self.log.end_pos().to_string())
     }
 
     /// Removes the marker: from now on the files may have changes that are not saved.

@@ -1,8 +1,10 @@
 //! Markers: small files beside the log that tell the next start what was under way.
 //!
-//! docs/formats/data-dir.md describes them.
+//! docs/formats/data-dir.md describes them. A change of the role asks for several markers of each
+//! database, and few exist. So [`SeenMarkers`] answers for those that this process has never seen.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::DbFiles;
 use crate::base::disk::OpenMode;
@@ -28,27 +30,80 @@ pub(in crate::db) enum Marker {
     Traced,
 }
 
+/// The markers with the names of their files, in the order of the enum.
+const FILES: [(Marker, &str); 7] = [
+    (Marker::Healing, "healing"),
+    (Marker::Lent, "lent"),
+    (Marker::HidesLast, "hides-last"),
+    (Marker::Replaced, "replaced"),
+    (Marker::Installing, "replacing"),
+    (Marker::DivergedSaved, "giving-way"),
+    (Marker::Traced, "traced"),
+];
+
+impl Marker {
+    fn file_name(self) -> &'static str {
+        FILES[self as usize].1
+    }
+
+    fn bit(self) -> u8 {
+        1 << self as u8
+    }
+}
+
+/// The markers that may exist: they were there at the start, or this process has written them.
+/// A removal leaves the bit, so that it cannot hide a marker that another thread writes meanwhile.
+#[derive(Debug)]
+pub(in crate::db) struct SeenMarkers(AtomicU8);
+
+impl SeenMarkers {
+    /// Lists a database's directory. If that fails, every marker may exist.
+    pub(in crate::db) fn in_dir(meta: &Path) -> SeenMarkers {
+        let list = || {
+            std::fs::read_dir(meta)?.try_fold(0, |bits, entry| {
+                let name = entry?.file_name();
+                let found = FILES.into_iter().find(|(_, file)| name == *file);
+                std::io::Result::Ok(bits | found.map_or(0, |(marker, _)| marker.bit()))
+            })
+        };
+        SeenMarkers(AtomicU8::new(list().unwrap_or(u8::MAX)))
+    }
+}
+
 impl DbFiles {
-    pub(in crate::db) fn marker_path(&self, marker: Marker) -> PathBuf {
-        self.paths.meta.join(match marker {
-            Marker::Healing => "healing",
-            Marker::Lent => "lent",
-            Marker::HidesLast => "hides-last",
-            Marker::Replaced => "replaced",
-            Marker::Installing => "replacing",
-            Marker::DivergedSaved => "giving-way",
-            Marker::Traced => "traced",
-        })
+    fn marker_path(&self, marker: Marker) -> PathBuf {
+        self.paths.meta.join(marker.file_name())
+    }
+
+    fn may_be_marked(&self, marker: Marker) -> bool {
+        self.seen_markers.0.load(Ordering::Acquire) & marker.bit() != 0
+    }
+
+    /// Returns whether any of these markers may exist, without asking the disk.
+    pub(in crate::db) fn may_have_any(&self, markers: &[Marker]) -> bool {
+        markers.iter().any(|marker| self.may_be_marked(*marker))
+    }
+
+    /// Returns the path of a marker that the caller is about to write.
+    pub(in crate::db) fn begin_marker(&self, marker: Marker) -> PathBuf {
+        (self.seen_markers.0).fetch_or(marker.bit(), Ordering::AcqRel);
+        self.marker_path(marker)
     }
 
     pub(in crate::db) fn is_marked(&self, marker: Marker) -> bool {
-        self.marker_path(marker).exists()
+        self.may_be_marked(marker) && self.marker_path(marker).exists()
+    }
+
+    /// Returns the text of a marker, if it exists and can be read.
+    pub(in crate::db) fn read_marker(&self, marker: Marker) -> Option<String> {
+        let read = || std::fs::read_to_string(self.marker_path(marker)).ok();
+        self.may_be_marked(marker).then(read)?
     }
 
     /// Creates an empty marker durably, in the time of one sync.
     pub(in crate::db) fn mark(&self, marker: Marker) -> Result<(), DbError> {
         let (path, disk, step) = (
-            self.marker_path(marker),
+            self.begin_marker(marker),
             &self.node.disk,
             steps::MARKER_WRITE,
         );
@@ -92,5 +147,23 @@ impl DbFiles {
     pub(in crate::db) fn end_healing(&self) -> Result<(), DbError> {
         self.sync_dir()?;
         self.unmark(Marker::Healing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_sees_each_marker_that_exists_and_assumes_all_if_it_cannot_look() {
+        let dir = tempfile::tempdir().unwrap();
+        let seen = |path: &Path| SeenMarkers::in_dir(path).0.into_inner();
+        assert_eq!(seen(&dir.path().join("missing")), u8::MAX);
+        std::fs::write(dir.path().join("name"), "").unwrap();
+        assert_eq!(seen(dir.path()), 0);
+        for (index, (marker, _)) in FILES.into_iter().enumerate() {
+            std::fs::write(dir.path().join(marker.file_name()), "").unwrap();
+            assert_eq!(seen(dir.path()), (2 << index) - 1);
+        }
     }
 }

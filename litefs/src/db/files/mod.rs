@@ -33,12 +33,13 @@ use crate::base::disk::{OpenMode, Step};
 use crate::base::files::with_suffix;
 use crate::base::{DbName, parallel};
 
-/// Works on the files of one database. It has no state, and takes no lock of the database.
+/// Works on the files of one database. It takes no lock of the database.
 #[derive(Debug, Clone)]
 pub(super) struct DbFiles {
     pub(super) name: DbName,
     pub(super) paths: Arc<DbPaths>,
     pub(super) node: Arc<NodeContext>,
+    pub(super) seen_markers: Arc<markers::SeenMarkers>,
 }
 
 impl DbFiles {

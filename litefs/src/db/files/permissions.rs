@@ -86,7 +86,7 @@ impl Db {
     /// replication.
     pub fn set_permissions(&self, permissions: Permissions) -> Result<(), DbError> {
         let has_file = self.published().page_count > 0;
-        if !permissions.is_private() && has_file && self.is_restricted_here() {
+        if !permissions.is_private() && has_file && self.stays_as_it_is() {
             return Ok(());
         }
         self.store_permissions(permissions, has_file)
@@ -121,14 +121,17 @@ impl Db {
         Ok(())
     }
 
-    /// Returns whether a program or an operator made the file private on this node. It stays so.
-    fn is_restricted_here(&self) -> bool {
-        let (Ok(file), Ok(dir)) = (self.paths.main.metadata(), directory_of(&self.paths.main))
-        else {
+    /// Returns whether the file of a public database keeps its mode. It does if it is public already,
+    /// or if a program or an operator made it private on this node.
+    fn stays_as_it_is(&self) -> bool {
+        let Ok(file) = self.paths.main.metadata() else {
             return false;
         };
-        file.mode() & libc::S_IROTH == 0
-            && file.mode() & 0o666 != dir.mode() & 0o666
+        let is_restricted_here = || {
+            directory_of(&self.paths.main)
+                .is_ok_and(|dir| file.mode() & 0o666 != dir.mode() & 0o666)
+        };
+        (file.mode() & libc::S_IROTH != 0 || is_restricted_here())
             && !self.paths.meta.join(STORED).exists()
     }
 

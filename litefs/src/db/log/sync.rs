@@ -89,6 +89,16 @@ impl Log {
         Ok(end)
     }
 
+    /// Counts all records as durable. The caller has synced their file system since the last append.
+    pub(crate) fn volume_synced(&self) {
+        let _syncer = self.syncer.lock();
+        let mut state = self.state.lock();
+        if state.broken.is_none() {
+            (state.durable, state.durable_txid) = (state.appended, state.end_pos().txid);
+            state.dir_is_dirty = false;
+        }
+    }
+
     fn sync_file(&self, file: &File, first: Txid, dir_is_dirty: bool) -> Result<(), Error> {
         self.sync_at(steps::SYNC, file, &self.paths.segment(first))?;
         if dir_is_dirty {

@@ -49,10 +49,10 @@ use std::sync::atomic::Ordering;
 
 use super::log::{Finding, Log};
 use super::recovery::rollback::Rollback;
-use super::{Db, DbError, DbPaths, Inner, NodeContext, Trust, steps};
+use super::{Attention, Db, DbError, DbPaths, Inner, NodeContext, Trust, steps};
 use crate::base::DbName;
 use crate::db::files::DbFiles;
-use crate::db::files::markers::Marker;
+use crate::db::files::markers::{Marker, SeenMarkers};
 use crate::db::state::FileState;
 use plan::{LogHealth, Role, Step};
 use saved_state::Restored;
@@ -74,7 +74,13 @@ impl Db {
             meta,
             name.as_str().as_ref(),
         ));
-        let files = DbFiles { name, paths, node };
+        let seen_markers = Arc::new(SeenMarkers::in_dir(&paths.meta));
+        let files = DbFiles {
+            name,
+            paths,
+            node,
+            seen_markers,
+        };
         files.refuse_special_files()?;
         let (log, health) = open_log(&files, trust)?;
         let db = Db::new(files, log);
@@ -99,6 +105,30 @@ impl Db {
             tracing::warn!(db = %self.name, error, "cannot heal damaged pages, will try again");
         }
         Ok(())
+    }
+
+    /// Returns whether the start need not sync this database, because it syncs the whole volume.
+    /// Recovery removes a WAL or the marker of a repair earlier, so these need their own syncs.
+    pub(in crate::db) fn leaves_sync_to_volume(&self) -> bool {
+        self.node.role.syncs_volume.load(Ordering::Acquire)
+            && self.log.end().is_some_and(|end| end.commit > 0)
+            && !self.files.is_marked(Marker::Healing)
+            && !self.paths.wal.exists()
+    }
+
+    /// Learns that the start has synced the whole volume. Nothing has written since that began.
+    pub(crate) fn volume_synced(&self) {
+        let mut inner = self.lock();
+        self.log.volume_synced();
+        (self.attention).store(Attention::Stirred as u8, Ordering::Release);
+        if inner.as_read_only().is_some() {
+            inner.read_only().synced = Some(inner.pos);
+        }
+    }
+
+    /// Syncs log and files, in place of a sync of the volume that has failed.
+    pub(crate) fn sync_alone(&self) -> Result<(), DbError> {
+        self.sync_log().and_then(|()| self.files.sync())
     }
 
     fn inspect(&self, trust: Trust, restored: &Restored) -> plan::Found {
@@ -172,7 +202,9 @@ impl Db {
 
 /// Opens the log, and reports what is wrong with it.
 fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth), DbError> {
-    let DbFiles { name, paths, node } = files;
+    let DbFiles {
+        name, paths, node, ..
+    } = files;
     node.disk
         .create_dir_all(steps::FILES_CREATE, &paths.meta)
         .map_err(DbError::io("create directory", &paths.meta))?;

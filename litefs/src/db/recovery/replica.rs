@@ -10,7 +10,7 @@ use crate::db::diverged::{self, Reason};
 use crate::db::files::overwrite;
 use crate::db::files::view::View;
 use crate::db::page_checksums::PageChecksums;
-use crate::db::{Db, DbError, Inner, Stamp};
+use crate::db::{Db, DbError, Inner, Stamp, steps};
 
 /// How long after the start an open waits for pages from the primary.
 const RESTORE_WAIT: Duration = Duration::from_secs(3);
@@ -44,7 +44,9 @@ impl Db {
         if self.log.end().is_none() && inner.pos == Pos::ZERO {
             return Ok(()); // local files with its names are moved aside when the database arrives
         }
-        if inner.page_count > 0 || self.paths.wal.exists() {
+        if self.leaves_sync_to_volume() {
+            self.files.remove_wal(steps::FOLD_REMOVE)?;
+        } else if inner.page_count > 0 || self.paths.wal.exists() {
             self.fold_wal_into_file(inner)?;
         }
         inner.cursor = None;

@@ -222,7 +222,10 @@ impl Db {
             name: self.name.to_string(),
             end: end.map(stamp_into),
             cursor: inner.cursor.map(cursor_into),
-            stamp: inner.stamp.map(stamp_into),
+            stamp: self
+                .stamp_of_idle_replica(inner)
+                .or(inner.stamp)
+                .map(stamp_into),
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),
         };
@@ -237,6 +240,22 @@ impl Db {
                 durable,
             )
             .map_err(|e| DbError::io("write", &self.paths.meta)(std::io::Error::other(e)))
+    }
+
+    /// Returns the stamp of a replica's file that alone has the position, if any later write
+    /// changes the stamp. A start after a kill that finds it unchanged reads no page.
+    fn stamp_of_idle_replica(&self, inner: &Inner) -> Option<Stamp> {
+        let is_idle = !self.is_writable()
+            && !inner.has_readers()
+            && inner.trouble.is_none()
+            && inner.pos == self.log.end_pos()
+            && self.damaged_count() == 0
+            && !self
+                .has_lockless_writer
+                .load(std::sync::atomic::Ordering::Acquire)
+            && !self.has_wal();
+        let stamp = is_idle.then(|| self.files.stamp())?;
+        stamp.filter(|stamp| stamp.is_settled(false))
     }
 }
 

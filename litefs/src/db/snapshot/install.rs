@@ -93,7 +93,7 @@ impl Db {
         target: Pos,
         delta: Option<&Delta>,
     ) -> Result<(), DbError> {
-        let mark = self.files.marker_path(Marker::Installing);
+        let mark = self.files.begin_marker(Marker::Installing);
         let delta = delta.map(|d| format!("\n{d}")).unwrap_or_default();
         let (disk, step) = (&self.node.disk, steps::MARKER_WRITE);
         disk.write_synced(step, &mark, format!("{target}{delta}").as_bytes())
@@ -136,7 +136,7 @@ impl Db {
 
     /// Reads the marker.
     fn installing(&self) -> Option<(String, Option<Delta>)> {
-        let text = std::fs::read_to_string(self.files.marker_path(Marker::Installing)).ok()?;
+        let text = self.files.read_marker(Marker::Installing)?;
         let (target, delta) = match text.split_once('\n') {
             Some((target, delta)) => (target, Some(delta.parse().ok()?)),
             None => (text.as_str(), None),

@@ -34,6 +34,23 @@ impl Db {
         Ok(())
     }
 
+    /// Returns whether a grant is unlikely to wait for the disk or for a program. This is a hint.
+    #[must_use]
+    pub fn is_quick_to_grant(&self) -> bool {
+        const SLOW: [Marker; 4] = [
+            Marker::Healing,
+            Marker::Installing,
+            Marker::Lent,
+            Marker::DivergedSaved,
+        ];
+        self.inner.try_lock().is_some_and(|inner| {
+            inner.unconfirmed_pos().is_none()
+                && !inner.has_readers()
+                && !is_unsynced(&inner)
+                && !self.files.may_have_any(&SLOW)
+        })
+    }
+
     fn settle_files(&self) -> Result<(), DbError> {
         self.check_for_foreign_writes()?;
         if self.serves_readers() && self.reader_count() == 0 {
@@ -135,7 +152,7 @@ impl Db {
 }
 
 /// Returns whether litefs has written pages since it last synced the files.
-fn is_unsynced(inner: &Inner) -> bool {
+pub(in crate::db) fn is_unsynced(inner: &Inner) -> bool {
     let read_only = inner.as_read_only().filter(|_| inner.page_count > 0);
     read_only.is_some_and(|read_only| read_only.synced != Some(inner.pos))
 }

@@ -11,7 +11,7 @@
 
 pub mod cut_off;
 pub(super) mod empty_file;
-mod grant;
+pub(super) mod grant;
 pub(super) mod loan;
 pub(super) mod lockless;
 pub(super) mod revoke;

@@ -453,13 +453,18 @@ impl Db {
     /// # Errors
     /// The disk or the log fails.
     pub fn settle_as_replica(&self) -> Result<(), DbError> {
-        // The WAL's commits must be durable in the log before the WAL is removed.
-        self.capture_for_good()?;
+        let is_synced_later = self.leaves_sync_to_volume();
+        if !is_synced_later {
+            // The WAL's commits must be durable in the log before the WAL is removed.
+            self.capture_for_good()?;
+        }
         let mut inner = self.lock();
         if !self.is_writable() {
             return Ok(());
         }
-        if inner.page_count > 0 {
+        if is_synced_later {
+            self.files.remove_wal(steps::FOLD_REMOVE)?;
+        } else if inner.page_count > 0 {
             self.fold_wal_into_file(&inner)?;
         }
         self.become_read_only(&mut inner, Readers::None, None);

@@ -42,8 +42,10 @@ impl Db {
             set_writable(true); // a program has opened, written and closed it just now
             return false;
         }
+        let stamp = inner.stamp;
         self.become_read_only(&mut inner, Readers::None, None);
-        inner.stamp = self.files.stamp();
+        // litefs has written no page, so the next grant has nothing to sync (INV-ROLE-7).
+        (inner.stamp, inner.read_only().synced) = (stamp, Some(inner.pos));
         true
     }
 

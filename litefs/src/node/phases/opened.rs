@@ -80,6 +80,7 @@ impl Opened {
             store.settle_as_replicas();
             node.role.is_primary.store(false, Ordering::Release);
         }
+        store.finish_syncs();
         data_dir.begin_session(is_primary, !store.has_broken())?;
         (claimed.cache_note.set(false)).context("reset the file `cache` in data.dir")?;
         node.role.was_replica.store(false, Ordering::Release);
