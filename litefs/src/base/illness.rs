@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 /// A program that fails so often in a row makes its node ill.
 const FAILURE_COUNT: u32 = 3;
@@ -156,7 +157,11 @@ impl Failures {
 
 /// The condition of this node, and what other nodes have reported of theirs.
 #[derive(Debug, Default)]
-pub struct Condition(Mutex<State>);
+pub struct Condition {
+    state: Mutex<State>,
+    /// Announces that this node may have become ill.
+    worsened: Notify,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -171,52 +176,67 @@ impl Condition {
     /// Returns why this node is ill. The disk goes first, because it makes programs fail too.
     #[must_use]
     pub fn illness(&self) -> Option<Illness> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         (state.disk.clone()).or_else(|| state.programs.illness(Instant::now()))
+    }
+
+    /// Returns once this node is ill. No timer runs meanwhile.
+    pub async fn until_ill(&self) {
+        loop {
+            let worsened = self.worsened.notified();
+            if self.illness().is_some() {
+                return;
+            }
+            worsened.await;
+        }
     }
 
     /// Like [`illness`](Condition::illness), but not while a failing program runs again.
     /// A request that crashes it on all nodes must not take all of them out of the balancer.
     #[must_use]
     pub fn acute_illness(&self) -> Option<Illness> {
-        let is_running = self.0.lock().programs.running_since.is_some();
+        let is_running = self.state.lock().programs.running_since.is_some();
         (self.illness()).filter(|illness| illness.cause.is_of_disk() || !is_running)
     }
 
     /// Returns whether the disk is ill.
     #[must_use]
     pub fn has_ill_disk(&self) -> bool {
-        self.0.lock().disk.is_some()
+        self.state.lock().disk.is_some()
     }
 
     /// Returns how many bytes were free on the disk at the last look.
     #[must_use]
     pub fn free_len(&self) -> Option<u64> {
-        self.0.lock().free_len
+        self.state.lock().free_len
     }
 
     /// Sets the result of a look at the disk.
     pub fn set_disk(&self, illness: Option<Illness>, free_len: Option<u64>) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if illness.is_none() {
             state.primary_url = None;
         }
         (state.disk, state.free_len) = (illness, free_len);
+        if state.disk.is_some() {
+            self.worsened.notify_waiters();
+        }
     }
 
     /// Notes what happened to a program.
     pub fn note_program(&self, event: ProgramEvent) {
-        self.0.lock().programs.note(event, Instant::now());
+        self.state.lock().programs.note(event, Instant::now());
+        self.worsened.notify_waiters();
     }
 
     /// Forgets the failures of the programs.
     pub fn pardon_programs(&self) {
-        self.0.lock().programs.count = 0;
+        self.state.lock().programs.count = 0;
     }
 
     /// Notes another node's report. `None` says that it is well again.
     pub fn hear(&self, node: u64, illness: Option<Illness>) {
-        let reports = &mut self.0.lock().reports;
+        let reports = &mut self.state.lock().reports;
         reports.retain(|id, (_, at)| *id != node && at.elapsed() < REPORT_LIFE);
         if let Some(illness) = illness.filter(|_| reports.len() < MAX_REPORT_COUNT) {
             reports.insert(node, (illness, Instant::now()));
@@ -226,27 +246,48 @@ impl Condition {
     /// Returns the illness that another node has reported.
     #[must_use]
     pub fn illness_of(&self, node: u64) -> Option<Illness> {
-        let state = self.0.lock();
+        let state = self.state.lock();
         let (illness, at) = state.reports.get(&node)?;
         (at.elapsed() < REPORT_LIFE).then(|| illness.clone())
     }
 
     /// Notes which node says that it is the primary.
     pub fn set_primary_url(&self, url: String) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.primary_url = state.disk.is_some().then_some(url);
     }
 
     /// Returns that node while the disk is ill. Raft and the stream need the disk to learn of it.
     #[must_use]
     pub fn primary_url(&self) -> Option<String> {
-        self.0.lock().primary_url.clone()
+        self.state.lock().primary_url.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_illness_of_the_disk_or_of_a_program_ends_the_wait() {
+        use futures_util::FutureExt as _;
+        let of_disk = |condition: &Condition| {
+            let (cause, why) = (Cause::DiskHung, String::new());
+            condition.set_disk(Some(Illness { cause, why }), None);
+        };
+        let of_program = |condition: &Condition| {
+            (0..FAILURE_COUNT)
+                .for_each(|_| condition.note_program(ProgramEvent::Failed("".into())));
+        };
+        for make_ill in [of_disk, of_program] {
+            let condition = Condition::default();
+            let mut waiting = std::pin::pin!(condition.until_ill());
+            condition.set_disk(None, Some(1));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            make_ill(&condition);
+            assert!(waiting.now_or_never().is_some());
+        }
+    }
 
     /// Plays events at their seconds, and returns whether the node is ill at `end`. `L` starts the
     /// last entry, `F` is a failure, `S` a success, and `X` a stop.

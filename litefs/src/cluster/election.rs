@@ -45,6 +45,11 @@ use crate::replication::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
+/// How often a loop looks while all is as it should be. Each change that is urgent wakes it.
+///
+/// It is no whole second, because the lease guard's reads of the host's clock must fall on all parts
+/// of a second (`consensus::pause`).
+pub(super) const CALM_LOOK: Duration = Duration::from_millis(900);
 /// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// How long the primary may take to make a member of a node that has caught up.
@@ -214,12 +219,20 @@ impl Election {
         let (mut takeover, clock) = (Takeover::default(), Instant::now());
         let (mut views, mut early) = (self.cluster.watch(), EarlyFences::default());
         let mut said = String::new();
+        let (mut roles, mut targets) = (self.ports.role.subscribe(), self.target.subscribe());
         loop {
+            roles.mark_unchanged();
+            let target = targets.borrow_and_update().clone();
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
             let lease = self.lease();
+            let is_calm = match lease {
+                Some(lease) => self.is_primary_in(lease.epoch),
+                None => !view.is_leader && self.follows_leader(&view, target.as_deref()),
+            };
             // The view does not change when a lease comes back in the same epoch.
             let look = match lease {
                 None if view.is_leader => 10 * POLL,
+                _ if is_calm => CALM_LOOK,
                 _ => LOOK,
             };
             match lease {
@@ -238,9 +251,18 @@ impl Election {
             }
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
+                _ = roles.changed(), if is_calm => {}
+                _ = targets.changed(), if is_calm => {}
                 () = tokio::time::sleep(look) => {}
             }
         }
+    }
+
+    /// Returns whether this node has a stream from Raft's leader.
+    fn follows_leader(&self, view: &View, target: Option<&str>) -> bool {
+        let leader = view.leader.as_ref();
+        self.ports.is_connected.load(Ordering::Acquire)
+            && leader.is_some_and(|(_, leader)| Some(leader.url.as_str()) == target)
     }
 
     /// Tells the primary of each epoch that this node has accepted it. Runs until the process ends.

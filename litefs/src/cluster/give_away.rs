@@ -33,6 +33,10 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) async fn run(election: Arc<Election>) {
     let mut said = String::new();
     loop {
+        if election.ports.condition().illness().is_none() {
+            said.clear();
+            election.ports.condition().until_ill().await;
+        }
         tokio::time::sleep(LOOK).await;
         // A program that runs again may only have lacked the role.
         let illness = election.ports.condition().acute_illness();

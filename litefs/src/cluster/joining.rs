@@ -15,13 +15,15 @@ use crate::replication::Sink;
 /// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);
 
-/// All three are leaf locks.
+/// The three mutexes are leaf locks.
 #[derive(Debug)]
 pub(crate) struct Joining {
     asked: Mutex<HashMap<NodeId, (Member, Instant)>>,
     pub(super) invitation: Mutex<Option<Invitation>>,
     /// The nodes that `lease.peers` names, with their ids if known.
     pub(super) named: Mutex<Vec<NamedPeer>>,
+    /// Announces a request or an invitation to the loop.
+    pub(super) arrived: tokio::sync::Notify,
 }
 
 impl Joining {
@@ -34,6 +36,7 @@ impl Joining {
         Joining {
             asked: Mutex::default(),
             invitation: Mutex::default(),
+            arrived: tokio::sync::Notify::new(),
             named: Mutex::new(peers.iter().map(unknown).collect()),
         }
     }
@@ -46,6 +49,7 @@ impl Joining {
     /// Remembers an invitation to join a cluster.
     pub(crate) fn invited(&self, invitation: Invitation) {
         *self.invitation.lock() = Some(invitation);
+        self.arrived.notify_one();
     }
 
     /// Returns the nodes that have asked lately.
@@ -105,6 +109,7 @@ impl Joining {
             });
         }
         self.asked.lock().insert(id, (member, Instant::now()));
+        self.arrived.notify_one();
         Ok(JoinReply { cluster_id })
     }
 }

@@ -1,7 +1,8 @@
 //! The thread that ends the primary's role with its lease, and settles commits in doubt.
 //!
 //! INV-ELECT-2: a dedicated thread ends the primary's role when its lease ends. That thread waits
-//! only for the clock and the locks.
+//! only for the clock and the locks. On a replica it sleeps longer, and `Roles::open_writes` wakes
+//! it before any program can write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,14 +10,26 @@ use std::time::Instant;
 
 use super::decide::timing::GUARD_GRACE;
 use super::decide::{doubts, epochs};
-use super::election::{Election, LOOK, POLL};
+use super::election::{CALM_LOOK, Election, LOOK, POLL};
 use crate::db::{CommitGate, DbError};
 
+/// A replica sleeps longer after so many looks without a lease and without writers. The thread that
+/// ends a turn notes its writers a moment after the turn.
+const CALM_AFTER: u32 = 10;
+
+/// A message to the lease guard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    Look,
+    Stop,
+}
+
 impl Election {
-    /// Ends the epoch when the lease ends, whatever else this process is doing. Runs until `stop`
-    /// is dropped.
-    pub(crate) fn guard(&self, stop: &std::sync::mpsc::Receiver<()>) {
+    /// Ends the epoch when the lease ends, whatever else this process is doing. Runs until
+    /// [`Call::Stop`].
+    pub(crate) fn guard(&self, calls: &std::sync::mpsc::Receiver<Call>) {
         use std::sync::mpsc::RecvTimeoutError;
+        let mut calm_count = 0_u32;
         let node = &self.ports.node;
         let mut reported_turn = None;
         loop {
@@ -71,6 +84,10 @@ impl Election {
             if node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed) {
                 self.ports.lag.led();
             }
+            calm_count = match lease.is_none() && self.roles.is_plain_replica() {
+                true => calm_count.saturating_add(1),
+                false => 0,
+            };
             let wait = match lease.map(|lease| lease.until) {
                 // The next answer may say that another node is the primary.
                 Some(_) if lease.is_some_and(|lease| !lease.is_confirmed) => POLL,
@@ -82,9 +99,10 @@ impl Election {
                     .clamp(POLL, LOOK),
                 // It may become primary at any moment.
                 Some(_) => 10 * POLL,
+                None if calm_count > CALM_AFTER => CALM_LOOK,
                 None => LOOK,
             };
-            if stop.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
+            if let Ok(Call::Stop) | Err(RecvTimeoutError::Disconnected) = calls.recv_timeout(wait) {
                 return;
             }
         }

@@ -17,7 +17,7 @@ use consensus::View;
 use tokio_util::sync::CancellationToken;
 
 use super::dns::Resolver;
-use super::election::{Election, peer};
+use super::election::{CALM_LOOK, Election, peer};
 use crate::api::cluster::{Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id};
 use crate::api::status::{Protection, two_clusters};
 use crate::config::NodeUrl;
@@ -58,8 +58,9 @@ pub(crate) struct Members {
 impl Members {
     /// Runs until the process ends.
     pub(crate) async fn run(mut self) {
-        let mut said = String::new();
+        let (mut said, mut views) = (String::new(), self.election.cluster.watch());
         loop {
+            views.mark_unchanged();
             let farthest = self.election.cluster.round_trips().into_values().max();
             self.election
                 .peers
@@ -74,8 +75,34 @@ impl Members {
                     }
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            let looked_at = tokio::time::Instant::now();
+            if said.is_empty() && self.is_calm() {
+                tokio::select! {
+                    _ = views.changed() => {}
+                    () = self.election.roster.joining.arrived.notified() => {}
+                    () = tokio::time::sleep(CALM_LOOK) => {}
+                }
+            }
+            tokio::time::sleep_until(looked_at + LOOK).await;
         }
+    }
+
+    /// Returns whether this node is a voter that hears its primary, or a primary that hears all
+    /// members and has no request.
+    fn is_calm(&self) -> bool {
+        let election = &self.election;
+        let view = election.cluster.view();
+        if view.voters.get(&view.node_id) != Some(&election.me) || election.is_outsider() {
+            return false;
+        }
+        if !election.ports.node.is_primary() {
+            return election.cluster.is_led()
+                && election.ports.is_connected.load(Ordering::Acquire);
+        }
+        let lease = election.cluster.timing().lease;
+        let mut members = view.voters.keys().chain(view.learners.keys());
+        election.roster.joining.requests().is_empty()
+            && members.all(|id| election.silence_of(*id) < lease)
     }
 
     async fn look(&mut self) -> anyhow::Result<()> {

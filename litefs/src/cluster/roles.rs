@@ -15,6 +15,7 @@ use ltx::Pos;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::decide::epochs;
+use super::lease_guard::Call;
 use super::lock_holders::Holders;
 use super::ports::Ports;
 use super::primary_programs::PrimaryPrograms;
@@ -75,6 +76,8 @@ pub(crate) struct Roles {
     pub(crate) stops_lending: AtomicBool,
     /// The databases that this node lends or borrows.
     pub(crate) loans: OnceLock<Arc<dyn Forwarding>>,
+    /// Wakes the lease guard.
+    pub(super) guard: OnceLock<std::sync::mpsc::Sender<Call>>,
 }
 
 /// A change to the primary's role that is on disk. No other change can come before writes open.
@@ -104,6 +107,7 @@ impl Roles {
             closed: Mutex::default(),
             stops_lending: AtomicBool::new(false),
             loans: OnceLock::new(),
+            guard: OnceLock::new(),
         })
     }
 
@@ -162,6 +166,7 @@ impl Roles {
         node.role.is_primary.store(true, Ordering::Release);
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
+        self.wake_guard(); // INV-ELECT-2
         if let Some(loans) = self.loans.get() {
             loans.recall(); // also in a new turn of the same epoch
         }
@@ -178,6 +183,7 @@ impl Roles {
             }
         });
         drop(seen);
+        self.wake_guard(); // it settles the doubts
         self.watcher.take_in(&self.ports.store);
         if !is_settling {
             self.make_known(epoch);
@@ -185,6 +191,11 @@ impl Roles {
         self.ports.ready.send_replace(true);
         tracing::info!(epoch, "this node is the primary");
         Ok(true)
+    }
+
+    fn wake_guard(&self) {
+        // Only the guard of a node that stops takes no call.
+        let _ = self.guard.get().map(|guard| guard.send(Call::Look));
     }
 
     /// Tells programs and other nodes that this one is the primary.
@@ -455,6 +466,13 @@ impl Roles {
     /// newer than the log.
     pub(crate) fn is_changing(&self) -> bool {
         self.changing.try_lock().is_none()
+    }
+
+    /// Returns whether this node is a replica, and nothing is left of a turn as the primary.
+    pub(super) fn is_plain_replica(&self) -> bool {
+        !self.ports.node.is_primary()
+            && !self.is_changing()
+            && !self.has_old_writers.load(Ordering::Acquire)
     }
 
     /// From now on a transaction is in the log before it is in the files: should this node die, the

@@ -12,6 +12,7 @@ use super::dns::Resolver;
 use super::election::{Election, member_of};
 use super::endpoints::Cluster;
 use super::identity::Identity;
+use super::lease_guard::Call;
 use super::membership::Members;
 use super::peers::Peers;
 use super::placement::Hold;
@@ -32,13 +33,14 @@ pub(crate) struct Elected {
 
 /// The thread that ends an epoch with its lease.
 pub(crate) struct Guard {
-    stop: std::sync::mpsc::Sender<()>,
+    calls: std::sync::mpsc::Sender<Call>,
     thread: std::thread::JoinHandle<()>,
 }
 
 impl Guard {
     pub(crate) fn stop(self) {
-        drop(self.stop);
+        // A guard that has panicked takes no call.
+        let _ = self.calls.send(Call::Stop);
         if self.thread.join().is_err() {
             tracing::error!("the guard of the lease panicked");
         }
@@ -157,11 +159,12 @@ impl Elected {
 
     /// Begins to take part.
     pub(crate) fn run(&self) -> anyhow::Result<Guard> {
-        let (stop, stopped) = std::sync::mpsc::channel();
+        let (calls, called) = std::sync::mpsc::channel();
+        let _ = self.election.roles.guard.set(calls.clone());
         let election = self.election.clone();
         let thread = std::thread::Builder::new()
             .name("lease".into())
-            .spawn(move || election.guard(&stopped))?;
+            .spawn(move || election.guard(&called))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
         let (ports, views) = (self.election.ports.clone(), self.election.cluster.watch());
@@ -187,7 +190,7 @@ impl Elected {
             resigned_at: None,
         };
         tokio::spawn(members.run());
-        Ok(Guard { stop, thread })
+        Ok(Guard { calls, thread })
     }
 
     /// Gives the role and the vote of this node away, where the cluster can do without them.

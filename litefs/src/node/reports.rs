@@ -29,7 +29,10 @@ pub(super) async fn run(
     let peers = (election.as_ref()).map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone());
     let mut last = None;
     for look_index in (0..REPEAT_LOOKS).cycle() {
-        tokio::time::sleep(LOOK).await;
+        match last {
+            None => ports.condition().until_ill().await,
+            Some(_) => tokio::time::sleep(LOOK).await,
+        }
         let illness = ports.condition().illness();
         if illness != last {
             log(illness.as_ref());

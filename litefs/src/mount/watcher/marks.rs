@@ -1,11 +1,13 @@
 //! Arms inotify marks, and turns their events into checks.
 
 use std::collections::HashMap;
+use std::io::PipeReader;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use fuse::Current;
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
+use rustix::event::{PollFd, PollFlags};
 
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};
 use crate::base::files::with_suffix;
@@ -58,19 +60,15 @@ impl Watcher {
         }
     }
 
-    pub(super) fn read_events(&self, mut inotify: Inotify) {
+    /// Runs until `stopped` can be read.
+    pub(super) fn read_events(&self, mut inotify: Inotify, stopped: &PipeReader) {
         let mut buffer = vec![0; 64 * 1024];
         while !self.stop.load(Ordering::Acquire) {
-            let mut fds = [rustix::event::PollFd::new(
-                &inotify,
-                rustix::event::PollFlags::IN,
-            )];
-            // Wakes up now and then to see `stop`; nothing is due by this timeout.
-            let wait = rustix::time::Timespec {
-                tv_sec: 0,
-                tv_nsec: 200_000_000,
-            };
-            match rustix::event::poll(&mut fds, Some(&wait)) {
+            let mut fds = [
+                PollFd::new(&inotify, PollFlags::IN),
+                PollFd::new(stopped, PollFlags::IN),
+            ];
+            match rustix::event::poll(&mut fds, None) {
                 Ok(0) | Err(rustix::io::Errno::INTR) => continue,
                 Ok(_) => {}
                 Err(error) => {

@@ -101,6 +101,8 @@ impl std::fmt::Debug for Watcher {
 pub struct Running {
     watcher: Arc<Watcher>,
     threads: Vec<JoinHandle<()>>,
+    /// Wakes the thread that reads events.
+    stopping: std::io::PipeWriter,
 }
 
 impl Watcher {
@@ -127,11 +129,11 @@ impl Watcher {
             self.written_at(&db.paths().relative);
         }
         let mut threads = Vec::new();
-        let watcher = self.clone();
+        let (watcher, (stopped, stopping)) = (self.clone(), std::io::pipe()?);
         threads.push(
             std::thread::Builder::new()
                 .name("watch".into())
-                .spawn(move || watcher.read_events(inotify))?,
+                .spawn(move || watcher.read_events(inotify, &stopped))?,
         );
         for i in 0..WORKERS {
             let (watcher, store) = (self.clone(), store.clone());
@@ -145,6 +147,7 @@ impl Watcher {
         Ok(Running {
             watcher: self.clone(),
             threads,
+            stopping,
         })
     }
 
@@ -301,8 +304,10 @@ impl Watcher {
 
 impl Running {
     /// Ends the threads, after their current captures.
-    pub fn stop(self) {
+    pub fn stop(mut self) {
         self.watcher.stop.store(true, Ordering::Release);
+        // A child process may have a copy of the descriptor, so a close would not do.
+        let _ = std::io::Write::write_all(&mut self.stopping, &[0]);
         {
             let _queue = self.watcher.queue.lock();
             self.watcher.due.notify_all();
