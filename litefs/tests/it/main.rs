@@ -22,6 +22,7 @@ mod harness;
 mod held_commits;
 mod hidden;
 mod history;
+mod idle_databases;
 mod ill;
 mod killed_writers;
 mod kills;
