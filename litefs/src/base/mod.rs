@@ -1,6 +1,7 @@
 //! Small parts that every other folder may use. They import no other folder.
 
 pub mod cache_note;
+mod cgroup;
 mod changes;
 pub mod clock;
 pub(crate) mod cpu_quota;

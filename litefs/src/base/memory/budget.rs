@@ -7,12 +7,13 @@
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
 
 /// The least budget that a user may set.
 pub(crate) const LEAST_LEN: u64 = 32 << 20;
 /// Without a setting, the budget is a quarter of the machine's memory within these bounds.
 const DEFAULT_LENS: RangeInclusive<u64> = LEAST_LEN..=128 << 20;
+/// The limits of a control group: two of version 2, and one of version 1.
+const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
 /// The memory that a node allows itself, apart from the page checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,29 +69,11 @@ fn anonymous_len() -> Option<u64> {
 fn limit() -> u64 {
     let machine = rustix::system::sysinfo();
     let total = u128::from(machine.totalram) * u128::from(machine.mem_unit);
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let files = limit_files(Path::new("/sys/fs/cgroup"), &groups);
+    let dirs = crate::base::cgroup::dirs("memory").into_iter();
+    let files = dirs.flat_map(|dir| LIMIT_FILES.map(|name| dir.join(name)));
     // A file without a limit says `max` in version 2, and a huge number in version 1.
     let read = |file| std::fs::read_to_string(file).ok()?.trim().parse().ok();
-    (files.into_iter().filter_map(read)).fold(u64::try_from(total).unwrap_or(u64::MAX), Ord::min)
-}
-
-/// Returns the files that may limit a process, from the text of its `cgroup` file (cgroups(7)).
-///
-/// The limit of each ancestor counts too. A container may have its own group mounted as the root.
-fn limit_files(root: &Path, groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in groups.lines() {
-        let (top, names, group): (_, &[&str], _) = match Vec::from_iter(line.splitn(3, ':'))[..] {
-            [_, "", group] => (root.to_owned(), &["memory.max", "memory.high"], group),
-            [_, "memory", group] => (root.join("memory"), &["memory.limit_in_bytes"], group),
-            _ => continue,
-        };
-        for dir in Path::new(group.trim_start_matches('/')).ancestors() {
-            files.extend(names.iter().map(|name| top.join(dir).join(name)));
-        }
-    }
-    files
+    (files.filter_map(read)).fold(u64::try_from(total).unwrap_or(u64::MAX), Ord::min)
 }
 
 #[cfg(test)]
@@ -102,23 +85,6 @@ mod tests {
         for (limit_mib, mib) in [(64, 32), (128, 32), (256, 64), (512, 128), (24_000, 128)] {
             assert_eq!(Budget::for_limit(limit_mib << 20).bytes(), mib << 20);
         }
-    }
-
-    #[test]
-    fn the_limits_of_a_group_and_of_its_ancestors_count() {
-        let files = |groups| {
-            let files = limit_files(Path::new("/c"), groups).into_iter();
-            Vec::from_iter(files.map(|file| file.display().to_string())).join(" ")
-        };
-        assert_eq!(files("0::/\n"), "/c/memory.max /c/memory.high");
-        assert_eq!(
-            files("0::/a:b\n"),
-            "/c/a:b/memory.max /c/a:b/memory.high /c/memory.max /c/memory.high"
-        );
-        assert_eq!(
-            files("5:cpu,cpuacct:/x\n4:memory:/a\n1:name=systemd:/y\n\n"),
-            "/c/memory/a/memory.limit_in_bytes /c/memory/memory.limit_in_bytes"
-        );
     }
 
     #[test]
