@@ -226,7 +226,9 @@ impl Election {
             let view = self.peers.with_addresses(views.borrow_and_update().clone());
             let lease = self.lease();
             let is_calm = match lease {
-                Some(lease) => self.is_primary_in(lease.epoch),
+                Some(lease) => {
+                    self.is_primary_in(lease.epoch) && self.ports.node.is_known_as_primary()
+                }
                 None => !view.is_leader && self.follows_leader(&view, target.as_deref()),
             };
             // The view does not change when a lease comes back in the same epoch.

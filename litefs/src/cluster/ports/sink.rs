@@ -178,6 +178,7 @@ impl Sink for Ports {
 
     fn drop_db(&self, name: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
         let _epoch = self.check_epoch(sender_epoch)?;
+        self.paused.lock().remove(name);
         let ended = Ended {
             pos: at,
             epoch: sender_epoch,
@@ -237,7 +238,12 @@ impl Sink for Ports {
         let Some(db) = self.store.get(name.as_str()) else {
             return Ok(None);
         };
-        let (_, sums) = db.checksums();
+        let (_, mut sums) = db.checksums();
+        let mut paused = self.paused.lock();
+        match paused.get(name) {
+            Some(writer) if writer.is_of_use() => sums = writer.offer(sums),
+            _ => drop(paused.remove(name)),
+        }
         Ok((sums.page_count() > 0).then(|| sums.to_raw()))
     }
 
@@ -266,10 +272,10 @@ impl Sink for Ports {
             .paused
             .lock()
             .remove(name)
-            .filter(|w| w.resume_point() == Some((s.start, s.next)));
+            .filter(|writer| writer.is_continued_by(&s));
         let history = self.histories.lock().remove(name).unwrap_or_default();
         let writer = match paused {
-            Some(mut writer) if s.next > Pgno::ONE => {
+            Some(mut writer) => {
                 writer.resumed(&s, history);
                 writer
             }
@@ -395,7 +401,7 @@ impl SnapshotWriter for Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if let Some(writer) = self.writer.take()
-            && writer.resume_point().is_some()
+            && writer.is_of_use()
             && let Some(ports) = self.ports.upgrade()
         {
             ports.paused.lock().insert(self.db.name().clone(), writer);

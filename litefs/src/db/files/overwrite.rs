@@ -15,6 +15,7 @@ use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::base::files::{read_full, with_suffix};
 use crate::db::files::DbFiles;
+use crate::db::files::markers::Marker;
 use crate::db::{Db, DbError, Inner, steps};
 
 /// The backing file of a database, open for writing. Programs see the changes when it is dropped.
@@ -51,10 +52,21 @@ impl Db {
     pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<Overwrite<'_>, DbError> {
         let file = self.files.open_main()?;
         self.restrict_if_empty(&file)?;
-        if !may_be_database(&file) && !self.has_captured_first_page(inner, &file) {
+        if !may_be_database(&file)
+            && !self.has_zeroed_first_page(inner, &file)
+            && !self.has_captured_first_page(inner, &file)
+        {
             self.files.keep_copy_of_files()?;
         }
         Ok(file)
+    }
+
+    /// Returns whether the file is as an unfinished snapshot leaves it, also with small pages.
+    fn has_zeroed_first_page(&self, inner: &Inner, file: &File) -> bool {
+        let mut head = [1; DB_HEADER_LEN];
+        (inner.trouble.is_some() || self.files.is_marked(Marker::Installing))
+            && read_full(file, &mut head, 0).is_ok()
+            && head == [0; DB_HEADER_LEN]
     }
 
     /// Opens the database file for a rollback, which SQLite does whatever the file holds. Copies a

@@ -14,6 +14,8 @@ use super::merged::Merged;
 use super::pages::Pages;
 use crate::base::disk::{Disk, OpenMode, crash_point};
 use crate::db::diverged::{Divergence, Reason};
+use crate::db::files::overwrite::is_blank;
+use crate::db::files::view::View;
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::range::{Applied, LtxRange, Wants};
 use crate::db::{Busy, Db, DbError, Inner, steps};
@@ -466,12 +468,14 @@ impl Db {
     }
 
     /// Recomputes the checksums of a half-written file. A delta snapshot must start from its real
-    /// pages.
+    /// pages, of which the first may be zeroed.
     pub(in crate::db) fn look_at_half_written(&self, inner: &mut Inner) {
         if inner.trouble.is_none() || self.is_writable() || inner.has_readers() {
             return;
         }
-        if let Ok(Some(view)) = crate::db::files::view::View::open(&self.paths, false)
+        let if_blank = inner.page_size.filter(|_| is_blank(&self.paths.main));
+        if let Ok(Some(view)) = View::open_as(&self.paths, false, if_blank)
+            && (view.page_count > 0 || if_blank.is_none())
             && inner.page_size == Some(view.page_size)
             && let Ok(actual) = view.checksums()
         {

@@ -143,6 +143,11 @@ impl Db {
         })
     }
 
+    /// Returns whether a transaction may be reading the database file without the WAL.
+    pub(in crate::db) fn must_keep_file_unchanged(&self) -> bool {
+        (self.old_file.lock().as_ref()).is_some_and(|old| old.index.is_some())
+    }
+
     /// Releases the locks that connections without the WAL no longer need. Call it from time to
     /// time, from a thread that serves no requests of the mount.
     pub fn release_old_file(&self) {

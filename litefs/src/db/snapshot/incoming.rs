@@ -37,6 +37,10 @@ pub struct IncomingSnapshot {
     page_size: PageSize,
     page_count: u32,
     is_delta: bool,
+    /// The database's position when the first page came. `None` once a write over a page has failed.
+    base: Option<Pos>,
+    /// The file has pages of an earlier snapshot, so its end says nothing about this one.
+    is_renewed: bool,
     /// The sender's epoch, and positions of its history, newest first.
     sender_epoch: u64,
     history: Vec<Milestone>,
@@ -71,11 +75,13 @@ impl IncomingSnapshot {
             .open(steps::COPY_WRITE, &path, OpenMode::Truncate)
             .map_err(DbError::io("create", &path))?;
         Ok(IncomingSnapshot {
+            base: Some(db.pos()),
             db,
             start: snapshot.start,
             page_size,
             page_count: snapshot.page_count,
             is_delta: snapshot.is_delta,
+            is_renewed: false,
             sender_epoch: snapshot.sender_epoch,
             history,
             file,
@@ -88,13 +94,44 @@ impl IncomingSnapshot {
     #[must_use]
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
         let next = self.sums.page_count().checked_add(1)?;
-        (self.last_range.is_none() && !self.is_delta).then_some((self.start, Pgno::new(next)?))
+        let is_in_order = self.last_range.is_none() && !self.is_delta && !self.is_renewed;
+        is_in_order.then_some((self.start, Pgno::new(next)?))
     }
 
-    /// Resumes an interrupted snapshot, possibly from another sender.
+    /// Returns whether the pages of an interrupted snapshot can serve the next one.
+    #[must_use]
+    pub fn is_of_use(&self) -> bool {
+        self.sums.page_count() > 0 && self.base == Some(self.db.pos())
+    }
+
+    /// Returns the checksums to offer after an interruption: those of the received pages, on top of
+    /// the database's `own`. So the snapshots of a log that is often reset still make progress.
+    #[must_use]
+    pub fn offer(&self, mut own: PageChecksums) -> PageChecksums {
+        if !self.is_delta || own.page_size() != self.page_size {
+            return self.sums.clone();
+        }
+        (self.sums.pages()).for_each(|(pgno, sum)| own.set(pgno, sum));
+        own
+    }
+
+    /// Returns whether a snapshot builds on the pages of this interrupted one.
+    #[must_use]
+    pub fn is_continued_by(&self, next: &SnapshotStart) -> bool {
+        match next.next {
+            Pgno::ONE => next.is_delta && next.page_size == self.page_size.get(),
+            page => self.resume_point() == Some((next.start, page)),
+        }
+    }
+
+    /// Goes on with a snapshot that continues this one, possibly from another sender.
     pub fn resumed(&mut self, snapshot: &SnapshotStart, history: Vec<Milestone>) {
-        self.sender_epoch = snapshot.sender_epoch;
-        self.history = history;
+        if snapshot.next == Pgno::ONE {
+            self.is_renewed = true;
+        }
+        (self.start, self.page_count) = (snapshot.start, snapshot.page_count);
+        (self.sender_epoch, self.history) = (snapshot.sender_epoch, history);
+        self.last_range = None;
     }
 
     /// Returns how many pages were received so far.
@@ -135,6 +172,11 @@ impl IncomingSnapshot {
                     &bytes,
                     self.page_size.offset(run[0].0),
                 )
+                .inspect_err(|_| {
+                    if run.iter().any(|(pgno, _)| self.sums.get(*pgno).is_some()) {
+                        self.base = None;
+                    }
+                })
                 .map_err(DbError::io("write", &path))?;
             // Only now: a resumed snapshot continues after the last page that has a checksum.
             for (pgno, page) in run {
@@ -177,10 +219,12 @@ impl IncomingSnapshot {
         finished
     }
 
-    /// Returns whether the volume is too full for a second copy of the pages, in a WAL.
+    /// Returns whether the volume is too full for a second copy of the pages in a WAL, and the
+    /// file may take them instead.
     fn lacks_room_for_wal(&self) -> bool {
         let len = self.taken_count() as u64 * u64::from(self.page_size.get());
         files::free_len(&self.db.paths.meta).is_some_and(|free_len| free_len < len + len / 4)
+            && !self.db.must_keep_file_unchanged()
     }
 
     /// If the pages cannot go through the WAL, keeps new readers out and waits a limited time for

@@ -152,10 +152,7 @@ impl Db {
         let copy_file = File::open(copy).map_err(DbError::io("open", copy))?;
         let main = &self.paths.main;
         let io = || DbError::io("write", main);
-        let file = match crate::db::files::overwrite::is_blank(main) {
-            true => self.files.open_main()?, // the delta has the first page
-            false => self.open_to_overwrite(inner)?,
-        };
+        let file = self.open_to_overwrite(inner)?;
         let size = delta.page_size;
         let len = u64::from(delta.page_count) * u64::from(size.get());
         if file.metadata().map_err(io())?.len() < len

@@ -14,6 +14,8 @@
 mod incoming;
 mod install;
 mod outgoing;
+#[cfg(test)]
+mod tests;
 
 pub use incoming::IncomingSnapshot;
 pub use outgoing::OutgoingSnapshot;
