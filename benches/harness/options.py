@@ -29,8 +29,7 @@ parts (default: speed):
   account       where the time of a commit with synchronous=FULL goes
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
   growth        size, number of databases, number of replicas, and memory
-  small         memory, and the cost of idle databases, as a small machine feels them;
-                --sizes 0 leaves the memory out
+  small         the cost of an idle node, and of idle databases
   capped        memory in control groups of 256 MB: large transactions, and a copy; needs root
   volume        20 minutes of updates and five kills, on volumes of 1 GB; needs root
   hour          memory after an hour of small commits; needs root

@@ -1,36 +1,26 @@
-"""Measures what a small machine feels: memory, and the cost of idle databases.
+"""Measures the cost of idle databases, for three voters with default settings.
 
-Three voters run with default settings. Memory is anonymous memory, and a peak is the most resident
-memory without the program file. Each cell has the primary, and then the higher of the replicas.
+Memory is anonymous memory. A cell with two figures has the primary, and then the higher of the
+replicas.
 """
 
 import sqlite3
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from . import report
-from .growth import DB, both, connect
-from .nodes import HTTP, WITHOUT_PASSTHROUGH, Cluster, Node, Settings
+from .capped import SETTLING, anonymous_mb, by_role, catch_up
+from .growth import connect
+from .nodes import HTTP, Cluster, Node
 from .options import Options
 from .processes import Failure, scratch, seconds, stop, wait
 from .report import number
 
-QUORUM: Settings = {"durability": "quorum"}
-VARIANTS: dict[str, Settings] = {
-    "`async`": {},
-    "`quorum`": QUORUM,
-    "`async`, no passthrough": WITHOUT_PASSTHROUGH,
-    "`quorum`, no passthrough": {**QUORUM, **WITHOUT_PASSTHROUGH},
-}
-ROWS = """with recursive n(i) as (select 1 union all select i + 1 from n limit ?)
-    insert into t select randomblob(?) from n"""
-# A node returns freed memory within this many seconds.
-SETTLING = 5
 # A node saves the page checksums of a database within this many seconds after its last commit.
 SAVING = 40
 # How many seconds an idle node is watched.
@@ -39,77 +29,11 @@ IN_USE = "0.db"
 
 
 def run(options: Options) -> None:
-    for table, is_wanted in ((memory, options.sizes_mb), (idle_databases, options.database_counts)):
-        try:
-            if is_wanted:
-                table(options)
-        except (Failure, sqlite3.Error, subprocess.CalledProcessError) as failure:
-            report.row(f"the next step failed: {str(failure).splitlines()[0]}")
-            report.failed(table.__name__, Failure(failure))
-
-
-@contextmanager
-def three(options: Options, settings: Settings) -> Iterator[Cluster]:
-    with scratch() as top, Cluster(options.litefs, top, 3, settings) as cluster:
-        yield cluster
-
-
-def by_role(cluster: Cluster, figure: Callable[[Node], float]) -> str:
-    others = (figure(node) for node in cluster.nodes if node is not cluster.primary)
-    return both([figure(cluster.primary), max(others)])
-
-
-def anonymous_mb(node: Node) -> float:
-    return node.process.memory_mb("RssAnon")
-
-
-def peak_mb(node: Node) -> float:
-    return node.process.memory_mb("VmHWM") - node.process.memory_mb("RssFile")
-
-
-def catch_up(cluster: Cluster, db: str) -> None:
-    for node in cluster.nodes:
-        node.catch_up(cluster.primary, db)
-
-
-def peak_during(cluster: Cluster, work: Callable[[], object]) -> str:
-    for node in cluster.nodes:
-        Path(f"/proc/{node.process.child.pid}/clear_refs").write_text("5")  # resets VmHWM
-    work()
-    catch_up(cluster, DB)
-    time.sleep(SETTLING)  # the log is compacted
-    return by_role(cluster, peak_mb)
-
-
-def memory(options: Options) -> None:
-    report.table(
-        "Memory in MB: primary; replica",
-        "",
-        "idle",
-        "peak: 5,000 small commits",
-        "peak: a transaction of 60 MB",
-        "peak: one of 200 MB",
-        "peak: `VACUUM` of 260 MB",
-        "idle again",
-    )
-    for name, settings in VARIANTS.items():
-        with three(options, settings) as cluster:
-            report.row(name, *memory_cells(cluster))
-
-
-def memory_cells(cluster: Cluster) -> list[str]:
-    with connect(cluster.primary.mount / DB) as db:
-        db.execute("create table t(v)")
-        catch_up(cluster, DB)
-        steps: list[Callable[[], object]] = [
-            lambda: [db.execute(ROWS, [1, 100]) for _ in range(5000)],
-            lambda: db.execute(ROWS, [600, 100_000]),
-            lambda: db.execute(ROWS, [2000, 100_000]),
-            lambda: db.execute("vacuum"),
-        ]
-        idle = by_role(cluster, anonymous_mb)
-        peaks = [peak_during(cluster, step) for step in steps]
-        return [idle, *peaks, by_role(cluster, anonymous_mb)]
+    try:
+        idle_databases(options)
+    except (Failure, sqlite3.Error, subprocess.CalledProcessError) as failure:
+        report.row(f"the next step failed: {str(failure).splitlines()[0]}")
+        report.failed("idle_databases", Failure(failure))
 
 
 def idle_databases(options: Options) -> None:
@@ -125,7 +49,7 @@ def idle_databases(options: Options) -> None:
         "start after a kill, s",
     )
     steps = options.database_counts
-    with three(options, {}) as cluster:
+    with scratch() as top, Cluster(options.litefs, top, 3) as cluster:
         for before, count in zip([0, *steps], steps, strict=False):
             with ThreadPoolExecutor(4) as pool:
                 list(pool.map(partial(create, cluster), range(before, count)))
