@@ -37,8 +37,6 @@ pub struct Resolved {
     pub exit_on_error: bool,
     /// Whether programs start without waiting for the primary.
     pub skip_sync: bool,
-    /// The node's memory budget; without it, that follows the machine and the control group.
-    pub memory_bytes: Option<u64>,
     /// Where and how data is kept.
     pub data: Data,
     /// The mount.
@@ -89,6 +87,8 @@ pub struct Data {
     pub retain_without_replicas: bool,
     /// Bytes after which a log segment is closed.
     pub segment_size_bytes: u64,
+    /// The key `memory`. Without it, the budget follows the machine and the control group.
+    pub memory_bytes: Option<u64>,
 }
 
 /// Section `fuse`.
@@ -241,7 +241,7 @@ impl Resolved {
         os_hostname: &str,
     ) -> Result<Self, ConfigError> {
         refuse_what_is_missing(&file)?;
-        let data = Data::from_file(file.data.unwrap_or_default())?;
+        let data = Data::from_file(file.data.unwrap_or_default(), file.memory)?;
         let http = Http::from_file(file.http.unwrap_or_default())?;
         let durability = durability(file.durability.as_deref(), file.lease.as_ref())?;
         let exec = exec_commands(file.exec.unwrap_or_default(), overrides)?;
@@ -252,7 +252,6 @@ impl Resolved {
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
-            memory_bytes: file.memory.map(|size| memory_bytes(size.0)).transpose()?,
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), overrides)?,
@@ -290,7 +289,10 @@ fn memory_bytes(bytes: u64) -> Result<u64, ConfigError> {
 }
 
 impl Data {
-    fn from_file(file: file::Data) -> Result<Self, ConfigError> {
+    fn from_file(
+        file: file::Data,
+        memory: Option<super::size::ByteSize>,
+    ) -> Result<Self, ConfigError> {
         let segment_size_bytes = file
             .segment_size
             .map_or(DEFAULT_SEGMENT_SIZE_BYTES, |size| size.0);
@@ -317,6 +319,7 @@ impl Data {
             retention_size_bytes: (retention_size > 0).then_some(retention_size),
             retain_without_replicas: flag(file.retain_without_replicas, false),
             segment_size_bytes,
+            memory_bytes: memory.map(|size| memory_bytes(size.0)).transpose()?,
         })
     }
 }

@@ -298,6 +298,10 @@ fn refusals_say_what_where_and_what_to_do() {
             "data.segment-size: 1 bytes is out of range: choose 64KiB to 1GiB".to_owned(),
         ),
         (
+            "lease: {type: static}\nmemory: 64",
+            "memory: 64 bytes is too little: choose 32MiB or more, or leave it out".to_owned(),
+        ),
+        (
             "lease: {type: static}\nlog: {format: xml}",
             "log.format: `xml` is not a format: write text or json".to_owned(),
         ),

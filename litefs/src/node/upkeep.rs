@@ -344,7 +344,7 @@ mod tests {
             let before = db.pos();
             write(dir.path(), "INSERT INTO t VALUES(1)");
             age(&db);
-            db.capture_now().unwrap();
+            db.capture_untraced(Some(&|| true)).unwrap();
             assert_ne!(db.pos(), before);
         }
     }

@@ -90,7 +90,7 @@ fn replica(dir: &tempfile::TempDir) -> Arc<Db> {
 fn the_next_snapshot_takes_only_the_pages_that_an_interrupted_one_has_not_brought() {
     // The last state undoes one change of the interrupted snapshot, and makes one more.
     for (has_pages, last_rows, count) in
-        [(false, "aBCDEf", 2), (true, "aBCDEf", 2), (true, "AB", 2)]
+        [(false, "abCDEf", 2), (true, "abCDEf", 2), (true, "aB", 2)]
     {
         let dir = tempfile::tempdir().unwrap();
         let db = replica(&dir);
@@ -98,7 +98,7 @@ fn the_next_snapshot_takes_only_the_pages_that_an_interrupted_one_has_not_brough
             let first = State::new(1, "abcdef");
             first.finish(first.send_to(&db), &db);
         }
-        let mut writer = State::new(2, "ABCDef").send_to(&db);
+        let mut writer = State::new(2, "aBCDef").send_to(&db);
         let last = State::new(3, last_rows);
         assert!(writer.is_of_use() && writer.is_continued_by(&last.start(true)));
         let missing = last.missing_from(&writer.offer(db.checksums().1));

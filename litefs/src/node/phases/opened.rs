@@ -200,7 +200,7 @@ fn make_context(
             data_dir.replicas_seen_ms(),
         )),
         log_options,
-        memory: crate::base::memory::Budget::of_setting(config.memory_bytes),
+        memory: crate::base::memory::Budget::of_setting(config.data.memory_bytes),
         hostname: match role {
             Role::Replica => os_hostname(),
             _ => config.lease.hostname.clone(),
