@@ -65,7 +65,7 @@ pub(crate) struct Outcomes {
     /// Registers whose linearizability was searched, and how many of those searches were given up.
     pub(crate) keys: (usize, usize),
     pub(crate) anomalies: Vec<Anomaly>,
-    /// What small machines used.
+    /// The resources that small machines used.
     pub(crate) small: Option<Small>,
     /// Where the logs are, if they were kept.
     pub(crate) kept: Option<PathBuf>,

@@ -1,7 +1,7 @@
 //! Checkers: each names a guarantee, and reads only the history and the final state.
 //!
-//! Only `one_primary` and `small` ask litefs what happened. What a checker cannot see it must not excuse: an acknowledged row that is missing
-//! is lost unless a rule written here accounts for it.
+//! Only `one_primary` and `small` ask litefs about events. A checker excuses nothing that it cannot
+//! see: a missing acknowledged row is lost, unless a rule in this module accounts for it.
 
 pub(crate) mod alive;
 mod bank;

@@ -6,7 +6,7 @@
 
 use super::{Anomaly, Evidence, PROOF, anomaly};
 
-/// What the control group of a machine has counted.
+/// The counters of a machine's control group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Processes that the kernel killed for memory.
@@ -19,7 +19,7 @@ pub struct Usage {
     pub throttled_count: u64,
 }
 
-/// What a run on small machines has shown.
+/// The observations of a run on small machines.
 #[derive(Debug, Clone, Default)]
 pub struct Small {
     /// Each machine's host, and its counters.
