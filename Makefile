@@ -6,7 +6,7 @@
 # make sim SEED=n    replays one seed of the cluster simulation
 # make fuzz          every parser under libFuzzer, for FUZZ_SECONDS
 # make audit         licences, sources and advisories of dependencies; needs the network
-# make bench         the tables of docs/benchmarks.md; some of them: make bench BENCH='peers -n 1'
+# make bench         the tables of docs/reference/benchmarks.md; some of them: make bench BENCH='peers -n 1'
 # make bench-regions  only those across regions, which need no other system; the chat: ROWS=chat
 # make bench-deploys  ten blue-green deploys and twenty rolling replacements across regions
 # make conformance   test suites, drivers and applications of others, on a primary and on replicas

@@ -1,4 +1,4 @@
-"""The measurements of docs/benchmarks.md. `scripts/bench` runs them.
+"""The measurements of docs/reference/benchmarks.md. `scripts/bench` runs them.
 
 | module | job |
 |---|---|

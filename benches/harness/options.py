@@ -22,7 +22,7 @@ ROWS = {
     "chat": ["chat"],
 }
 USAGE = """\
-Prints the tables of docs/benchmarks.md. `make bench` builds and installs what they need.
+Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
 
 parts (default: speed):
   speed         SQLite in a mount, as a ratio to a plain directory

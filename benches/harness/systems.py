@@ -146,7 +146,7 @@ def with_and_without_passthrough(durability: str, promise: str) -> dict[str, Sys
     }
 
 
-# The sources of the promises are in docs/benchmarks.md.
+# The sources of the promises are in docs/reference/benchmarks.md.
 UNSYNCED = "in one node's page cache"
 MAJORITY = "**on the disks of a majority**"
 SYSTEMS = {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// What a COMMIT waits for (docs/consistency.md).
+/// What a COMMIT waits for (docs/develop/consistency.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
     /// Nobody.

@@ -66,7 +66,7 @@ pub enum Step {
     Version(Option<i64>),
 }
 
-/// How current a client of the proxy asks its reads to be (docs/proxy.md).
+/// How current a client of the proxy asks its reads to be (docs/develop/proxy.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {

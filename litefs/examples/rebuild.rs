@@ -1,7 +1,7 @@
 //! Rebuilds a database from nothing but its captured log, as a replica would, and compares it with the original.
 //!
 //! usage: rebuild DIR POS FILE [LOCK_BYTE]
-//!     DIR   the database's directory in `dbs` of the data directory (docs/formats/data-dir.md); only read, so the node may run
+//!     DIR   the database's directory in `dbs` of the data directory (docs/internals/formats/data-dir.md); only read, so the node may run
 //!     POS   where the database is, as `NAME-pos` says
 //!     FILE  all of its pages at that position, or `-` if they cannot be had: then only the checksum of all pages is compared
 //!     LOCK_BYTE  where SQLite's lock bytes were moved to, as its tests do: the page that has them has no content

@@ -376,7 +376,7 @@ fn every_make_target_and_script_in_the_manual_exists() {
     }
 }
 
-/// What `docs/limits.md` says, and where the code says it.
+/// What `docs/reference/limits.md` says, and where the code says it.
 const LIMITS: &[(&str, &str, &str)] = &[
     (
         "200 connections a second",
@@ -502,16 +502,16 @@ const LIMITS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn the_limits_in_the_manual_are_those_of_the_code() {
-    let limits = read("docs/limits.md");
+    let limits = read("docs/reference/limits.md");
     for (said, file, code) in LIMITS {
         assert!(
             limits.contains(said),
-            "docs/limits.md does not say {said:?}"
+            "docs/reference/limits.md does not say {said:?}"
         );
         let source = read(&format!("litefs/src/{file}"));
         assert!(
             source.contains(code),
-            "{file} has no `{code}`: correct {said:?} in docs/limits.md, and this table"
+            "{file} has no `{code}`: correct {said:?} in docs/reference/limits.md, and this table"
         );
     }
 }
@@ -539,7 +539,7 @@ fn source() -> String {
 #[test]
 fn messages_that_the_manual_quotes_exist() {
     let source = source();
-    let page = read("docs/troubleshooting.md");
+    let page = read("docs/operate/troubleshooting.md");
     let quotes: Vec<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("> "))
@@ -581,7 +581,7 @@ fn the_manual_lists_the_invariants_that_the_code_cites() {
     let source = source();
     let cited = source.split("INV-").skip(1).filter_map(invariant);
     let cited: BTreeSet<(String, u32)> = cited.map(|(area, no, _)| (area, no)).collect();
-    let page = read("docs/INVARIANTS.md");
+    let page = read("docs/internals/invariants.md");
     let mut listed = BTreeSet::new();
     for (area, first, rest) in page.split("\n| INV-").skip(1).filter_map(invariant) {
         // `| INV-REPL-1 to -5 |` and `| INV-QUORUM-1, -2 |` list several.

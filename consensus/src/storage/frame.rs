@@ -1,4 +1,4 @@
-//! The bytes around everything Raft keeps on disk; see docs/formats/raft.md.
+//! The bytes around everything Raft keeps on disk; see docs/internals/formats/raft.md.
 
 /// Length of a file header.
 pub(crate) const HEADER_LEN: usize = 16;

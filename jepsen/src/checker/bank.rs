@@ -2,7 +2,7 @@
 //! never calls a database damaged.
 //!
 //! Only a connection from before a restart of the daemon may hear once, and then no more, that its file is no database
-//! (docs/consistency.md).
+//! (docs/develop/consistency.md).
 
 use super::{Anomaly, Evidence, anomaly};
 use crate::history::Operation;

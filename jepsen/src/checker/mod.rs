@@ -203,7 +203,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     all.extend(replaced(evidence));
     all.extend(alive(evidence));
     if evidence.durability != Durability::Quorum && evidence.has_lost_history() {
-        // What was seen of it does not count any more: docs/consistency.md.
+        // What was seen of it does not count any more: docs/develop/consistency.md.
         return all;
     }
     all.extend(turned(evidence));

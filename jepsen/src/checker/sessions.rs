@@ -1,4 +1,4 @@
-//! Guarantee: what the proxy promises its clients, at each level (docs/proxy.md).
+//! Guarantee: what the proxy promises its clients, at each level (docs/develop/proxy.md).
 //!
 //! Every write of the program counts one up within its transaction, and every answer says how far that is. So a version tells
 //! the place in the one order of all writes, and all guarantees are inequalities between versions:

@@ -1,6 +1,6 @@
 //! Writes that reads may have shown although they never took place.
 //!
-//! A commit in doubt is seen by nobody until it is decided, unless the node was killed or restarted meanwhile (docs/consistency.md):
+//! A commit in doubt is seen by nobody until it is decided, unless the node was killed or restarted meanwhile (docs/develop/consistency.md):
 //! then its disk has it, and the node shows it until it comes back to the history of the others. So a write is undone if nobody knows
 //! what became of it, no node has it at the end, and the daemon of its node ended and began again after it.
 

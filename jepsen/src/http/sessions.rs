@@ -224,7 +224,7 @@ impl Client {
         Ok(BufReader::new(stream))
     }
 
-    /// Does what browsers do with cookies, and what docs/proxy.md says of the header.
+    /// Does what browsers do with cookies, and what docs/develop/proxy.md says of the header.
     fn remember(&mut self, answer: &Message) {
         if !self.is_cookie {
             if let Some(new) = answer.header("litefs-position") {

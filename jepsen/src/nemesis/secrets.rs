@@ -1,4 +1,4 @@
-//! Changes the cluster's secret by the three steps of docs/security.md. Each step renews every
+//! Changes the cluster's secret by the three steps of docs/operate/security.md. Each step renews every
 //! node's certificate, and the three together replace the authority.
 
 use std::fs;

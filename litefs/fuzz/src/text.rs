@@ -42,7 +42,7 @@ pub const CONFIG: Target = Target {
         let short = include_str!("../seeds/config.yml");
         let utf16 = short.encode_utf16().flat_map(u16::to_le_bytes).collect();
         vec![
-            include_str!("../../../docs/litefs.example.yml").into(),
+            include_str!("../../../docs/reference/litefs.example.yml").into(),
             short.into(),
             utf16,
         ]

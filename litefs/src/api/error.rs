@@ -181,7 +181,7 @@ impl NodeError {
     fn action(&self) -> String {
         match self {
             NodeError::MissingParameter(name) => format!("add ?{name}=... to the address"),
-            NodeError::BadParameter { name, .. } => format!("give another {name}; see docs/proxy.md"),
+            NodeError::BadParameter { name, .. } => format!("give another {name}; see docs/develop/proxy.md"),
             NodeError::Name(_) => {
                 "name the database as in the mount, for instance my.db".to_owned()
             }
@@ -189,7 +189,7 @@ impl NodeError {
             NodeError::BadNodeId(_) => "take one from GET /v1/cluster: 16 hex digits".to_owned(),
             NodeError::Unauthorized(_) => {
                 "run the command on the node, as the user of `litefs mount`, or set LITEFS_TOKEN \
-                 and LITEFS_CA_FILE; a node needs security.secret-file; see docs/security.md"
+                 and LITEFS_CA_FILE; a node needs security.secret-file; see docs/operate/security.md"
                     .to_owned()
             }
             NodeError::BadValue { remedy, .. }
@@ -225,7 +225,7 @@ impl NodeError {
             NodeError::UpgradeRequired => {
                 "it is for litefs nodes; a proxy in between must pass upgrades on".to_owned()
             }
-            NodeError::TooLarge { .. } | NodeError::TooSlow => "see docs/limits.md".to_owned(),
+            NodeError::TooLarge { .. } | NodeError::TooSlow => "see docs/reference/limits.md".to_owned(),
             NodeError::InUse(_) | NodeError::NotReady(_) | NodeError::TooMany(_) => {
                 "try again in a moment".to_owned()
             }

@@ -61,7 +61,7 @@ impl Protection {
         };
         Some(format!(
             "everybody who reaches it can read and replace all databases; {remedy} \
-             (docs/security.md)"
+             (docs/operate/security.md)"
         ))
     }
 }

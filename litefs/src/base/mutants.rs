@@ -2,7 +2,7 @@
 //!
 //! Only a build with the feature `mutants` has the switch: the environment variable
 //! `LITEFS_MUTANTS`, names with commas between them. In every other build [`is_on`] is the constant
-//! `false`. docs/TESTING.md says what finds each, and how soon.
+//! `false`. docs/internals/testing.md says what finds each, and how soon.
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -50,7 +50,7 @@ fn create(path: &Path) -> anyhow::Result<()> {
         .open(path)
     {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("it exists, and is left as it is: docs/security.md says how to change a secret")
+            bail!("it exists, and is left as it is: docs/operate/security.md says how to change a secret")
         }
         file => file?,
     };

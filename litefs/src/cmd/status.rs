@@ -144,7 +144,7 @@ fn show(status: &Status, lists_all: bool) -> String {
         for (db, count) in &row.damaged {
             out.push_str(&format!(
                 "warning: {db} has {count} damaged page(s) on {}, and no good copy has come yet: \
-                 start the other nodes, or see docs/damaged-disks.md\n",
+                 start the other nodes, or see docs/operate/damaged-disks.md\n",
                 label(&row.node)
             ));
         }

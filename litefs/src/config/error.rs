@@ -86,7 +86,7 @@ pub enum ConfigError {
     },
     /// A file for LiteFS 0.5 that needs changes.
     #[error(
-        "written for LiteFS 0.5; docs/migrate-from-litefs.md has the steps, also for two \
+        "written for LiteFS 0.5; docs/start/migrate-from-litefs.md has the steps, also for two \
          machines. Change this:{}",
         changes.iter().map(|change| format!("\n- {change}")).collect::<String>()
     )]
@@ -128,7 +128,7 @@ fn at(line: Option<usize>) -> String {
 fn suggestion(nearest: Option<&str>) -> String {
     match nearest {
         Some(key) => format!("did you mean `{key}`?"),
-        None => "see docs/configuration.md for all keys".to_owned(),
+        None => "see docs/reference/configuration.md for all keys".to_owned(),
     }
 }
 

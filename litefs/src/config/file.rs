@@ -398,7 +398,7 @@ mod tests {
         for (text, want) in [
             (
                 "data:\n  dir: /a\n  unknown: true\n",
-                "line 3: unknown key `data.unknown`: see docs/configuration.md for all keys",
+                "line 3: unknown key `data.unknown`: see docs/reference/configuration.md for all keys",
             ),
             (
                 "lease:\n  typ: static\n",

@@ -29,7 +29,7 @@ const fn key(path: &'static str, support: Support) -> Key {
     Key { path, support }
 }
 
-/// All keys, in the order of docs/configuration.md.
+/// All keys, in the order of docs/reference/configuration.md.
 pub const KEYS: &[Key] = &[
     key("exec", Full),
     key("exec.cmd", Full),

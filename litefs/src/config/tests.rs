@@ -205,7 +205,7 @@ fn refusals_say_what_where_and_what_to_do() {
         (
             "lease: {type: consul, consul: {url: 'http://c:8500'}}\nbackup: {type: file}",
             format!(
-                "written for LiteFS 0.5; docs/migrate-from-litefs.md has the steps, also for two \
+                "written for LiteFS 0.5; docs/start/migrate-from-litefs.md has the steps, also for two \
                  machines. Change this:\n- backup.type: backup is not in this version: remove \
                  `backup.type` and copy databases with `litefs export`\n\
                  - lease.type: Consul is neither needed nor supported: {lease}"
@@ -352,7 +352,7 @@ fn files_are_searched_in_order_and_named_in_errors() {
 
 #[test]
 fn the_sample_file_is_valid_and_says_the_defaults() {
-    let sample = ok(include_str!("../../../docs/litefs.example.yml"));
+    let sample = ok(include_str!("../../../docs/reference/litefs.example.yml"));
     let mut defaults = ok("lease: {type: static, advertise-url: 'http://box:20202'}");
     defaults.exec.clone_from(&sample.exec);
     defaults.security.clone_from(&sample.security);
@@ -361,7 +361,7 @@ fn the_sample_file_is_valid_and_says_the_defaults() {
 
 #[test]
 fn the_manual_has_a_row_for_every_key() {
-    let manual = include_str!("../../../docs/configuration.md");
+    let manual = include_str!("../../../docs/reference/configuration.md");
     for key in KEYS {
         assert!(
             manual.contains(&format!("| `{}` |", key.path)),

@@ -327,7 +327,7 @@ impl PageChecksums {
     }
 
     /// # Source
-    /// docs/formats/page-checksums.md
+    /// docs/internals/formats/page-checksums.md
     fn encode(&self, at: Pos, extra: &[u8], extra_len: u32, generation: u64) -> Vec<u8> {
         let len = HEADER_LEN + extra.len() + self.sums.len() * 8 + CRC_LEN;
         let mut out = Vec::with_capacity(len);

@@ -2,7 +2,7 @@
 //!
 //! Each record and each file has a key of its own, derived from the node's [`Key`] and a salt of
 //! 192 random bits. No nonce depends on stored state, so none repeats after a crash, a truncation
-//! or a restored disk. Format: docs/formats/encryption.md.
+//! or a restored disk. Format: docs/internals/formats/encryption.md.
 
 mod key_file;
 mod stream;

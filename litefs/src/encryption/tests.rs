@@ -5,7 +5,7 @@ use super::*;
 
 const LINE: &str = "0123456789abcdef0123456789abcdef";
 
-/// Node.js made these with OpenSSL's HKDF and AES-GCM, as docs/formats/encryption.md describes.
+/// Node.js made these with OpenSSL's HKDF and AES-GCM, as docs/internals/formats/encryption.md describes.
 #[test]
 fn a_record_and_a_file_of_another_implementation_decrypt() {
     let lines = include_str!("../../testdata/encrypted-v1.hex").lines();

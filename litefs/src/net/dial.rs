@@ -177,7 +177,7 @@ fn explain(error: io::Error) -> io::Error {
     use CertificateError::{ExpiredContext, NotValidYetContext};
     let why = match tls_error(&error) {
         _ if is_without_tls(&error) => {
-            "the node there has no secret: give it security.secret-file, see docs/security.md"
+            "the node there has no secret: give it security.secret-file, see docs/operate/security.md"
         }
         Some(rustls::Error::InvalidCertificate(
             ExpiredContext { .. } | NotValidYetContext { .. },

@@ -6,7 +6,7 @@ use rustix::thread::{
     CapabilitySet as Set, capabilities, remove_capability_from_bounding_set, set_capabilities,
 };
 
-/// docs/security.md says what each is for.
+/// docs/operate/security.md says what each is for.
 const NEEDED: Set = Set::SYS_ADMIN
     .union(Set::LINUX_IMMUTABLE)
     .union(Set::SYS_PTRACE)

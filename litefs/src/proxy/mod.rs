@@ -10,7 +10,7 @@
 //!
 //! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
 //! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
-//! that do not speak HTTP to the program. See docs/proxy.md.
+//! that do not speak HTTP to the program. See docs/develop/proxy.md.
 
 mod answer;
 mod api;

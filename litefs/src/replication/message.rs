@@ -2,7 +2,7 @@
 //!
 //! Control payloads are one version byte, then the fields in `wincode` (bincode layout:
 //! little-endian, fixed width, 8-byte lengths). Bulk payloads have fixed headers of their own;
-//! docs/formats/stream.md has every byte.
+//! docs/internals/formats/stream.md has every byte.
 
 mod bulk;
 

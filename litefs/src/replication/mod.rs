@@ -18,7 +18,7 @@
 //! - INV-REPL-4: a database the primary does not know is reported and kept; only a drop the primary
 //!   logged removes it.
 //!
-//! Format of the stream: docs/formats/stream.md.
+//! Format of the stream: docs/internals/formats/stream.md.
 
 use std::io;
 

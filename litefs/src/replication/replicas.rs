@@ -22,7 +22,7 @@ use crate::db::range::Applied;
 /// Departed replicas remembered.
 const MAX_DEPARTED: usize = 256;
 
-/// Closes a stream whose replica is to offer copies of pages (docs/formats/stream.md).
+/// Closes a stream whose replica is to offer copies of pages (docs/internals/formats/stream.md).
 pub(super) const NEEDS_PAGES: &str = "the primary needs copies of damaged pages";
 
 /// Told of every ack, on the task that reads it: for commits that wait for a quorum. Must not

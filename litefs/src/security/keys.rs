@@ -93,7 +93,7 @@ impl Keys {
 
 #[expect(
     deprecated,
-    reason = "ring has no post-quantum key exchange; docs/adr/0006 says why it is used"
+    reason = "ring has no post-quantum key exchange; docs/internals/adr/0006 says why it is used"
 )]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())

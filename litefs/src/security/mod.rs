@@ -6,7 +6,7 @@
 //! Raft ─▶ removed nodes ─────────────────────────────────┘
 //! ```
 //! All three change while the node runs, and a change reaches open connections. `net` makes the
-//! handshakes, and `api::access` judges requests. docs/security.md says what is protected.
+//! handshakes, and `api::access` judges requests. docs/operate/security.md says what is protected.
 
 mod authority;
 mod files;

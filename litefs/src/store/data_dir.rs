@@ -458,7 +458,7 @@ impl DataDir {
 
     /// Writes a small text durably, over an older one if there is one: that takes one sync, and a
     /// new file two. An election waits for them. All of these texts may be unreadable at the next
-    /// start, see docs/formats/data-dir.md.
+    /// start, see docs/internals/formats/data-dir.md.
     fn write_in_place(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         match RealDisk.change(steps::OVERWRITE, &mut || write_over(path, bytes)) {
             Ok(()) => Ok(()),

@@ -14,7 +14,7 @@
 //! share one line without a name. A new database without a line begins after the highest of their
 //! positions.
 //!
-//! Format: docs/formats/data-dir.md, `removed`.
+//! Format: docs/internals/formats/data-dir.md, `removed`.
 
 use std::collections::HashMap;
 use std::io;

@@ -2,7 +2,7 @@
 //!
 //! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
 //! `NAME-lock` into a loan. The invariants are in `db::write_access::loan`, and the user's view is
-//! in docs/write-forwarding.md.
+//! in docs/develop/write-forwarding.md.
 
 mod borrower;
 mod halt_lock;

@@ -19,7 +19,7 @@ struct App {
     database: &'static str,
     /// Where its litefs.yml has it listen.
     port: &'static str,
-    /// Makes its tables; docs/use-cases.md has it after `litefs run -promote --`.
+    /// Makes its tables; docs/develop/use-cases.md has it after `litefs run -promote --`.
     create: &'static str,
 }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::harness::{Node, Options, assert_same, wait_for};
 
-/// The capabilities of docs/security.md, by their numbers in linux/capability.h.
+/// The capabilities of docs/operate/security.md, by their numbers in linux/capability.h.
 const KEPT: [u32; 9] = [0, 1, 3, 4, 9, 10, 19, 21, 27];
 
 fn set(status: &str, name: &str) -> u64 {

@@ -66,7 +66,7 @@ fn assert_empty(dir: &Path) {
 #[test]
 fn the_quick_start_works_as_it_stands_in_the_manual() {
     let dir = testkit::fixture!();
-    let page = fs::read_to_string(top().join("docs/quick-start.md")).unwrap();
+    let page = fs::read_to_string(top().join("docs/start/quick-start.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1);
     let script: String = blocks
         .map(|block| block.split("```").next().unwrap())

@@ -1,4 +1,4 @@
-//! Whole nodes that have a secret, and the procedures of docs/security.md.
+//! Whole nodes that have a secret, and the procedures of docs/operate/security.md.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

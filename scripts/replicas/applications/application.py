@@ -27,7 +27,7 @@ def file_content(name: str) -> bytes:
 
 
 class Application(ABC):
-    # docs/applications.md lists these settings.
+    # docs/develop/applications.md lists these settings.
     uses_s3 = False
     if_primary = False
     always_forward: list[str] = []

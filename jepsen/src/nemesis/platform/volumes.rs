@@ -27,7 +27,7 @@ fn snapshot(cluster: &Cluster, place: usize) -> Result<PathBuf> {
 /// Gives a machine that is off the volume of a snapshot.
 ///
 /// All machines of the suite share one kernel. So the boot that the volume remembers is changed, as
-/// it would be on another machine (docs/formats/data-dir.md).
+/// it would be on another machine (docs/internals/formats/data-dir.md).
 fn attach(node: &Node, image: &Path) -> Result<()> {
     node.disk.restore(image)?;
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;

@@ -8,7 +8,7 @@
 //! header | page, page, ... ascending | end marker | page index | trailer
 //! ```
 //!
-//! Each record's bytes are in the table on top of its module and in docs/formats/ltx.md.
+//! Each record's bytes are in the table on top of its module and in docs/internals/formats/ltx.md.
 //! Bytes of a stranger never panic here, and never make us ask for more memory than a small
 //! multiple of their own length and a page (in the older frame form of a page, a few MiB).
 

@@ -13,7 +13,7 @@
 //! | [`locks`] | which byte is which lock |
 //! | [`page_sum`] | the checksums that the extension `cksumvfs` keeps in pages |
 //!
-//! docs/formats/sqlite-bytes.md lists the bytes that litefs relies on.
+//! docs/internals/formats/sqlite-bytes.md lists the bytes that litefs relies on.
 
 pub mod header;
 pub mod journal;

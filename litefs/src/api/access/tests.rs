@@ -1,4 +1,4 @@
-//! The table of docs/security.md, made by asking a server over real connections; and what becomes
+//! The table of docs/operate/security.md, made by asking a server over real connections; and what becomes
 //! of open connections when trust changes.
 
 use std::collections::BTreeSet;
@@ -217,11 +217,11 @@ async fn every_route_answers_every_caller_as_the_manual_says() {
         }
         table.push('\n');
     }
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/security.md");
     let page = std::fs::read_to_string(page).unwrap();
     assert!(
         page.contains(&format!("{table}\n")),
-        "docs/security.md must have:\n{table}"
+        "docs/operate/security.md must have:\n{table}"
     );
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A write changes these, and a failing disk does not. So a start that finds them unchanged knows
 //! that no program has written the file since. The note is not synced: without it a start only
-//! knows less. Format: docs/formats/data-dir.md.
+//! knows less. Format: docs/internals/formats/data-dir.md.
 
 use std::path::PathBuf;
 

@@ -7,7 +7,7 @@
 //! emptied after each reset of the log, unless `continue_log` made that reset. At a start,
 //! the log must have its last position. So the file needs neither a sync nor a checksum.
 //!
-//! Format: docs/formats/lost.md.
+//! Format: docs/internals/formats/lost.md.
 
 use std::fs::File;
 use std::io;

@@ -21,7 +21,7 @@
 //! Positions locate the divergence. The primary sends positions from its history ([`Milestone`]).
 //! The newest one that the local log has too, with the same checksum, is common to both histories.
 //!
-//! Format: docs/formats/lost.md.
+//! Format: docs/internals/formats/lost.md.
 //!
 //! | module | job |
 //! |---|---|

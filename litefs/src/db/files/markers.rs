@@ -1,6 +1,6 @@
 //! Markers: small files beside the log that tell the next start what was under way.
 //!
-//! docs/formats/data-dir.md describes them. A change of the role asks for several markers of each
+//! docs/internals/formats/data-dir.md describes them. A change of the role asks for several markers of each
 //! database, and few exist. So [`SeenMarkers`] answers for those that this process has never seen.
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The record format of the log: docs/formats/log.md.
+//! The record format of the log: docs/internals/formats/log.md.
 
 use std::fmt;
 
@@ -194,7 +194,7 @@ pub(super) fn crc_start(header: &[u8; RECORD_HEADER_LEN]) -> crc32fast::Hasher {
 /// Makes the header of a record.
 ///
 /// # Source
-/// docs/formats/log.md "Record".
+/// docs/internals/formats/log.md "Record".
 pub(super) fn encode_header(meta: &RecordMeta, kind: Kind, ltx: &[u8]) -> [u8; RECORD_HEADER_LEN] {
     assert!(ltx.len() <= MAX_LTX_LEN, "record of {} bytes", ltx.len());
     let flags = match kind {
@@ -361,7 +361,7 @@ mod tests {
             (record.meta, &record.ltx[..], len),
             (meta(), &b"ltx!"[..], 100)
         );
-        // Offsets as in docs/formats/log.md.
+        // Offsets as in docs/internals/formats/log.md.
         assert_eq!(u32_at(&bytes, 0), 92);
         assert_eq!(u32_at(&bytes, 4), crc32fast::hash(&bytes[8..]));
         assert_eq!(u32_at(&bytes, 12), 1);

@@ -53,7 +53,7 @@ impl Segment {
 /// Makes the header of a segment.
 ///
 /// # Source
-/// docs/formats/log.md "Segment header".
+/// docs/internals/formats/log.md "Segment header".
 pub(super) fn encode_header(
     first: Txid,
     meta: &RecordMeta,

@@ -5,7 +5,7 @@
 //!    pipe() ───── one stream of HTTP/2 each ───────▶ api::connection
 //! ```
 //! A new pipe costs no round trip, where TCP and TLS cost two. A pipe carries HTTP/1.1 because
-//! HTTP/2 itself would lose the case of header names, and upgrades. docs/formats/trunk.md has the
+//! HTTP/2 itself would lose the case of header names, and upgrades. docs/internals/formats/trunk.md has the
 //! protocol.
 
 mod client;

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Both kinds of backup in docs/backups.md, and the restore. A directory stands in for the bucket.
+# Both kinds of backup in docs/operate/backups.md, and the restore. A directory stands in for the bucket.
 litestream_has() { # the backup can be restored, and contains this row
   rm -f probe.db*
   litestream restore -o probe.db "file://$PWD/bucket/app.db/node1" &&

@@ -10,7 +10,7 @@ text() {
                inside = !inside; block = ""; next }
     { block = block $0 "\n" }
     END { if (!found) { print FILENAME ": no block has: " words >"/dev/stderr"; exit 1 } }
-  ' "$TOP/docs/$1" |
+  ' "$TOP"/docs/*/"$1" |
     sed -E "s#([^[:alnum:]/.])/(litefs|backup|etc|var)/#\1$PWD/\2/#g; s#s3://BUCKET#file://$PWD/bucket#"
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The tasks of docs/operations.md.
+# The tasks of docs/operate/operations.md.
 prints '^litefs ' litefs version
 start_cluster
 prints '"nodes"' litefs status --json

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The secret, the Unix socket and a token of docs/security.md. One machine plays all parts.
+# The secret, the Unix socket and a token of docs/operate/security.md. One machine plays all parts.
 mkdir etc
 cat >etc/litefs.yml <<'YML'
 data: {dir: data}

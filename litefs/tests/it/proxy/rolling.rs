@@ -1,4 +1,4 @@
-//! A cluster switches TLS on node by node (docs/security.md), while clients write through it.
+//! A cluster switches TLS on node by node (docs/operate/security.md), while clients write through it.
 //!
 //! With `LITEFS_OLD_BIN`, the nodes start as that earlier release.
 
