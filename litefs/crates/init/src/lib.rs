@@ -1,0 +1,1 @@
+//! `litefs init`: looks at a project, and writes the files that deploy it.
