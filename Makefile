@@ -15,6 +15,8 @@
 # make jepsen-platform  fifty runs of 60 s in which a platform clones, restores and replaces machines
 # make jepsen-small  24 runs of 60 s on small machines: 128 MiB of memory, a sixteenth of a core
 # make kernels       integration tests on Linux 5.10, 6.1, 6.12 and the newest, in QEMU: an hour
+# make dist          the binary, a deb, an rpm and a container image in target/dist (docs/start/install.md)
+# make check-deploy  runs those under systemd and in containers, and checks the files of `litefs init`
 # Each installs what it needs. Debian packages need root; other users are told what to install.
 SHELL := /bin/bash
 PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
@@ -84,6 +86,16 @@ demo: setup
 	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
 	cargo build --profile demo -p litefs
 	@scripts/demo
+
+.PHONY: dist check-deploy
+dist check-deploy: PACKAGES += binutils buildah rpm
+dist: setup
+	@scripts/dist
+
+check-deploy: PACKAGES += lintian podman runc netavark aardvark-dns iptables iproute2 systemd
+check-deploy: dist
+	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
+	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
 
 bench-tools: PACKAGES += libdqlite-dev pkg-config linux-perf iproute2
 bench-tools: setup $(LITESTREAM) $(APPS)/python

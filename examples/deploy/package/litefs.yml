@@ -1,0 +1,24 @@
+# The configuration of this litefs node. All nodes of a cluster can have the same file.
+# /usr/share/doc/litefs/litefs.example.yml shows the other keys.
+#
+# 1. Run `litefs secret new /etc/litefs.secret` on one machine, and copy that file to the others.
+# 2. Name all machines in `peers`. Without peers, this node begins a cluster of its own.
+# 3. Run `systemctl enable --now litefs` on every machine, and then `litefs status`.
+
+data:
+  dir: /var/lib/litefs # litefs keeps its own files here
+fuse:
+  dir: /litefs # programs open their databases here
+  # allow-other: true # for programs that are not root; every user may then write there
+security:
+  secret-file: /etc/litefs.secret
+lease:
+  type: raft
+  advertise-url: "http://${HOSTNAME}:20202"
+  # peers: ["http://node1:20202", "http://node2:20202", "http://node3:20202"]
+
+# A commit returns once a majority has it on disk. This costs a round trip for each commit.
+# durability: quorum
+
+# litefs starts this program once the node has caught up.
+# exec: "setpriv --reuid myapp --regid myapp --init-groups myapp --database /litefs/app.db"
