@@ -1,4 +1,4 @@
-# litefs.yml: looked for in ./litefs.yml, ~/litefs.yml and /etc/litefs.yml, or named with -config.
+# litefs.yml: looked for in ./litefs.yml, ~/litefs.yml and /etc/litefs.yml, or named with --config.
 # Every value below is the default unless the comment says otherwise. docs/reference/configuration.md has all keys.
 # $NAME, ${NAME} and ${A == B} are replaced by the environment before the file is read.
 
@@ -66,4 +66,4 @@ log:
 #   wait-timeout: "5s"
 #   primary-redirect-timeout: "10s"
 #   read-header-timeout: "10s"
-#   idle-timeout: "30s"
+#   idle-timeout: "75s"

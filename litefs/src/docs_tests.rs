@@ -1,5 +1,5 @@
 //! The manual agrees with itself and with the code: links, keys, configurations, commands, limits,
-//! quoted messages.
+//! metrics, quoted messages.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -376,7 +376,7 @@ fn every_make_target_and_script_in_the_manual_exists() {
     }
 }
 
-/// What `docs/reference/limits.md` says, and where the code says it.
+/// What the pages with limits say, and where the code says it.
 const LIMITS: &[(&str, &str, &str)] = &[
     (
         "200 connections a second",
@@ -502,16 +502,17 @@ const LIMITS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn the_limits_in_the_manual_are_those_of_the_code() {
-    let limits = read("docs/reference/limits.md");
+    let limits = ["limits", "http-api"].map(|name| read(&format!("docs/reference/{name}.md")));
+    let limits = limits.concat();
     for (said, file, code) in LIMITS {
         assert!(
             limits.contains(said),
-            "docs/reference/limits.md does not say {said:?}"
+            "neither limits.md nor http-api.md says {said:?}"
         );
         let source = read(&format!("litefs/src/{file}"));
         assert!(
             source.contains(code),
-            "{file} has no `{code}`: correct {said:?} in docs/reference/limits.md, and this table"
+            "{file} has no `{code}`: correct {said:?} in docs/reference, and this table"
         );
     }
 }
@@ -548,6 +549,27 @@ fn messages_that_the_manual_quotes_exist() {
     for quote in quotes {
         assert!(source.contains(quote), "no message says {quote:?}");
     }
+}
+
+/// Collects the names of metrics that stand in `text` between two `quote`s.
+fn metrics_in(text: &str, quote: char) -> BTreeSet<&str> {
+    let is_name = |part: &&str| {
+        let rest = part.strip_prefix("litefs_").unwrap_or_default();
+        !rest.is_empty() && rest.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+    };
+    text.split(quote).filter(is_name).collect()
+}
+
+#[test]
+fn the_manual_lists_the_metrics_of_the_code() {
+    let (source, page) = (source(), read("docs/reference/metrics.md"));
+    let (in_code, listed) = (metrics_in(&source, '"'), metrics_in(&page, '`'));
+    assert!(in_code.len() > 20);
+    let differing: Vec<_> = in_code.symmetric_difference(&listed).collect();
+    assert!(
+        differing.is_empty(),
+        "correct docs/reference/metrics.md: {differing:?}"
+    );
 }
 
 #[test]

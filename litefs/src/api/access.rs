@@ -124,7 +124,7 @@ impl Caller {
             ),
             (_, Need::Node | Need::NodeOrRemoved) => forbidden(
                 "only nodes may use this route".to_owned(),
-                "see the routes in docs/operate/security.md".to_owned(),
+                "see the routes in docs/reference/http-api.md".to_owned(),
             ),
         }
     }

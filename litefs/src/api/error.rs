@@ -225,7 +225,7 @@ impl NodeError {
             NodeError::UpgradeRequired => {
                 "it is for litefs nodes; a proxy in between must pass upgrades on".to_owned()
             }
-            NodeError::TooLarge { .. } | NodeError::TooSlow => "see docs/reference/limits.md".to_owned(),
+            NodeError::TooLarge { .. } | NodeError::TooSlow => "see docs/reference/http-api.md".to_owned(),
             NodeError::InUse(_) | NodeError::NotReady(_) | NodeError::TooMany(_) => {
                 "try again in a moment".to_owned()
             }

@@ -1,4 +1,4 @@
-//! Bounds what requests cost a node: their number, rate, size and time (docs/reference/limits.md).
+//! Bounds what requests cost a node: their number, rate, size and time (docs/reference/http-api.md).
 //!
 //! Every request for a route passes [`Limits::serve`]. Each [`Kind`] of request has its own quota,
 //! so stuck exports cannot delay an election. Nodes with a certificate have a second set of quotas.

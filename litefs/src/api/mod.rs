@@ -4,7 +4,7 @@
 //! 1. a handler, here in the file of its subject; `node::phases::serving` merges the routers;
 //! 2. its role in `access::ROUTES`, and its kind of `limits`;
 //! 3. the node's side of its port, in `node`;
-//! 4. a line in docs/operate/security.md and in docs/reference/limits.md.
+//! 4. its rows in docs/reference/http-api.md.
 
 mod access;
 mod browsers;

@@ -16,7 +16,7 @@ use crate::harness::{Cluster, Node, Options, PATIENCE, wait_for};
 const POOL_SIZE: u32 = 4;
 const THREADS: usize = 3;
 
-/// What a pool needs to know, as docs/operate/operations.md recommends it.
+/// What a pool needs to know, as docs/develop/use-cases.md recommends it.
 struct Manager {
     path: PathBuf,
     busy_timeout: Duration,

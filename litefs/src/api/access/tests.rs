@@ -1,5 +1,5 @@
-//! The table of docs/operate/security.md, made by asking a server over real connections; and what becomes
-//! of open connections when trust changes.
+//! The routes of docs/reference/http-api.md, checked by asking a server over real connections; and
+//! what becomes of open connections when trust changes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -185,6 +185,30 @@ fn every_route_of_the_node_has_a_rule_of_access() {
     );
 }
 
+/// Returns the statuses that a cell of the manual's column "needs" promises to these callers: a
+/// local process, the tokens `read`, `write` and `admin`, the owner, a node, and a removed node.
+fn promised(needs: &str) -> [u16; 7] {
+    match needs {
+        "local" => [200, 200, 200, 200, 200, 200, 403],
+        "local, or a removed node" => [200; 7],
+        "`read`" => [401, 200, 200, 200, 200, 200, 403],
+        "`write`" => [401, 403, 200, 200, 200, 200, 403],
+        "`admin`" => [401, 403, 403, 200, 200, 200, 403],
+        "node" => [401, 403, 403, 403, 403, 200, 403],
+        "node, or a removed node" => [401, 403, 403, 403, 403, 200, 200],
+        other => panic!("docs/reference/http-api.md does not explain the need {other:?}"),
+    }
+}
+
+/// Returns the first two cells of each row of the manual that begins with a route.
+fn documented_routes(page: &str) -> Vec<(&str, &str)> {
+    page.lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
+        .filter(|(route, _)| route.contains(" /"))
+        .map(|(route, rest)| (route, rest.split(" |").next().unwrap()))
+        .collect()
+}
+
 #[tokio::test]
 async fn every_route_answers_every_caller_as_the_manual_says() {
     let (near, far) = (
@@ -200,29 +224,26 @@ async fn every_route_answers_every_caller_as_the_manual_says() {
         ("node", &far, node(keys("a", 2, 0)), ""),
         ("removed node", &far, node(keys("a", REMOVED, 0)), ""),
     ];
-    let names = columns.each_ref().map(|column| column.0).join(" | ");
-    let mut table = format!(
-        "| route | {names} |\n|{}\n",
-        "---|".repeat(columns.len() + 1)
-    );
-    for (method, path, _) in ROUTES {
-        let route = format!("{method} {path}");
-        table += &format!("| `{route}` |");
-        for (_, url, dialer, token) in &columns {
-            let mut open = Open::to(url, dialer).await;
-            table += &match open.ask(&route, &[("authorization", token)]).await.unwrap() {
-                200 => " yes |".to_owned(),
-                status => format!(" {status} |"),
-            };
-        }
-        table.push('\n');
-    }
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/security.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/http-api.md");
     let page = std::fs::read_to_string(page).unwrap();
-    assert!(
-        page.contains(&format!("{table}\n")),
-        "docs/operate/security.md must have:\n{table}"
-    );
+    let documented = documented_routes(&page);
+    let in_manual: BTreeSet<String> = documented.iter().map(|row| row.0.to_owned()).collect();
+    let in_code: BTreeSet<String> = ROUTES
+        .iter()
+        .map(|(method, path, _)| format!("{method} {path}"))
+        .collect();
+    assert_eq!(in_manual, in_code, "correct docs/reference/http-api.md");
+    for (route, needs) in documented {
+        for ((caller, url, dialer, token), want) in columns.iter().zip(promised(needs)) {
+            let mut open = Open::to(url, dialer).await;
+            let status = open.ask(route, &[("authorization", *token)]).await;
+            assert_eq!(
+                status,
+                Some(want),
+                "{route} needs {needs}; asked by {caller}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

@@ -47,10 +47,13 @@ fn the_manual_has_the_limits_of_every_route() {
             rule.name, rule.at_a_time, rule.per_second
         );
     }
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/limits.md"));
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/http-api.md"
+    ));
     assert!(
         page.unwrap().contains(&table),
-        "docs/reference/limits.md must have:\n{table}"
+        "docs/reference/http-api.md must have:\n{table}"
     );
 }
 

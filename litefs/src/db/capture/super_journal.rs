@@ -10,7 +10,7 @@
 //! INV-SUPER-2: a restart after a kill keeps such a transaction in all databases or in none. It
 //! keeps it if it can, because replicas may show a part as soon as one log has it. The
 //! super-journal's [`Mark`] tells recovery which. No file is rolled back under [`Mark::Keep`].
-//! docs/reference/limits.md has the exceptions: a power cut, a failover, a commit in doubt, a second kill.
+//! docs/reference/caveats.md has the exceptions: a power cut, a failover, a commit in doubt, a second kill.
 //!
 //! These files hold paths as the program sees them. The program may see the mount, or a part of it,
 //! at another path than litefs does.

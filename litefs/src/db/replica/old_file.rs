@@ -9,7 +9,7 @@
 //!
 //! The two cases cannot always be told apart. SQLite takes one SHARED lock for all connections of a
 //! process, and a connection with a WAL never releases it. So the second row has a time limit, which
-//! docs/reference/limits.md states.
+//! docs/reference/rollback-journals.md states.
 
 use std::collections::BTreeSet;
 use std::fs::File;

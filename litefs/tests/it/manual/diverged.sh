@@ -13,7 +13,7 @@ start_static 2 1
 eventually prints winner sql litefs/app.db 'select * from notes'
 
 id=$(litefs lost list | awk '/app.db/ { print $1 }')
-block consistency.md 'litefs lost list' "s/ ID / $id /"
+block diverged-transactions.md 'litefs lost list' "s/ ID / $id /"
 prints diverged sql lost.db 'select * from notes'
 ls DIR/*.ltx
 prints 'nothing is kept' litefs lost list

@@ -54,7 +54,7 @@ impl Chaos {
     }
 
     /// Returns whether a node can lose the end of its disk without a risk to Raft: another node is
-    /// the primary, no voter is gone, and all know its term and its log. docs/reference/limits.md has the risk.
+    /// the primary, no voter is gone, and all know its term and its log. docs/reference/caveats.md has the risk.
     fn may_revert(&self, id: Id) -> bool {
         let mut nodes = self.world.nodes.values();
         let Some(primary) = nodes.find(|node| self.world.leased_epoch(node.id).is_some()) else {
