@@ -1,14 +1,36 @@
 //! `litefs init`: looks at a project, and writes the files that deploy it.
+//!
+//! | step | module | does |
+//! |---|---|---|
+//! | read | `project`, `read` | parses the project's files |
+//! | inspect | `inspect` | finds the program, its port and its databases, each with a reason |
+//! | render | `render` | makes the text of each file, and the commands that deploy |
+//! | compare | `changes` | decides what happens to each file, and does it after the question |
+//!
+//! Only `changes` writes. `memory` holds what a later run needs to know about this one.
 
-use std::path::PathBuf;
+mod args;
+mod changes;
+mod error;
+mod inspect;
+mod memory;
+mod plan;
+mod project;
+mod quote;
+mod read;
+mod render;
+mod report;
+#[cfg(test)]
+mod tests;
 
-/// Look at a project, and write the files that deploy it
-#[derive(clap::Args, Debug)]
-pub struct Args {
-    /// The project's directory
-    #[arg(default_value = ".")]
-    dir: PathBuf,
-}
+use std::io::{IsTerminal as _, Write};
+
+pub use args::Args;
+pub use error::Error;
+use memory::Memory;
+use plan::Plan;
+use project::Project;
+use report::Outcome;
 
 /// What this crate needs from litefs.
 pub trait Product {
@@ -22,27 +44,91 @@ pub trait Product {
     fn version(&self) -> &str;
 }
 
-/// Why `litefs init` stopped.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// The project's directory does not exist.
-    #[error("{} is not a directory; name the project's directory", .0.display())]
-    NoDirectory(PathBuf),
-}
-
-impl Error {
-    /// Tells whether the user has to change the command, which is exit code 2.
-    pub fn is_usage(&self) -> bool {
-        true
-    }
-}
-
 /// Runs the command, and returns its exit code.
-pub fn run(args: &Args, _product: &dyn Product) -> Result<i32, Error> {
-    Err(Error::NoDirectory(args.dir.clone()))
+///
+/// The code is 1 if the plan was not confirmed, and 2 if the plan lacks a fact.
+pub fn run(args: &Args, product: &dyn Product) -> Result<i32, Error> {
+    let (input, mut out) = (std::io::stdin(), std::io::stdout());
+    let has_terminal = input.is_terminal() && out.is_terminal();
+    let ask = || {
+        let mut reply = String::new();
+        let is_read = input.read_line(&mut reply).is_ok();
+        is_read && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
+    };
+    converse(args, product, &mut out, has_terminal.then_some(&ask))
+}
+
+/// Shows the plan, and writes it if the user agrees. `ask` reads the reply at a terminal.
+fn converse(
+    args: &Args,
+    product: &dyn Product,
+    out: &mut dyn Write,
+    ask: Option<&dyn Fn() -> bool>,
+) -> Result<i32, Error> {
+    let project = Project::open(&args.dir, product)?;
+    let plan = make_plan(args, &project, product)?;
+    // A closed pipe must not stop the command between two files.
+    let mut say = |text: &str| drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
+    if !args.json {
+        say(&report::plan(&plan));
+    }
+    let outcome = match ask {
+        _ if plan.reasons.has_gaps() => Outcome::Incomplete,
+        _ if args.dry_run => Outcome::DryRun,
+        _ if !plan.changes.iter().any(changes::Change::writes) => Outcome::UpToDate,
+        _ if args.yes => Outcome::Written,
+        Some(ask) if !args.json => {
+            say("\nWrite these files? [y/N] ");
+            match ask() {
+                true => Outcome::Written,
+                false => Outcome::NotConfirmed,
+            }
+        }
+        _ => Outcome::NotConfirmed,
+    };
+    if outcome == Outcome::Written {
+        changes::apply(&args.dir, &plan.changes)?;
+    }
+    say(&match args.json {
+        true => report::json(&plan, outcome),
+        false => report::ending(&plan, outcome, &args.dir),
+    });
+    Ok(outcome.exit_code())
+}
+
+fn make_plan(args: &Args, project: &Project<'_>, product: &dyn Product) -> Result<Plan, Error> {
+    let mut memory = Memory::parse(project.text(memory::PATH).as_deref())?;
+    memory.take_flags(args.flags());
+    let mut plan = Plan::default();
+    plan.reasons.first_deploy.clone_from(&memory.first_deploy);
+    let inputs = read::Inputs::read(project, &memory, &mut plan.reasons)?;
+    if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
+        let (outputs, commands) = render::all(&inputs, &app, product, &mut plan.reasons)?;
+        plan.commands = commands;
+        memory.keep(&plan.reasons);
+        plan.changes = changes::compare(project, outputs, memory);
+    }
+    project.check_reads()?;
+    Ok(plan)
 }
 
 /// Runs the parsers of this crate on any bytes.
 #[doc(hidden)]
-pub fn fuzz(_bytes: &[u8]) {}
+pub fn fuzz(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let _ = read::executable::flaw(bytes);
+    let _ = Memory::parse(Some(&text));
+    let _ = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
+    let _ = read::compose::Service::parse("compose.yml", &text);
+    if let Ok(fly) = read::fly::FlyToml::parse(&text) {
+        let _ = (fly.port(), fly.env(), fly.volume(), fly.start());
+    }
+    if let Ok(config) = read::config::OwnConfig::parse("litefs.yml", &text) {
+        let _ = config.with_section("lease", "lease: {type: raft}\n");
+    }
+    for line in text.lines() {
+        let _ = read::source::database(line, "src");
+        let _ = read::source::port(line);
+        let _ = read::words::of_shell_line(line, &[]);
+    }
+}

@@ -1,0 +1,196 @@
+//! Decides what happens to each file, and does it.
+//!
+//! | the file | since the last run, init wants | action |
+//! |---|---|---|
+//! | is absent | | create |
+//! | has the right content | | none |
+//! | is as init wrote it | something else | update |
+//! | was edited | the same | keep |
+//! | was edited | something else | keep, and write `PATH.new` |
+//! | is the user's | | copy to `.litefs/backup`, then change |
+
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use crate::Error;
+use crate::memory::{self, Memory, digest};
+use crate::project::Project;
+
+pub(crate) const BACKUPS: &str = ".litefs/backup";
+
+/// The part of a file that init generates.
+#[derive(Debug)]
+pub(crate) enum Share {
+    /// All of a text file.
+    Text,
+    /// All of an executable.
+    Executable,
+    /// A secret, which is written once.
+    Secret,
+    /// A block in a file of the user. `found` is the block that the file has now.
+    Block {
+        wanted: String,
+        found: Option<String>,
+    },
+    /// Settings that are merged into a file of the user, whenever this description changes.
+    Settings(String),
+    /// Lines that a file of the user must have. They come back if the user removes them.
+    Additions,
+}
+
+/// A file as init wants it.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) path: String,
+    pub(crate) content: Vec<u8>,
+    pub(crate) share: Share,
+    pub(crate) reason: String,
+}
+
+impl Output {
+    pub(crate) fn text(path: &str, content: String, reason: &str) -> Self {
+        Self {
+            path: path.to_owned(),
+            content: content.into_bytes(),
+            share: Share::Text,
+            reason: reason.to_owned(),
+        }
+    }
+
+    pub(crate) fn with_share(self, share: Share) -> Self {
+        Self { share, ..self }
+    }
+
+    fn digest(&self) -> String {
+        match &self.share {
+            Share::Text | Share::Executable => digest(&self.content),
+            Share::Secret | Share::Additions => memory::NO_DIGEST.to_owned(),
+            Share::Block { wanted, .. } | Share::Settings(wanted) => digest(wanted.as_bytes()),
+        }
+    }
+}
+
+/// A row of the module's table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Create,
+    Unchanged,
+    Update,
+    Keep,
+    Conflict,
+    Edit,
+}
+
+/// What happens to one file.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) action: Action,
+    pub(crate) output: Output,
+}
+
+impl Change {
+    pub(crate) fn writes(&self) -> bool {
+        !matches!(self.action, Action::Unchanged | Action::Keep)
+    }
+}
+
+/// Compares the outputs with the project. The last change records this run.
+pub(crate) fn compare(project: &Project<'_>, all: Vec<Output>, mut memory: Memory) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for mut output in all {
+        let found = match output.share {
+            Share::Executable | Share::Secret => project.bytes(&output.path),
+            _ => project.text(&output.path).map(String::into_bytes),
+        };
+        let last = memory.digests.insert(output.path.clone(), output.digest());
+        let action = decide(&output, found.as_deref(), last.as_deref());
+        let is_shared = !matches!(
+            output.share,
+            Share::Text | Share::Executable | Share::Secret
+        );
+        if is_shared && project.has_crlf(&output.path) {
+            let text = String::from_utf8_lossy(&output.content);
+            output.content = text.replace('\n', "\r\n").into_bytes();
+        }
+        changes.push(Change { action, output });
+    }
+    let text = memory.to_text();
+    let action = match project.text(memory::PATH) {
+        None => Action::Create,
+        Some(found) if found == text => Action::Unchanged,
+        Some(_) => Action::Update,
+    };
+    let output = Output::text(
+        memory::PATH,
+        text,
+        "the flags of this run, for the next one",
+    );
+    changes.push(Change { action, output });
+    changes
+}
+
+/// `last` is the digest of the output at the last run.
+fn decide(output: &Output, found: Option<&[u8]>, last: Option<&str>) -> Action {
+    let Some(found) = found else {
+        return Action::Create;
+    };
+    let generated = match &output.share {
+        Share::Secret => return Action::Unchanged,
+        _ if found == output.content => return Action::Unchanged,
+        Share::Additions | Share::Block { found: None, .. } => return Action::Edit,
+        _ if last == Some(&output.digest()) => return Action::Keep,
+        Share::Settings(_) => return Action::Edit,
+        Share::Block {
+            found: Some(block), ..
+        } => block.as_bytes(),
+        Share::Text | Share::Executable => found,
+    };
+    match last {
+        None => Action::Edit,
+        Some(last) if last == digest(generated) => Action::Update,
+        Some(_) => Action::Conflict,
+    }
+}
+
+/// Writes the changes in their order. A run that fails halfway can be repeated.
+pub(crate) fn apply(dir: &Path, changes: &[Change]) -> Result<(), Error> {
+    for Change { action, output } in changes.iter().filter(|change| change.writes()) {
+        let path = match action {
+            Action::Conflict => format!("{}.new", output.path),
+            _ => output.path.clone(),
+        };
+        if matches!(action, Action::Edit | Action::Conflict) && dir.join(&path).exists() {
+            back_up(dir, &path).map_err(Error::io("write", dir.join(BACKUPS)))?;
+        }
+        let path = dir.join(path);
+        write(&path, output).map_err(Error::io("write", &path))?;
+    }
+    Ok(())
+}
+
+/// Copies a file to a name in [`BACKUPS`] that no earlier copy has.
+fn back_up(dir: &Path, path: &str) -> std::io::Result<()> {
+    let mut copy = dir.join(BACKUPS).join(path);
+    for copy_no in 2.. {
+        if !copy.exists() {
+            break;
+        }
+        copy = dir.join(BACKUPS).join(format!("{path}.{copy_no}"));
+    }
+    fs::create_dir_all(copy.parent().unwrap_or(dir))?;
+    fs::copy(dir.join(path), copy).map(drop)
+}
+
+fn write(path: &Path, output: &Output) -> std::io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    match output.share {
+        Share::Secret => options.create_new(true).mode(0o600),
+        Share::Executable => options.mode(0o755),
+        _ => &mut options,
+    };
+    options.open(path)?.write_all(&output.content)
+}

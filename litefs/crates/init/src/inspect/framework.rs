@@ -1,0 +1,124 @@
+//! Recognises the framework by the project's dependencies, and knows its defaults.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::plan::{Fact, Reasons};
+use crate::read::{Inputs, source};
+
+/// Files that list dependencies, with their language. package.json is read as JSON, and is last:
+/// projects of all languages have one for their assets.
+const MANIFESTS: [(&str, &str); 9] = [
+    ("Gemfile", "Ruby"),
+    ("composer.json", "PHP"),
+    ("mix.exs", "Elixir"),
+    ("go.mod", "Go"),
+    ("Cargo.toml", "Rust"),
+    ("requirements.txt", "Python"),
+    ("pyproject.toml", "Python"),
+    ("Pipfile", "Python"),
+    ("manage.py", "Python"),
+];
+
+/// A dependency, the framework that it stands for, and that framework's port.
+const FRAMEWORKS: [(&str, &str, Option<u16>); 10] = [
+    ("rails", "Rails", Some(3000)),
+    ("django", "Django", Some(8000)),
+    ("laravel/framework", "Laravel", Some(8000)),
+    ("phoenix", "Phoenix", Some(4000)),
+    ("next", "Next.js", Some(3000)),
+    ("@remix-run/serve", "Remix", Some(3000)),
+    ("@react-router/serve", "React Router", Some(3000)),
+    ("@hocuspocus/server", "Hocuspocus", None),
+    ("fastapi", "FastAPI", Some(8000)),
+    ("flask", "Flask", None),
+];
+
+/// The framework, or the language if there is none.
+#[derive(Debug, Default)]
+pub(super) struct Framework {
+    pub(super) name: &'static str,
+    pub(super) port: Option<u16>,
+    /// The words of the manifests, in lowercase.
+    dependencies: BTreeSet<String>,
+    /// package.json, if Node runs the program.
+    package: Value,
+}
+
+impl Framework {
+    pub(super) fn detect(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Self {
+        let (mut found, mut files) = (Self::default(), Vec::new());
+        for (path, language) in MANIFESTS {
+            let Some(text) = inputs.project.text(path) else {
+                continue;
+            };
+            let is_used = |line: &&str| !source::is_comment(line) && !line.ends_with("// indirect");
+            let is_gap = |c: char| !c.is_alphanumeric() && !"-_./@".contains(c);
+            let words = text.lines().filter(is_used).flat_map(|it| it.split(is_gap));
+            found.dependencies.extend(words.map(str::to_lowercase));
+            found.name = if files.is_empty() {
+                language
+            } else {
+                found.name
+            };
+            files.push(path);
+        }
+        if let (true, Some(text)) = (files.is_empty(), inputs.project.text("package.json")) {
+            found.package = serde_json::from_str(&text).unwrap_or_default();
+            let listed = found.package["dependencies"].as_object().into_iter();
+            found.dependencies = listed.flat_map(|it| it.keys().cloned()).collect();
+            (found.name, files) = ("Node", vec!["package.json"]);
+        }
+        if let Some((_, name, port)) = FRAMEWORKS.into_iter().find(|it| found.uses(it.0)) {
+            (found.name, found.port) = (name, port);
+        }
+        match files.is_empty() {
+            true => reasons.say("framework", "none", "no list of dependencies was found"),
+            false => reasons.say("framework", found.name, &files.join(", ")),
+        }
+        found
+    }
+
+    pub(super) fn uses(&self, dependency: &str) -> bool {
+        self.dependencies.contains(dependency)
+    }
+
+    /// Returns the framework's usual command line.
+    pub(super) fn command(&self) -> Option<Fact> {
+        let line = match self.name {
+            "Rails" => "bin/rails server -e production",
+            _ if self.script("start").is_some() => "npm start",
+            _ => return None,
+        };
+        Some(self.usual(line))
+    }
+
+    pub(super) fn migration(&self, inputs: &Inputs<'_>) -> Option<Fact> {
+        let has = |path| inputs.project.has(path);
+        let by_file = |path, line: &str| has(path).then(|| Fact::new(line.to_owned(), path));
+        let by_script = |name| {
+            let reason = format!("the script {name} in package.json");
+            self.script(name)
+                .map(|_| Fact::new(format!("npm run {name}"), reason))
+        };
+        match self.name {
+            "Rails" => Some(self.usual("bin/rails db:prepare")),
+            "Django" => by_file("manage.py", "python3 manage.py migrate --noinput"),
+            "Laravel" => Some(self.usual("php artisan migrate --force")),
+            "Phoenix" => by_file("rel/overlays/bin/migrate", "bin/migrate"),
+            _ => by_file("prisma/migrations", "npx prisma migrate deploy")
+                .or_else(|| by_file("alembic.ini", "alembic upgrade head"))
+                .or_else(|| by_script("db:migrate"))
+                .or_else(|| by_script("migrate")),
+        }
+    }
+
+    pub(super) fn script(&self, name: &str) -> Option<&str> {
+        self.package["scripts"][name].as_str()
+    }
+
+    fn usual(&self, line: &str) -> Fact {
+        Fact::new(line.to_owned(), format!("usual for {}", self.name))
+    }
+}

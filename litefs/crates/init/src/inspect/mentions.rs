@@ -1,0 +1,180 @@
+//! Finds the places where the project names its databases.
+
+use super::Program;
+use super::framework::Framework;
+use crate::plan::Fact;
+use crate::read::Inputs;
+use crate::read::source::{self, Location, Mention};
+
+/// Variables that hold a database's path in most programs that read them.
+const USUAL_VARIABLES: &str =
+    "DATABASE_PATH DB_PATH SQLITE_PATH SQLITE_DB_PATH DATABASE_FILE DB_FILE";
+
+type Found = Vec<Fact<Mention>>;
+
+fn mention(text: &str, variable: Option<&str>, reason: &str) -> Fact<Mention> {
+    let mention = Mention {
+        location: Location::split(text),
+        variable: variable.map(str::to_owned),
+        is_certain: true,
+    };
+    Fact::new(mention, reason)
+}
+
+/// Asks the flags, then the deployment's settings, then the framework, and last the source code.
+pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, program: Option<&Program>) -> Found {
+    let mut found = of_flags(inputs);
+    if found.is_empty() {
+        found = of_variables(inputs);
+        found.extend(of_command(program));
+        // Rails has further databases beside the one that a variable names.
+        let skipped = usize::from(found.iter().any(|it| it.value.variable.is_some()));
+        found.extend(of_rails(inputs).into_iter().skip(skipped));
+    }
+    if found.is_empty() {
+        found = of_framework(inputs, framework);
+    }
+    if found.is_empty() {
+        found = of_sources(inputs);
+    }
+    found
+}
+
+fn of_flags(inputs: &Inputs<'_>) -> Found {
+    let mut variable = inputs.flag("database-env").map(|flag| flag.value);
+    let Some(paths) = inputs.flag("database") else {
+        let of_name = |name: String| {
+            let mut known = of_variables(inputs).into_iter().chain(of_sources(inputs));
+            let known = known.find(|it| it.value.variable.as_ref() == Some(&name));
+            let known = known.filter(|it| it.value.is_certain);
+            known.unwrap_or_else(|| mention("app.db", Some(&name), "--database-env"))
+        };
+        return variable.map(of_name).into_iter().collect();
+    };
+    let of_path = |path| mention(path, variable.take().as_deref(), "--database");
+    paths.value.lines().map(of_path).collect()
+}
+
+/// A variable without a directory may be only a part of the path.
+fn of_variables(inputs: &Inputs<'_>) -> Found {
+    let mut found = Found::new();
+    for variable in inputs.variables() {
+        if Location::recognise(&variable.value).is_some() {
+            let mut fact = mention(&variable.value, Some(&variable.name), &variable.file);
+            let Location { scheme, path, .. } = &fact.value.location;
+            fact.value.is_certain = variable.value.contains('/') || !scheme.is_empty();
+            fact.value.is_certain &= !path.rsplit('/').take(1).any(|name| name.contains('$'));
+            found.push(fact);
+        }
+    }
+    certain_if_any(found)
+}
+
+fn of_command(program: Option<&Program>) -> Found {
+    let is_script = program.is_some_and(|it| it.command.iter().any(|word| word == "-c"));
+    let words = program.iter().flat_map(|it| &it.command);
+    let words = words.flat_map(|word| match is_script {
+        true => shlex::split(word).unwrap_or_default(),
+        false => vec![word.clone()],
+    });
+    let words: Vec<String> = words.filter(|word| !word.contains('$')).collect();
+    let values = words.iter().map(|word| match word.split_once('=') {
+        Some((flag, value)) if flag.starts_with('-') => value,
+        _ => word,
+    });
+    let paths = values.filter(|value| Location::recognise(value).is_some());
+    paths.map(|it| mention(it, None, "the command")).collect()
+}
+
+/// Reads the section `production` of config/database.yml, which is no YAML until ERB has run.
+fn of_rails(inputs: &Inputs<'_>) -> Found {
+    const PATH: &str = "config/database.yml";
+    let text = inputs.project.text(PATH).unwrap_or_default();
+    let after = text.lines().skip_while(|it| !it.starts_with("production:"));
+    let section = after
+        .skip(1)
+        .take_while(|it| !it.starts_with(char::is_alphabetic));
+    let of_line = |line: &str| {
+        let value = line
+            .trim()
+            .strip_prefix("database:")?
+            .split(" #")
+            .next()?
+            .trim();
+        let quoted = format!("database: \"{}\"", value.trim_matches(['"', '\'']));
+        let line = if value.contains("<%") { value } else { &quoted };
+        let bare = || Some(mention("app.db", Some(&source::variable(line)?), PATH));
+        let found = source::database(line, "").map(|it| Fact::new(it, PATH));
+        found.or_else(bare).filter(|_| text.contains("sqlite"))
+    };
+    section.filter_map(of_line).collect()
+}
+
+fn of_framework(inputs: &Inputs<'_>, framework: &Framework) -> Found {
+    const SCHEMA: &str = "prisma/schema.prisma";
+    let schema = inputs.project.text(SCHEMA).unwrap_or_default();
+    let example = inputs.project.text(".env.example").unwrap_or_default();
+    let found = if schema.contains("\"sqlite\"") {
+        let url = schema.lines().find(|line| line.trim().starts_with("url"));
+        let of_url = |line| {
+            let path = source::database(line, "")?.location.path;
+            let path = std::path::Path::new("prisma").join(path);
+            Some(mention(&path.to_string_lossy(), None, SCHEMA))
+        };
+        // From Prisma 7 on, the schema has no URL.
+        let variable = url.map_or(Some("DATABASE_URL".to_owned()), source::variable);
+        let of_variable = variable.map(|it| mention("file:app.db", Some(&it), SCHEMA));
+        of_variable.or_else(|| url.and_then(of_url))
+    } else {
+        let is_laravel = framework.name == "Laravel" && example.contains("DB_CONNECTION=sqlite");
+        let path = "database/database.sqlite";
+        is_laravel.then(|| mention(path, Some("DB_DATABASE"), "sqlite in .env.example"))
+    };
+    found.into_iter().collect()
+}
+
+/// Prefers a variable to a fixed path. Of several fixed paths, none is certain.
+fn of_sources(inputs: &Inputs<'_>) -> Found {
+    let (mut named, mut usual) = (Found::new(), Found::new());
+    for file in &inputs.sources {
+        let (dir, _) = file.path.rsplit_once('/').unwrap_or_default();
+        for (line, line_no) in file.text.lines().zip(1..) {
+            let place = || format!("{}:{line_no}", file.path);
+            let is_usual = |name: &String| USUAL_VARIABLES.split(' ').any(|it| it == name);
+            if let Some(new) = source::database(line, dir) {
+                let is_same = |old: &Mention| {
+                    *old == new || (old.variable.is_some() && old.variable == new.variable)
+                };
+                if !named.iter().any(|old| is_same(&old.value)) {
+                    named.push(Fact::new(new, place()));
+                }
+            } else if usual.is_empty()
+                && (line.contains("_PATH") || line.contains("_FILE"))
+                && !source::is_comment(line)
+                && let Some(name) = source::variable(line).filter(is_usual)
+            {
+                usual.push(mention("app.db", Some(&name), &place()));
+            }
+        }
+    }
+    let mut named = certain_if_any(named);
+    if named
+        .iter()
+        .any(|it| it.value.variable.is_some() && it.value.is_certain)
+    {
+        named.retain(|it| it.value.variable.is_some());
+    } else if !usual.is_empty() {
+        return usual;
+    } else if named.len() > 1 {
+        named.truncate(3);
+        named.iter_mut().for_each(|it| it.value.is_certain = false);
+    }
+    named
+}
+
+fn certain_if_any(mut found: Found) -> Found {
+    if found.iter().any(|it| it.value.is_certain) {
+        found.retain(|it| it.value.is_certain);
+    }
+    found
+}

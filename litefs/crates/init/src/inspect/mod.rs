@@ -1,0 +1,192 @@
+//! Finds out what the project runs. Each fact comes from a flag, or from the first file that has it.
+
+mod database;
+mod framework;
+mod mentions;
+mod placement;
+mod ports;
+mod program;
+
+use crate::args::Target;
+use crate::plan::{Fact, Reasons};
+use crate::quote;
+use crate::read::{Inputs, words};
+pub(crate) use database::Databases;
+use framework::Framework;
+pub(crate) use placement::Placement;
+pub(crate) use ports::Ports;
+pub(crate) use program::Program;
+
+/// Where a litefs.yml of init keeps its mount, and where its data.
+pub(crate) const MOUNT: &str = "/litefs";
+pub(crate) const DATA_DIR: &str = "/var/lib/litefs";
+
+/// The project, as far as its deployment depends on it.
+#[derive(Debug)]
+pub(crate) struct App {
+    pub(crate) name: String,
+    /// Empty if the platform chooses.
+    pub(crate) regions: Vec<String>,
+    /// Nothing if the project's own litefs.yml starts the program.
+    pub(crate) program: Option<Program>,
+    pub(crate) ports: Ports,
+    pub(crate) databases: Databases,
+    /// Variables that the program needs in addition.
+    pub(crate) env: Vec<(String, String)>,
+    pub(crate) placement: Placement,
+    pub(crate) mount: String,
+    pub(crate) data_dir: String,
+}
+
+/// Returns nothing if `reasons` has a gap.
+pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
+    let name = reasons.settle("name", name(inputs));
+    let regions = regions(inputs, reasons);
+    check_image(inputs, reasons);
+    let framework = Framework::detect(inputs, reasons);
+    let program = match &inputs.config {
+        Some(own) => {
+            program::keep_own(inputs, own, reasons);
+            None
+        }
+        None => program::find(inputs, &framework, reasons),
+    };
+    let ports = ports::find(inputs, &framework, program.as_ref(), reasons);
+    let databases = database::find(inputs, &framework, program.as_ref(), reasons);
+    let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
+    let mut env = databases.env.clone();
+    if let (Some(program), Some(ports)) = (&program, ports) {
+        env.extend(program::variables(
+            inputs,
+            &framework,
+            program,
+            ports.program,
+            reasons,
+        ));
+    }
+    warn_of_files(inputs, &framework, reasons);
+    let app = App {
+        name,
+        regions,
+        program,
+        ports: ports?,
+        databases,
+        env,
+        placement,
+        mount: own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned()),
+        data_dir: data_dir(inputs),
+    };
+    (!reasons.has_gaps()).then_some(app)
+}
+
+fn warn_of_files(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reasons) {
+    let volumes = inputs.dockerfile.iter().flat_map(|it| &it.stage.volumes);
+    let mut signs: Vec<String> = volumes.map(|dir| format!("VOLUME {dir}")).collect();
+    let uploaders = [
+        "image_processing",
+        "carrierwave",
+        "shrine",
+        "multer",
+        "pillow",
+    ];
+    signs.extend(
+        uploaders
+            .into_iter()
+            .filter(|it| framework.uses(it))
+            .map(str::to_owned),
+    );
+    if !signs.is_empty() && inputs.config.is_none() {
+        reasons.warn(format!(
+            "The program may keep other files than databases ({}). They are not replicated, and \
+             a deploy may discard them. Keep them in the database or in shared storage.",
+            signs.join(", ")
+        ));
+    }
+}
+
+/// Returns a key of the project's own litefs.yml, with the program's variables filled in.
+fn own_value(inputs: &Inputs<'_>, section: &str, key: &str) -> Option<String> {
+    let variables = inputs.variables().into_iter();
+    let env: Vec<_> = variables.map(|it| (it.name, it.value)).collect();
+    let value = inputs.config.as_ref()?.get(section, key)?;
+    Some(words::expand(&value, &env))
+}
+
+fn data_dir(inputs: &Inputs<'_>) -> String {
+    if inputs.config.is_some() {
+        return own_value(inputs, "data", "dir").unwrap_or_else(|| DATA_DIR.to_owned());
+    }
+    match inputs.fly.as_ref().and_then(|fly| fly.volume()) {
+        Some(volume) if volume != DATA_DIR => format!("{volume}/litefs"),
+        _ => DATA_DIR.to_owned(),
+    }
+}
+
+fn name(inputs: &Inputs<'_>) -> Fact {
+    let of_fly = || {
+        Some(Fact::new(
+            inputs.fly.as_ref()?.string(&["app"])?,
+            "fly.toml",
+        ))
+    };
+    inputs.flag("name").or_else(of_fly).unwrap_or_else(|| {
+        // A clone in another directory must keep the names of the volumes.
+        let name = quote::dns_label(&inputs.project.dir_name());
+        Fact::moved(name, "the project's directory; see --name")
+    })
+}
+
+fn regions(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<String> {
+    let of_fly = inputs.fly.as_ref();
+    let primary = of_fly.and_then(|fly| fly.string(&["primary_region"]));
+    let nodes = |reason| Fact::new("node1\nnode2\nnode3".to_owned(), reason);
+    let fact = match (inputs.target, inputs.flag("regions"), primary) {
+        (Target::Kubernetes, flag, _) => {
+            reasons.say("nodes", 3, "a majority survives the loss of one");
+            if flag.is_some() {
+                reasons.warn("--regions has no effect: the pods spread over the cluster's zones.");
+            }
+            return Vec::new();
+        }
+        (_, Some(flag), _) => flag,
+        (Target::Fly, _, Some(region)) => {
+            Fact::new(region, "primary_region in fly.toml; see --regions")
+        }
+        (Target::Fly, _, None) => {
+            let reason = "Fly chooses one for three Machines; see --regions";
+            reasons.say("regions", "the nearest", reason);
+            return Vec::new();
+        }
+        (Target::Compose, ..) => nodes("three services survive the loss of one; see --regions"),
+        (Target::Systemd, ..) => nodes("assumed; name your machines with --regions"),
+    };
+    let mut regions: Vec<String> = Vec::new();
+    for region in fact.value.lines() {
+        if !regions.iter().any(|known| known == region) {
+            regions.push(region.to_owned());
+        }
+    }
+    reasons.say("regions", regions.join(", "), &fact.reason);
+    if regions.len() < 3 && inputs.target != Target::Fly {
+        reasons.warn("With fewer than three nodes, writes stop whenever a node is down.");
+    }
+    regions
+}
+
+/// Notes a gap unless the target builds the last stage of a Dockerfile.
+fn check_image(inputs: &Inputs<'_>, reasons: &mut Reasons) {
+    let of_fly = |key| inputs.fly.as_ref()?.string(&["build", key]);
+    let stage = of_fly("build-target");
+    let remedy = match &inputs.dockerfile {
+        _ if !inputs.target.has_image() => return,
+        _ if of_fly("image").or(of_fly("builder")).is_some() => {
+            "litefs needs a Dockerfile: remove `image` and `builder` from [build] in fly.toml"
+        }
+        None => "none was found: write one, name it with --dockerfile, or use --target systemd",
+        Some(file) if stage.is_some_and(|it| it != file.stage.name) => {
+            "litefs goes into the last stage: remove `build-target` from fly.toml"
+        }
+        Some(file) => return reasons.say("dockerfile", &file.path, "litefs joins its last stage"),
+    };
+    reasons.lack("dockerfile", remedy);
+}

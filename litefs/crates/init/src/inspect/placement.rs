@@ -1,0 +1,123 @@
+//! Decides on which nodes the program runs, and which of its requests and writes need the primary.
+
+use super::Program;
+use super::framework::Framework;
+use crate::plan::{Fact, Reasons};
+use crate::read::Inputs;
+
+/// Dependencies of programs that must run only once, and what they do.
+const ONCE: [(&str, &str); 4] = [
+    (
+        "keeps documents in memory",
+        "yjs y-websocket @y/websocket-server @hocuspocus/server y-socket.io sharedb loro-crdt \
+         @automerge/automerge @automerge/automerge-repo @tldraw/sync-core y-py ypy-websocket \
+         pycrdt pycrdt-websocket y_ex y-rb yrs",
+    ),
+    (
+        "keeps rooms in memory",
+        "socket.io python-socketio flask-socketio colyseus @colyseus/core boardgame.io",
+    ),
+    (
+        "keeps settings in memory and runs jobs",
+        "github.com/pocketbase/pocketbase",
+    ),
+    (
+        "runs jobs inside the program",
+        "node-cron node-schedule apscheduler rufus-scheduler oban github.com/robfig/cron/v3",
+    ),
+];
+/// With one of these, Socket.IO shares its rooms between processes.
+const ADAPTERS: &str = "@socket.io/redis-adapter @socket.io/redis-streams-adapter \
+    @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis";
+/// A framework's WebSockets, whose handlers write.
+const SOCKETS: [(&str, &str); 2] = [("phoenix_live_view", "/live/*"), ("rails", "/cable")];
+
+/// Where the program runs and writes.
+#[derive(Debug, Default)]
+pub(crate) struct Placement {
+    pub(crate) is_primary_only: bool,
+    pub(crate) forwards_writes: bool,
+    pub(crate) always_forward: Option<&'static str>,
+}
+
+pub(super) fn find(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    program: Option<&Program>,
+    reasons: &mut Reasons,
+) -> Placement {
+    let once = why_once(inputs, framework);
+    let Some(program) = program else {
+        let own = inputs.config.as_ref();
+        if let (Some(why), Some(own)) = (once, own.filter(|it| !it.text.contains("if-primary"))) {
+            let remedy = format!("give the program `if-primary: true` in {}", own.path);
+            reasons.warn(format!("{why}: {remedy}."));
+        }
+        return Placement::default();
+    };
+    let fact = inputs.flag("runs-on").unwrap_or_else(|| match once {
+        Some(why) => Fact::new("primary".to_owned(), format!("{why}; see --runs-on")),
+        None => {
+            let reason = "no library was found that keeps state in memory; see --runs-on";
+            Fact::new("all".to_owned(), reason)
+        }
+    });
+    let is_primary_only = reasons.settle("runs-on", fact) == "primary";
+    if is_primary_only {
+        return Placement {
+            is_primary_only,
+            ..Placement::default()
+        };
+    }
+    let always_forward = SOCKETS
+        .iter()
+        .find(|it| framework.uses(it.0))
+        .map(|it| it.1);
+    if let Some(path) = always_forward {
+        let reason = format!(
+            "WebSockets of {} write, so the primary serves them",
+            framework.name
+        );
+        reasons.say("forward", path, &reason);
+    }
+    let forwards_writes = program.migration.is_none();
+    if forwards_writes {
+        let reason = "without a migration, the program may write when it starts";
+        reasons.say("writes", "on any node", reason);
+    } else {
+        reasons.warn(
+            "Writes outside of requests, as by jobs, fail on replicas. If the program has such \
+             writes, add `write-forwarding: sqlite` to litefs.yml, or use --runs-on primary.",
+        );
+    }
+    if framework.uses("solid_cache") {
+        reasons.warn("Solid Cache writes during reads. Give each node a cache of its own instead.");
+    }
+    Placement {
+        is_primary_only,
+        forwards_writes,
+        always_forward,
+    }
+}
+
+fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
+    let has_adapter = ADAPTERS.split(' ').any(|it| framework.uses(it));
+    let counts = |name: &&str| framework.uses(name) && !(has_adapter && *name == "socket.io");
+    let of_row = |(what, names): &(&str, &str)| {
+        let name = names.split(' ').find(counts)?;
+        Some(format!("{name} {what}"))
+    };
+    let of_queue = || {
+        let name = inputs.variable("SOLID_QUEUE_IN_PUMA")?.name;
+        Some(format!("{name} runs jobs inside the program"))
+    };
+    let of_uwsgi = || {
+        let has_daemon = |text: &str| text.lines().any(|it| it.starts_with("attach-daemon"));
+        let file = inputs.sources.iter().find(|it| has_daemon(&it.text))?;
+        Some(format!("{} starts jobs beside the program", file.path))
+    };
+    ONCE.iter()
+        .find_map(of_row)
+        .or_else(of_queue)
+        .or_else(of_uwsgi)
+}

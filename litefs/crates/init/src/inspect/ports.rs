@@ -1,0 +1,134 @@
+//! Finds the program's port, and a free one for the proxy.
+
+use super::framework::Framework;
+use super::{Program, own_value};
+use crate::plan::{Fact, Reasons};
+use crate::read::{Inputs, source};
+
+/// Where requests arrive.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ports {
+    pub(crate) program: u16,
+    /// Nothing if the project's own litefs.yml has no proxy.
+    pub(crate) proxy: Option<u16>,
+}
+
+impl Ports {
+    pub(crate) fn public(self) -> u16 {
+        self.proxy.unwrap_or(self.program)
+    }
+}
+
+pub(super) fn find(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    program: Option<&Program>,
+    reasons: &mut Reasons,
+) -> Option<Ports> {
+    let own = |key| {
+        own_value(inputs, "proxy", key)?
+            .rsplit(':')
+            .next()?
+            .parse()
+            .ok()
+    };
+    if let (Some(program), Some(proxy), Some(own)) = (own("target"), own("addr"), &inputs.config) {
+        reasons.say("port", program, &format!("proxy.target in {}", own.path));
+        reasons.say("proxy", proxy, &format!("proxy.addr in {}", own.path));
+        let proxy = Some(proxy);
+        return Some(Ports { program, proxy });
+    }
+    let Some(fact) = port(inputs, framework, program) else {
+        reasons.lack(
+            "port",
+            "say where the program serves HTTP, with --port PORT",
+        );
+        return None;
+    };
+    let program = reasons.settle("port", fact);
+    let mut taken = vec![program];
+    taken.extend(inputs.dockerfile.iter().flat_map(|it| &it.stage.ports));
+    taken.extend(
+        inputs
+            .variables()
+            .iter()
+            .flat_map(|it| it.value.parse::<u16>()),
+    );
+    let proxy = (8080..9000).find(|port| inputs.config.is_none() && !taken.contains(port));
+    if let Some(proxy) = proxy {
+        let reason = "clients connect here, and their writes go to the primary";
+        reasons.say("proxy", proxy, reason);
+    }
+    Some(Ports { program, proxy })
+}
+
+fn port(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    program: Option<&Program>,
+) -> Option<Fact<u16>> {
+    let of_fly = || {
+        Some(Fact::moved(
+            inputs.fly.as_ref()?.port()?,
+            "internal_port in fly.toml",
+        ))
+    };
+    let of_command = || {
+        let mut line = program?.command.join(" ");
+        if line.ends_with(" start") {
+            line = framework.script("start").map_or(line, str::to_owned);
+        }
+        Some(Fact::new(port_of_command(&line)?, "the command"))
+    };
+    let of_expose = || {
+        let file = inputs.dockerfile.as_ref()?;
+        let port = file
+            .stage
+            .ports
+            .iter()
+            .find(|it| ![443, 20202].contains(it))?;
+        Some(Fact::new(*port, format!("EXPOSE in {}", file.path)))
+    };
+    let of_variable = || {
+        let port = inputs.variable("PORT")?;
+        Fact::new(port.value, format!("PORT in {}", port.file)).and_then(|it| it.parse().ok())
+    };
+    let of_service = || {
+        let service = inputs.service.as_ref()?;
+        Some(Fact::new(
+            service.port()?,
+            format!("ports in {}", service.path),
+        ))
+    };
+    let of_source = || {
+        inputs.sources.iter().find_map(|file| {
+            let mut lines = file.text.lines().zip(1..);
+            let (port, line_no) = lines.find_map(|(it, no)| Some((source::port(it)?, no)))?;
+            Some(Fact::new(port, format!("{}:{line_no}", file.path)))
+        })
+    };
+    let usual = format!("assumed, as usual for {}; see --port", framework.name);
+    let flag = inputs.flag("port");
+    flag.and_then(|flag| flag.and_then(|port| port.parse().ok()))
+        .or_else(of_fly)
+        .or_else(of_command)
+        .or_else(of_variable)
+        .or_else(of_expose)
+        .or_else(of_service)
+        .or_else(of_source)
+        .or(framework.port.map(|port| Fact::new(port, usual)))
+}
+
+/// Finds `--port 3000`, `-p 3000`, `--bind=0.0.0.0:3000` and the like.
+fn port_of_command(line: &str) -> Option<u16> {
+    let words: Vec<&str> = line.split([' ', '=', '"', '\'']).collect();
+    words.windows(2).find_map(|pair| {
+        let (host, port) = pair[1].rsplit_once(':').unwrap_or(("none", pair[1]));
+        let is_listening = ["", "0.0.0.0", "[::]"].contains(&host)
+            || matches!(
+                pair[0].trim_start_matches('-'),
+                "p" | "port" | "PORT" | "b" | "bind"
+            );
+        port.parse().ok().filter(|_| is_listening)
+    })
+}

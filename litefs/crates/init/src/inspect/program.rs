@@ -1,0 +1,203 @@
+//! Finds the program's command, its migration and its user.
+
+use super::framework::Framework;
+use crate::plan::{Fact, Reasons};
+use crate::quote;
+use crate::read::config::OwnConfig;
+use crate::read::{Inputs, words};
+
+/// What litefs starts.
+#[derive(Debug)]
+pub(crate) struct Program {
+    pub(crate) command: Vec<String>,
+    pub(crate) migration: Option<Vec<String>>,
+    /// Nothing for root.
+    pub(crate) user: Option<String>,
+}
+
+/// Leaves the start of the program to the project's own files.
+pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reasons) {
+    let path = &own.path;
+    let image = inputs.dockerfile.as_ref().filter(|it| !it.has_litefs);
+    if image.is_some() && !own.has("exec") {
+        let remedy = format!("add `exec` to {path}, or move that file away to get a new one");
+        return reasons.lack("command", remedy);
+    }
+    reasons.say("command", "as it is", &format!("{path} is yours"));
+    let flags = "command migrate user runs-on database database-env durability".split(' ');
+    for flag in flags.filter(|flag| inputs.flag(flag).is_some()) {
+        reasons.warn(format!("--{flag} has no effect: edit {path}."));
+    }
+    if let Some(user) = image.and_then(|it| it.stage.user.as_ref()) {
+        reasons.warn(format!(
+            "litefs needs root, so `exec` of {path} runs as root, not {user}."
+        ));
+    }
+}
+
+pub(super) fn find(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    reasons: &mut Reasons,
+) -> Option<Program> {
+    let Some(command) = command(inputs, framework) else {
+        reasons.lack("command", "say what starts the program, with --command CMD");
+        return None;
+    };
+    let command = words::of_shell_line(&reasons.settle("command", command), &[]);
+    if command.iter().any(|word| word == "mount") && command[0].ends_with("litefs") {
+        reasons.lack(
+            "config",
+            "the image starts litefs: name its litefs.yml with --config",
+        );
+    }
+    if command[0] == "php-fpm" {
+        reasons.lack(
+            "command",
+            "php-fpm speaks no HTTP: start a web server too, with --command",
+        );
+    }
+    warn_of_processes(inputs, reasons);
+    let release = inputs.fly.as_ref();
+    let release = release.and_then(|fly| fly.string(&["deploy", "release_command"]));
+    let migration = (inputs.flag("migrate"))
+        .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
+        .or_else(|| procfile(inputs, "release"))
+        .or_else(|| framework.migration(inputs))
+        .unwrap_or_else(|| Fact::new("none".to_owned(), "none was found; see --migrate"));
+    let migration = Some(reasons.settle("migrate", migration)).filter(|line| line != "none");
+    Some(Program {
+        command,
+        migration: migration.map(|line| words::of_shell_line(&line, &[])),
+        user: user(inputs, reasons),
+    })
+}
+
+/// Returns a line for a shell.
+fn command(inputs: &Inputs<'_>, framework: &Framework) -> Option<Fact> {
+    let of_files = || procfile(inputs, "web").or_else(|| framework.command());
+    let of_image = || {
+        let file = inputs.dockerfile.as_ref()?;
+        let (entrypoint, cmd) = inputs.fly.as_ref().map(|it| it.start()).unwrap_or_default();
+        let is_moved = entrypoint.is_some() || cmd.is_some();
+        let words = match entrypoint {
+            Some(entrypoint) => [entrypoint, cmd.unwrap_or_default()].concat(),
+            None => file.command(cmd),
+        };
+        // A script in first place relies on the base image's entry point, which is not visible.
+        let first = words.first()?;
+        if !file.has_shell() && [".js", ".mjs", ".py"].iter().any(|it| first.ends_with(it)) {
+            return None;
+        }
+        let line = quote::shell_line(&words);
+        Some(match is_moved {
+            true => Fact::moved(line, "fly.toml"),
+            false => Fact::new(line, format!("ENTRYPOINT and CMD in {}", file.path)),
+        })
+    };
+    // A Compose file's command is often one for development, so the image comes first.
+    let of_service = || {
+        let service = inputs.service.as_ref()?;
+        let words = [service.words("entrypoint"), service.words("command")];
+        let words: Vec<String> = words.into_iter().flatten().flatten().collect();
+        (!words.is_empty()).then(|| Fact::new(quote::shell_line(&words), &service.path))
+    };
+    let flag = inputs.flag("command");
+    flag.or_else(of_image).or_else(of_service).or_else(of_files)
+}
+
+fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
+    let text = inputs.project.text("Procfile")?;
+    let mut entries = text.lines().filter_map(|line| line.split_once(':'));
+    let (_, line) = entries.find(|(name, line)| *name == process && !line.trim().is_empty())?;
+    let reason = format!("{process} in Procfile");
+    Some(Fact::new(line.trim().to_owned(), reason))
+}
+
+fn warn_of_processes(inputs: &Inputs<'_>, reasons: &mut Reasons) {
+    let text = inputs.project.text("Procfile").unwrap_or_default();
+    let names = text
+        .lines()
+        .filter_map(|line| Some(line.split_once(':')?.0));
+    for name in names.filter(|it| !matches!(*it, "web" | "release") && !it.starts_with('#')) {
+        reasons.warn(format!(
+            "litefs starts one command. `{name}` of the Procfile runs only if that command starts \
+             it. If it does, and `{name}` writes, use --runs-on primary."
+        ));
+    }
+}
+
+/// Returns the variables that the program needs and the project does not set.
+pub(super) fn variables(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    program: &Program,
+    port: u16,
+    reasons: &mut Reasons,
+) -> Vec<(String, String)> {
+    let port = port.to_string();
+    let reads_port = |word: &String| word.contains("$PORT") || word.contains("${PORT");
+    let all = [
+        (
+            program.command.iter().any(reads_port),
+            "PORT",
+            port.as_str(),
+            "the command reads it",
+        ),
+        (
+            framework.name == "Rails",
+            "RAILS_ENV",
+            "production",
+            "its databases are those above",
+        ),
+        (
+            framework.uses("next"),
+            "HOSTNAME",
+            "0.0.0.0",
+            "Next.js listens there, also for the proxy",
+        ),
+    ];
+    // On a machine, HOSTNAME names the node.
+    let is_free = |name| name != "HOSTNAME" || inputs.target.has_image();
+    // init writes these into fly.toml too, and must find them again at its next run.
+    let is_own = |name, value| {
+        inputs
+            .variable(name)
+            .is_some_and(|it| it.file != "fly.toml" || it.value != value)
+    };
+    let needed = all
+        .iter()
+        .filter(|it| it.0 && is_free(it.1) && !is_own(it.1, it.2));
+    let show = |(_, name, value, reason): &(bool, &str, &str, &str)| {
+        reasons.say("variable", format!("{name}={value}"), reason);
+        ((*name).to_owned(), (*value).to_owned())
+    };
+    needed.map(show).collect()
+}
+
+fn user(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<String> {
+    let of_image = || {
+        let file = inputs.dockerfile.as_ref()?;
+        let reason = format!("USER in {}; litefs itself runs as root", file.path);
+        Some(Fact::new(file.stage.user.clone()?, reason))
+    };
+    let root = || Fact::new("root".to_owned(), "no other was found; see --user");
+    let fact = inputs.flag("user").or_else(of_image).unwrap_or_else(root);
+    let user = &fact.value;
+    if matches!(user.split(':').next(), Some("root" | "0")) {
+        reasons.settle("user", fact);
+        return None;
+    }
+    if user.contains('$') {
+        reasons.lack("user", format!("{user} has no default: give --user"));
+    } else if !inputs.has_shell() {
+        let remedy = "use a base image with a shell, or accept root with --user root";
+        reasons.lack(
+            "user",
+            format!("only a shell can change to {user}: {remedy}"),
+        );
+    } else {
+        return Some(reasons.settle("user", fact));
+    }
+    None
+}

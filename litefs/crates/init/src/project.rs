@@ -1,0 +1,134 @@
+//! Reads the project's directory. Text comes decoded, with LF as its line end.
+//!
+//! A file that exists and cannot be read must not count as absent: [`Project::check_reads`] fails
+//! then, before anything is written.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::{fs, path};
+
+use crate::{Error, Product};
+
+const MAX_DIRS: usize = 2000;
+const MAX_SOURCES: usize = 3000;
+const MAX_SOURCE_LEN: u64 = 256 << 10;
+const SOURCE_TYPES: &str = "py js mjs cjs ts mts go rs ex exs rb php prisma ini";
+const SKIPPED_DIRS: &str = "node_modules vendor target deps _build build dist venv env public \
+    static assets tmp test tests spec e2e __tests__ testdata fixtures examples docs scripts";
+const SKIPPED_NAMES: [&str; 6] = ["test.", "test_", "tests.", ".spec.", ".min.", "dev."];
+
+/// A file of source code.
+pub(crate) struct Source {
+    pub(crate) path: String,
+    pub(crate) text: String,
+}
+
+/// The project's directory. All paths are relative to it.
+pub(crate) struct Project<'a> {
+    dir: PathBuf,
+    product: &'a dyn Product,
+    failure: RefCell<Option<Error>>,
+}
+
+impl<'a> Project<'a> {
+    pub(crate) fn open(dir: &Path, product: &'a dyn Product) -> Result<Self, Error> {
+        let found = fs::canonicalize(dir).ok().filter(|dir| dir.is_dir());
+        Ok(Self {
+            dir: found.ok_or_else(|| Error::NoDirectory(dir.to_owned()))?,
+            product,
+            failure: RefCell::default(),
+        })
+    }
+
+    pub(crate) fn dir_name(&self) -> String {
+        let name = self.dir.file_name().unwrap_or_default();
+        name.to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn has(&self, path: &str) -> bool {
+        self.dir.join(path).exists()
+    }
+
+    /// Returns the first of `paths` that is a file.
+    pub(crate) fn first<'p>(&self, paths: &[&'p str]) -> Option<&'p str> {
+        let is_file = |path: &&str| self.dir.join(path).is_file();
+        paths.iter().copied().find(is_file)
+    }
+
+    pub(crate) fn bytes(&self, path: &str) -> Option<Vec<u8>> {
+        use ErrorKind::{IsADirectory, NotADirectory, NotFound};
+        let path = self.dir.join(path);
+        match fs::read(&path) {
+            Ok(bytes) => Some(bytes),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | IsADirectory) => None,
+            Err(error) => {
+                self.failure.replace(Some(Error::io("read", path)(error)));
+                None
+            }
+        }
+    }
+
+    pub(crate) fn text(&self, path: &str) -> Option<String> {
+        self.bytes(path).map(|bytes| self.decode(&bytes))
+    }
+
+    /// Tells whether the file's lines end with CRLF, in any encoding.
+    pub(crate) fn has_crlf(&self, path: &str) -> bool {
+        self.bytes(path).is_some_and(|bytes| bytes.contains(&b'\r'))
+    }
+
+    pub(crate) fn check_reads(&self) -> Result<(), Error> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Returns the program's own source files, those nearest to the top first.
+    pub(crate) fn sources(&self) -> Vec<Source> {
+        let (mut sources, mut dirs) = (Vec::new(), VecDeque::from([String::new()]));
+        for _ in 0..MAX_DIRS {
+            let Some(dir) = dirs.pop_front() else { break };
+            let entries = fs::read_dir(self.dir.join(&dir)).into_iter().flatten();
+            let mut entries: Vec<_> = entries.flatten().collect();
+            entries.sort_by_key(fs::DirEntry::file_name);
+            for entry in entries {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let Ok(about) = entry.metadata() else {
+                    continue;
+                };
+                let is_small = about.len() <= MAX_SOURCE_LEN && sources.len() < MAX_SOURCES;
+                if about.is_dir() && !name.starts_with('.') && !is_among(&name, SKIPPED_DIRS) {
+                    dirs.push_back(format!("{dir}{name}/"));
+                } else if about.is_file() && is_small && is_source(&name) {
+                    sources.push(Source {
+                        path: format!("{dir}{name}"),
+                        text: self.decode(&fs::read(entry.path()).unwrap_or_default()),
+                    });
+                }
+            }
+        }
+        sources
+    }
+
+    fn decode(&self, bytes: &[u8]) -> String {
+        let lossy = |_| String::from_utf8_lossy(bytes).into_owned();
+        let text = self.product.decode(bytes).unwrap_or_else(lossy);
+        text.replace("\r\n", "\n")
+    }
+}
+
+fn is_among(word: &str, words: &str) -> bool {
+    words.split(' ').any(|listed| listed == word)
+}
+
+fn is_source(name: &str) -> bool {
+    let (_, ending) = name.rsplit_once('.').unwrap_or_default();
+    is_among(ending, SOURCE_TYPES) && !SKIPPED_NAMES.iter().any(|part| name.contains(part))
+}
+
+/// Returns `path` without a leading `./`, if it stays inside the project.
+pub(crate) fn inside(path: &str) -> Option<&str> {
+    let path = path.trim_start_matches("./");
+    let is_normal = |part| matches!(part, path::Component::Normal(_));
+    Path::new(path).components().all(is_normal).then_some(path)
+}

@@ -1,0 +1,189 @@
+//! Finds and parses the project's files. The target decides which of them count.
+
+pub(crate) mod compose;
+pub(crate) mod config;
+pub(crate) mod dockerfile;
+pub(crate) mod executable;
+pub(crate) mod fly;
+pub(crate) mod source;
+pub(crate) mod words;
+
+use crate::Error;
+use crate::args::Target;
+use crate::memory::{Memory, NO_DIGEST};
+use crate::plan::{Fact, Reasons};
+use crate::project::{Project, Source, inside};
+use compose::Service;
+use config::OwnConfig;
+use dockerfile::Dockerfile;
+use fly::FlyToml;
+
+const DOCKERFILES: [&str; 7] = [
+    "Dockerfile",
+    "Containerfile",
+    "docker/Dockerfile",
+    "deploy/Dockerfile",
+    "other/Dockerfile",
+    "scripts/Dockerfile",
+    "build/Dockerfile",
+];
+const COMPOSE_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yaml",
+    "docker-compose.yml",
+];
+const CONFIGS: [&str; 3] = ["litefs.yml", "etc/litefs.yml", "config/litefs.yml"];
+
+/// A variable that the program gets, and the file that sets it.
+#[derive(Debug, Clone)]
+pub(crate) struct Variable {
+    pub(crate) name: String,
+    pub(crate) value: String,
+    pub(crate) file: String,
+}
+
+/// Everything that the later steps look at.
+pub(crate) struct Inputs<'a> {
+    pub(crate) project: &'a Project<'a>,
+    pub(crate) memory: &'a Memory,
+    pub(crate) target: Target,
+    /// Only for a target that builds an image.
+    pub(crate) dockerfile: Option<Dockerfile>,
+    /// Only for Fly.
+    pub(crate) fly: Option<FlyToml>,
+    /// Only for Compose.
+    pub(crate) service: Option<Service>,
+    pub(crate) config: Option<OwnConfig>,
+    pub(crate) sources: Vec<Source>,
+}
+
+impl<'a> Inputs<'a> {
+    pub(crate) fn read(
+        project: &'a Project<'a>,
+        memory: &'a Memory,
+        reasons: &mut Reasons,
+    ) -> Result<Self, Error> {
+        let fact = target(project, memory);
+        let target = fact.value;
+        reasons.say("target", target.name(), &fact.reason);
+        let mut inputs = Self {
+            project,
+            memory,
+            target,
+            dockerfile: None,
+            fly: None,
+            service: None,
+            config: None,
+            sources: project.sources(),
+        };
+        if let (Target::Fly, Some(text)) = (target, project.text("fly.toml")) {
+            inputs.fly = Some(FlyToml::parse(&text)?);
+        }
+        if let (Target::Compose, Some(path)) = (target, project.first(&COMPOSE_FILES)) {
+            inputs.service = Service::parse(path, &project.text(path).unwrap_or_default())?;
+        }
+        if target.has_image() {
+            inputs.dockerfile = inputs.read_dockerfile()?;
+        }
+        inputs.config = inputs.read_config()?;
+        Ok(inputs)
+    }
+
+    pub(crate) fn flag(&self, flag: &str) -> Option<Fact> {
+        self.memory.flag(flag)
+    }
+
+    /// Returns each variable once. The platform's file wins over the Dockerfile.
+    pub(crate) fn variables(&self) -> Vec<Variable> {
+        let (service, image) = (self.service.as_ref(), self.dockerfile.as_ref());
+        let files = [
+            self.fly.as_ref().map(|fly| ("fly.toml", fly.env())),
+            service.map(|it| (it.path.as_str(), it.env())),
+            image.map(|it| (it.path.as_str(), it.stage.env.clone())),
+        ];
+        let mut all: Vec<Variable> = Vec::new();
+        for (file, env) in files.into_iter().flatten() {
+            for (name, value) in env {
+                let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+                if is_name && !all.iter().any(|known| known.name == name) {
+                    let file = file.to_owned();
+                    all.push(Variable { name, value, file });
+                }
+            }
+        }
+        all
+    }
+
+    pub(crate) fn variable(&self, name: &str) -> Option<Variable> {
+        self.variables().into_iter().find(|it| it.name == name)
+    }
+
+    /// Tells whether the program's system can run a shell script.
+    pub(crate) fn has_shell(&self) -> bool {
+        self.dockerfile.as_ref().is_none_or(Dockerfile::has_shell)
+    }
+
+    /// Tells whether the image already starts litefs with the project's own litefs.yml.
+    pub(crate) fn starts_litefs(&self) -> bool {
+        let has_litefs = |file: &Dockerfile| file.has_litefs;
+        self.config.is_some() && self.dockerfile.as_ref().is_some_and(has_litefs)
+    }
+
+    fn read_dockerfile(&self) -> Result<Option<Dockerfile>, Error> {
+        let named = (self.flag("dockerfile").map(|flag| flag.value))
+            .or_else(|| self.fly.as_ref()?.string(&["build", "dockerfile"]))
+            .or_else(|| self.service.as_ref()?.dockerfile());
+        let Some(path) = named.as_deref().or(self.project.first(&DOCKERFILES)) else {
+            return Ok(None);
+        };
+        let (path, text) = self.named_file(path, "name the Dockerfile with --dockerfile")?;
+        Ok(Some(Dockerfile::parse(path, &text)))
+    }
+
+    fn read_config(&self) -> Result<Option<OwnConfig>, Error> {
+        let copied = self.dockerfile.iter().flat_map(|file| &file.configs);
+        let paths: Vec<&str> = copied.map(String::as_str).chain(CONFIGS).collect();
+        let named = self.flag("config").map(|flag| flag.value);
+        let Some(path) = named.as_deref().or(self.project.first(&paths)) else {
+            return Ok(None);
+        };
+        let (path, text) = self.named_file(path, "name your litefs.yml with --config")?;
+        let is_generated = self
+            .memory
+            .digests
+            .get(path)
+            .is_some_and(|it| it != NO_DIGEST);
+        let is_own = !is_generated && !text.starts_with(config::HEADER);
+        is_own.then(|| OwnConfig::parse(path, &text)).transpose()
+    }
+
+    fn named_file<'p>(
+        &self,
+        path: &'p str,
+        remedy: &'static str,
+    ) -> Result<(&'p str, String), Error> {
+        let found = inside(path).and_then(|path| Some((path, self.project.text(path)?)));
+        self.project.check_reads()?;
+        found.ok_or_else(|| Error::file(path, "the project has no such file", remedy))
+    }
+}
+
+fn target(project: &Project<'_>, memory: &Memory) -> Fact<Target> {
+    let by_file = |target, paths: &[&str]| {
+        let reason = format!("the project has {}; see --target", project.first(paths)?);
+        Some(Fact::new(target, reason))
+    };
+    let flag = memory.flag("target");
+    flag.and_then(|flag| flag.and_then(|name| Target::named(&name)))
+        .or_else(|| by_file(Target::Fly, &["fly.toml"]))
+        .or_else(|| by_file(Target::Compose, &COMPOSE_FILES))
+        .or_else(|| by_file(Target::Compose, &DOCKERFILES))
+        .or_else(|| {
+            Some(Fact::new(
+                Target::Compose,
+                memory.flag("dockerfile")?.reason,
+            ))
+        })
+        .unwrap_or_else(|| Fact::new(Target::Systemd, "no Dockerfile was found; see --target"))
+}

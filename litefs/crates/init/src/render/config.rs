@@ -1,0 +1,190 @@
+//! Writes litefs.yml, or adds to the project's own one what this version needs.
+
+use super::{Context, INSTALLED_SCRIPT};
+use crate::args::Target;
+use crate::changes::{Output, Share};
+use crate::plan::Reasons;
+use crate::quote::{self, yaml_unexpanded as text};
+use crate::read::config::{HEADER, OwnConfig};
+use crate::{Error, Product};
+
+/// Variables that the platforms set, with values for the check of the file.
+const PLATFORM_ENV: [(&str, &str); 7] = [
+    ("HOSTNAME", "node1"),
+    ("LITEFS_NODE", "node1"),
+    ("LITEFS_NAMESPACE", "default"),
+    ("FLY_MACHINE_ID", "m1"),
+    ("FLY_APP_NAME", "app"),
+    ("FLY_REGION", "fra"),
+    ("PRIMARY_REGION", "fra"),
+];
+
+pub(super) fn file(
+    cx: &Context<'_>,
+    product: &dyn Product,
+    reasons: &mut Reasons,
+) -> Result<Output, Error> {
+    let output = match &cx.inputs.config {
+        Some(own) => adapted(cx, own, reasons),
+        None => Output::text("litefs.yml", new(cx, reasons), "the same on all nodes"),
+    };
+    let variables = cx.inputs.variables();
+    let of_program = variables.iter().map(|it| (&*it.name, &*it.value));
+    let env: Vec<_> = of_program.chain(PLATFORM_ENV).collect();
+    let remedy = "correct the file or the flag that this names, and run the command again";
+    let checked = product.check_config(&String::from_utf8_lossy(&output.content), &env);
+    checked.map_err(|problem| Error::file(&output.path, problem, remedy))?;
+    Ok(output)
+}
+
+fn new(cx: &Context<'_>, reasons: &mut Reasons) -> String {
+    let app = cx.app;
+    let durability = cx.inputs.flag("durability").map(|flag| flag.value);
+    let durability = durability.as_deref().unwrap_or("async");
+    let reason = match durability {
+        "async" => "a failover can lose the last commits; see --durability quorum",
+        _ => "each commit waits for a majority of the voters",
+    };
+    reasons.say("durability", durability, reason);
+    let names: Vec<String> = app.databases.names.iter().map(|it| text(it)).collect();
+    let mut more = String::new();
+    if let Some(path) = app.placement.always_forward {
+        more += &format!(
+            "  always-forward: [{}] # WebSockets that write\n",
+            text(path)
+        );
+    }
+    if app.placement.forwards_writes {
+        more += "write-forwarding: sqlite # the program may write on any node\n";
+    }
+    // In a container, an entry point may change the user where init cannot see it.
+    let has_user = app.program.as_ref().is_some_and(|it| it.user.is_some());
+    let allows_other = has_user || cx.inputs.target.has_image();
+    quote::fill(
+        include_str!("../../templates/litefs.yml"),
+        &[
+            ("header", HEADER),
+            ("data", &text(&app.data_dir)),
+            ("mount", &text(&app.mount)),
+            ("allow_other", &allows_other.to_string()),
+            ("security", security(cx.inputs.target)),
+            ("lease", &lease(cx)),
+            ("durability", durability),
+            ("proxy_port", &app.ports.public().to_string()),
+            ("port", &app.ports.program.to_string()),
+            ("databases", &names.join(", ")),
+            ("more", &more),
+            ("exec", &exec(cx)),
+        ],
+    )
+}
+
+fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
+    let mut new = own.clone();
+    if own.needs_election() {
+        let is_consul = own.get("lease", "type").as_deref() == Some("consul");
+        // With a fixed primary, `candidate` names that node. With Consul it names Fly's regions.
+        let is_kept =
+            |key: &&str| is_consul && (*key == "promote" || cx.inputs.target == Target::Fly);
+        let line = |key| Some(format!("  {key}: {}\n", own.get("lease", key)?));
+        let kept = ["candidate", "promote"].into_iter().filter(is_kept);
+        new = new.with_section(
+            "lease",
+            &(lease(cx) + &kept.filter_map(line).collect::<String>()),
+        );
+        reasons.say("lease", "raft", "the nodes elect the primary by themselves");
+        reasons.warn_of_first_deploy(
+            "nodes of LiteFS 0.5 cannot talk to new ones, so a rolling deploy fails. Stop all \
+             nodes, the primary last. Update and start the former primary first, and then the \
+             others. Three nodes should be candidates. See \"Migrating from LiteFS 0.5\" in the \
+             manual.",
+        );
+    } else {
+        reasons.say(
+            "lease",
+            "as it is",
+            &format!("{} has an election", own.path),
+        );
+    }
+    for section in ["tracing", "backup"].into_iter().filter(|it| own.has(it)) {
+        new = new.with_section(section, "");
+        reasons.warn(format!(
+            "The section `{section}` is removed: litefs has no such feature."
+        ));
+    }
+    if !own.has("security") {
+        new = new.with_section("security", security(cx.inputs.target));
+    } else if !own.text.contains(security(cx.inputs.target)) {
+        let wanted = security(cx.inputs.target).trim_end();
+        reasons.warn(format!(
+            "The deployment passes the secret on as in `{wanted}`. Check yours."
+        ));
+    }
+    let reason = "its other sections stay as they are";
+    Output::text(&own.path, new.text, reason).with_share(Share::Additions)
+}
+
+fn security(target: Target) -> &'static str {
+    match target {
+        Target::Fly => "security: {secret-env: LITEFS_SECRET}\n",
+        Target::Compose => "security: {secret-file: /run/secrets/litefs}\n",
+        Target::Kubernetes => "security: {secret-file: /run/litefs/secret}\n",
+        Target::Systemd => "security: {secret-file: /etc/litefs.secret}\n",
+    }
+}
+
+/// Containers name their node in `LITEFS_NODE`, because images often set `HOSTNAME`.
+fn lease(cx: &Context<'_>) -> String {
+    let name = &cx.app.name;
+    let domain = format!(".{name}-nodes.${{LITEFS_NAMESPACE}}.svc.cluster.local");
+    let first: Vec<String> = cx.app.regions.iter().take(3).cloned().collect();
+    let (node, suffix, peers) = match cx.inputs.target {
+        Target::Fly => {
+            let peers = vec!["${FLY_APP_NAME}.internal".to_owned()];
+            ("${FLY_MACHINE_ID}", ".vm.${FLY_APP_NAME}.internal", peers)
+        }
+        Target::Kubernetes => {
+            let peers = (0..3).map(|index| format!("{name}-{index}{domain}"));
+            ("${LITEFS_NODE}", domain.as_str(), peers.collect())
+        }
+        Target::Compose => ("${LITEFS_NODE}", "", first),
+        Target::Systemd => ("${HOSTNAME}", "", first),
+    };
+    let url = |host: &str| quote::yaml(&format!("http://{host}:20202"));
+    let mut out = format!("lease:\n  type: raft\n  hostname: \"{node}\"\n");
+    if cx.inputs.target == Target::Fly {
+        out += "  region: \"${FLY_REGION}\"\n";
+    }
+    out += &format!(
+        "  advertise-url: {}\n  peers:\n",
+        url(&format!("{node}{suffix}"))
+    );
+    out.extend(peers.iter().map(|peer| format!("    - {}\n", url(peer))));
+    out
+}
+
+fn exec(cx: &Context<'_>) -> String {
+    let Some(program) = &cx.app.program else {
+        return String::new();
+    };
+    let entry = |prefix: &str, words: &[String], condition: &str| {
+        let line = text(&format!("{prefix}{}", quote::shell_line(words)));
+        format!("  - cmd: {line}\n{condition}")
+    };
+    let (as_user, migrating) = (
+        format!("sh {INSTALLED_SCRIPT} "),
+        format!("sh {INSTALLED_SCRIPT} --migrate "),
+    );
+    let start = if program.user.is_some() { &as_user } else { "" };
+    let (migrate, if_migrating, if_starting) = match cx.app.placement.is_primary_only {
+        true => (start, "    if-primary: true\n", "    if-primary: true\n"),
+        false if cx.inputs.has_shell() => (&*migrating, "    if-candidate: true\n", ""),
+        false => ("litefs run -promote -- ", "    if-candidate: true\n", ""),
+    };
+    let migration = program.migration.as_ref();
+    let migration = migration.map_or(String::new(), |it| entry(migrate, it, if_migrating));
+    format!(
+        "exec:\n{migration}{}",
+        entry(start, &program.command, if_starting)
+    )
+}

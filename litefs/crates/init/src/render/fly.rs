@@ -1,0 +1,177 @@
+//! Writes fly.toml, or edits the project's own in place.
+
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
+
+use super::{Context, Deployment, SECRET, image};
+use crate::changes::{Output, Share};
+use crate::plan::{Commands, Reasons};
+use crate::read::fly::{FlyToml, HEALTH_PATH};
+use crate::{Error, quote};
+
+pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Deployment, Error> {
+    let app = cx.app;
+    let old = match &cx.inputs.fly {
+        Some(own) => own.clone(),
+        None => FlyToml::parse(include_str!("../../templates/fly.toml"))?,
+    };
+    let mut new = old.0.clone();
+    let problem = "a section has an unusual form";
+    edit(cx, &old, &mut new).ok_or_else(|| Error::syntax("fly.toml", problem))?;
+    warn(cx, &old, reasons);
+    let (region, dockerfile) = (app.regions.first(), cx.dockerfile_path());
+    let settings = (&app.name, region, dockerfile, app.ports.public(), &app.env);
+    let reason = "volume, port, health check, time to stop, no autostop";
+    let output = Output::text("fly.toml", new.to_string(), reason);
+    let output = output.with_share(Share::Settings(format!("{settings:?}")));
+    Ok((vec![output], commands(cx, &old)))
+}
+
+fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
+    let (app, top) = (cx.app, new.as_table_mut());
+    set(top, "app", app.name.as_str());
+    if let Some(region) = app.regions.first() {
+        set(top, "primary_region", region.as_str());
+    }
+    set(top, "kill_signal", "SIGTERM");
+    let timeout = old.item(&["kill_timeout"]).and_then(Item::as_integer);
+    set(top, "kill_timeout", timeout.unwrap_or(0).max(60));
+    if cx.dockerfile_path() != "Dockerfile" || old.item(&["build", "dockerfile"]).is_some() {
+        set(table(top, "build")?, "dockerfile", cx.dockerfile_path());
+    }
+    for (name, value) in &app.env {
+        set(table(top, "env")?, name, value.as_str());
+    }
+    if old.volume().is_none() {
+        let mounts = table(top, "mounts")?;
+        set(mounts, "source", "litefs");
+        set(mounts, "destination", app.data_dir.as_str());
+    }
+    let deploy = table(top, "deploy")?;
+    set(deploy, "strategy", "rolling");
+    set(deploy, "max_unavailable", 1);
+    if app.program.is_some() {
+        deploy.remove("release_command");
+    }
+    if !image::keeps_start(cx) {
+        if !old.groups().is_empty() {
+            set(
+                table(top, "processes")?,
+                old.web_group(),
+                image::START.join(" "),
+            );
+        }
+        if let Some(experimental) = top
+            .get_mut("experimental")
+            .and_then(Item::as_table_like_mut)
+        {
+            for key in ["cmd", "entrypoint", "exec"] {
+                experimental.remove(key);
+            }
+        }
+    }
+    edit_service(cx, old, top)
+}
+
+fn edit_service(cx: &Context<'_>, old: &FlyToml, top: &mut Table) -> Option<()> {
+    let (service, checks) = match old.service().is_some() && !top.contains_key("http_service") {
+        true => (
+            top.get_mut("services")?.get_mut(0)?.as_table_like_mut()?,
+            "http_checks",
+        ),
+        false => (table(top, "http_service")?, "checks"),
+    };
+    set(service, "internal_port", i64::from(cx.app.ports.public()));
+    set(service, "auto_stop_machines", "off");
+    if cx.app.ports.proxy.is_none() || old.checks_litefs() {
+        return Some(());
+    }
+    let check = [
+        ("path", HEALTH_PATH),
+        ("interval", "10s"),
+        ("timeout", "5s"),
+        ("grace_period", "30s"),
+    ];
+    let none = Item::ArrayOfTables(ArrayOfTables::new());
+    match service.entry(checks).or_insert(none) {
+        Item::ArrayOfTables(checks) => checks.push(check.into_iter().collect()),
+        checks => checks.as_array_mut()?.push(Value::from_iter(check)),
+    }
+    Some(())
+}
+
+fn table<'t>(top: &'t mut Table, key: &str) -> Option<&'t mut dyn TableLike> {
+    let item = top.entry(key).or_insert_with(toml_edit::table);
+    item.as_table_like_mut()
+}
+
+/// Sets a key, and keeps the comments around it. A value that is right keeps its quotes too.
+fn set(table: &mut dyn TableLike, key: &str, value: impl Into<Value>) {
+    let mut new: Value = value.into();
+    let Some(old) = table.get_mut(key).and_then(Item::as_value_mut) else {
+        table.insert(key, Item::Value(new));
+        return;
+    };
+    if (old.as_str(), old.as_integer()) != (new.as_str(), new.as_integer()) {
+        *new.decor_mut() = old.decor().clone();
+        *old = new;
+    }
+}
+
+fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
+    let (app, is_first_run) = (cx.app, !cx.inputs.memory.digests.contains_key("fly.toml"));
+    if cx.inputs.fly.is_some() && cx.inputs.config.is_none() && is_first_run {
+        reasons.warn_of_first_deploy(
+            "if the app already runs, keep only the Machine with your data until it has litefs. \
+             A Machine without a volume has to be replaced.",
+        );
+    }
+    if let (Some((name, _)), Some(_)) = (app.databases.env.first(), &cx.inputs.fly) {
+        reasons.warn(format!(
+            "A Fly secret named {name} would win over fly.toml: unset it."
+        ));
+    }
+    for group in old.groups().iter().filter(|it| **it != old.web_group()) {
+        reasons.warn(format!(
+            "The process group `{group}` gets no litefs, so it has no database, and a new cluster \
+             waits for its Machines. Start its program from `exec` in litefs.yml instead."
+        ));
+    }
+    let is_on_volume = |volume| std::path::Path::new(&app.data_dir).starts_with(volume);
+    if !old.volume().is_none_or(is_on_volume) {
+        reasons.warn(format!("data.dir, {}, is not on the volume.", app.data_dir));
+    }
+}
+
+fn commands(cx: &Context<'_>, old: &FlyToml) -> Commands {
+    let (app, mut steps) = (cx.app, Vec::new());
+    let name = quote::shell(&app.name);
+    steps.push(format!(
+        "(fly status >/dev/null 2>&1 || fly apps create {name})"
+    ));
+    steps.push(format!("fly secrets set --stage LITEFS_SECRET=- <{SECRET}"));
+    let count = |count: usize| match old.groups().is_empty() {
+        true => format!("fly scale count {count}"),
+        false => format!("fly scale count {}={count}", quote::shell(old.web_group())),
+    };
+    let regions = quote::shell(&app.regions.join(","));
+    let scale = match app.regions.len() {
+        0 => count(3),
+        1 | 2 => format!("{} --region {regions}", count(3)),
+        all => format!("{} --region {regions} --max-per-region 1", count(all)),
+    };
+    steps.push(match &cx.inputs.config {
+        Some(own) if own.needs_election() => {
+            "fly deploy --only-machines FORMER_PRIMARY && fly machine start FORMER_PRIMARY && \
+             fly deploy"
+                .to_owned()
+        }
+        Some(_) => "fly deploy".to_owned(),
+        // The first Machine must begin the cluster alone: the app's name lists only those that run.
+        None => format!("fly deploy --ha=false && {scale} --yes    # later: fly deploy"),
+    });
+    Commands {
+        deploy: steps.join(" && "),
+        doctor: "fly ssh console -C 'litefs doctor'".to_owned(),
+        add_region: format!("{} --region NEW", count(1)),
+    }
+}

@@ -1,0 +1,53 @@
+//! Keeps the secret out of git and out of images, and lets the image's own files in.
+
+use super::{BINARY, Context, SCRIPT, SECRET};
+use crate::changes::{BACKUPS, Output, Share};
+
+pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
+    let project = cx.inputs.project;
+    let file = |path: &str, lines: &[String], reason| {
+        let text = with_lines(&project.text(path).unwrap_or_default(), lines);
+        Output::text(path, text, reason).with_share(Share::Additions)
+    };
+    let for_git = [BINARY, BACKUPS, SECRET].map(|path| format!("/{path}"));
+    let mut all = vec![file(".gitignore", &for_git, "keeps the secret out of git")];
+    // Each of these takes the place of .dockerignore with some builder.
+    let dockerfile = cx.dockerfile_path();
+    let (dir, _) = dockerfile.rsplit_once('/').unwrap_or_default();
+    let of_fly = cx.inputs.fly.as_ref();
+    let of_fly = of_fly.and_then(|fly| fly.string(&["build", "ignorefile"]));
+    let others = [
+        ".containerignore",
+        &format!("{dockerfile}.dockerignore"),
+        &format!("{dir}/.dockerignore"),
+        &of_fly.unwrap_or_default(),
+    ]
+    .map(|path| crate::project::inside(path.trim_start_matches('/')).map(str::to_owned));
+    let mut paths: Vec<String> = others.into_iter().flatten().collect();
+    paths.retain(|path| project.first(&[path]).is_some());
+    paths.push(".dockerignore".to_owned());
+    paths.sort();
+    paths.dedup();
+    let needed = [cx.config_path(), BINARY, SCRIPT].map(|path| format!("!{path}"));
+    let lines = [&needed[..], &[BACKUPS.to_owned(), SECRET.to_owned()]].concat();
+    let reason = "keeps the secret out of images";
+    all.extend(paths.iter().map(|path| file(path, &lines, reason)));
+    all
+}
+
+/// Appends the lines unless the text has them all, and the last one after every exception.
+fn with_lines(text: &str, lines: &[String]) -> String {
+    let after_exceptions = || text.lines().rev().take_while(|it| !it.starts_with('!'));
+    let has = |(index, line): &(usize, &String)| match index + 1 == lines.len() {
+        true => after_exceptions().any(|it| it == *line),
+        false => text.lines().any(|it| it == *line),
+    };
+    if lines.iter().enumerate().all(|it| has(&it)) {
+        return text.to_owned();
+    }
+    let before = match text.trim_end_matches('\n') {
+        "" => String::new(),
+        own => format!("{own}\n\n"),
+    };
+    format!("{before}# litefs init\n{}\n", lines.join("\n"))
+}

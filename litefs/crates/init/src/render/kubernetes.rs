@@ -1,0 +1,119 @@
+//! Writes the same objects twice, from one template: as plain manifests, and as a Helm chart.
+//!
+//! The objects have fixed names, because the litefs.yml in the image names the pods. Text from the
+//! project reaches the chart only through values.yaml, which Helm does not treat as a template.
+
+use super::{Context, Deployment, SECRET};
+use crate::changes::Output;
+use crate::plan::{Commands, Fact, Reasons};
+use crate::quote::{self, yaml, yaml_unexpanded};
+use crate::read::fly::HEALTH_PATH;
+
+const MANIFESTS: &str = "deploy/litefs.k8s.yml";
+const CHART: &str = "deploy/litefs-chart";
+const OBJECTS: &str = include_str!("../../templates/kubernetes.yml");
+
+/// The template's names that a chart takes from its values.
+const FROM_VALUES: [(&str, &str); 6] = [
+    ("image", "{{ .Values.image | quote }}"),
+    ("pull", "{{ .Values.imagePullPolicy | quote }}"),
+    ("replicas", "{{ .Values.replicas }}"),
+    ("storage", "{{ .Values.storage | quote }}"),
+    ("data", "{{ .Values.dataDir | quote }}"),
+    (
+        "env",
+        "{{- range .Values.env }}\n            - {{ toJson . }}\n{{- end }}\n",
+    ),
+];
+
+pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
+    let (app, name) = (cx.app, cx.app.name.as_str());
+    let flag = cx.inputs.flag("app-image");
+    let is_pushed = flag.is_some();
+    let reason = "only for a cluster that shares this machine's images; see --app-image";
+    let local = Fact::new(format!("localhost/{name}:dev"), reason);
+    let image = reasons.settle("app-image", flag.unwrap_or(local));
+    reasons.warn(format!(
+        "The pods are privileged, so their namespace must allow the Pod Security level \
+         `privileged`. Put the program's own variables into a Secret named {name}-env."
+    ));
+    let entry = |(name, value): &(String, String)| {
+        format!(
+            "{{name: {}, value: {}}}",
+            yaml(name),
+            yaml_unexpanded(value)
+        )
+    };
+    let env: Vec<String> = app.env.iter().map(entry).collect();
+    let env_lines: String = env
+        .iter()
+        .flat_map(|it| ["            - ", it, "\n"])
+        .collect();
+    let probe = match app.ports.proxy {
+        Some(_) => format!("httpGet: {{path: {HEALTH_PATH}, port: http}}"),
+        None => "exec: {command: [litefs, status]}".to_owned(),
+    };
+    let port = app.ports.public().to_string();
+    let fixed = [("name", name), ("port", &port), ("probe", &probe)];
+    let values = [
+        ("image", &*yaml(&image)),
+        ("pull", if is_pushed { "Always" } else { "Never" }),
+        ("replicas", "3"),
+        ("storage", "3Gi"),
+        ("data", &yaml(&app.data_dir)),
+        ("env", &env_lines),
+        ("env_list", &env.join(", ")),
+    ];
+    let file = |path: &str, template, values: &[(&str, &str)], reason| {
+        Output::text(
+            path,
+            quote::fill(template, &[&fixed, values].concat()),
+            reason,
+        )
+    };
+    let of_chart = |path, template, values: &[(&str, &str)]| {
+        let reason = "the same as a Helm chart";
+        file(&format!("{CHART}/{path}"), template, values, reason)
+    };
+    let files = vec![
+        file(
+            MANIFESTS,
+            OBJECTS,
+            &values,
+            "a StatefulSet, its Services and its disruption budget",
+        ),
+        of_chart(
+            "Chart.yaml",
+            include_str!("../../templates/Chart.yaml"),
+            &[],
+        ),
+        of_chart(
+            "values.yaml",
+            include_str!("../../templates/values.yaml"),
+            &values,
+        ),
+        of_chart("templates/litefs.yaml", OBJECTS, &FROM_VALUES),
+    ];
+    (files, commands(cx, &image, is_pushed))
+}
+
+fn commands(cx: &Context<'_>, image: &str, is_pushed: bool) -> Commands {
+    let (name, image) = (&cx.app.name, quote::shell(image));
+    let dockerfile = quote::shell(cx.dockerfile_path());
+    let mut steps = vec![format!("docker build -f {dockerfile} -t {image} .")];
+    steps.extend(is_pushed.then(|| format!("docker push {image}")));
+    steps.push(format!(
+        "kubectl create secret generic {name}-litefs --from-file=secret={SECRET} \
+         --dry-run=client -o yaml | kubectl apply -f -"
+    ));
+    steps.push(format!("kubectl apply -f {MANIFESTS}"));
+    // A new image under the old name changes nothing that `apply` sees.
+    steps.push(format!("kubectl rollout restart statefulset/{name}"));
+    Commands {
+        deploy: steps.join(" && "),
+        doctor: format!("kubectl exec {name}-0 -- litefs doctor"),
+        add_region: format!(
+            "kubectl scale statefulset/{name} --replicas 4    # in the emptiest zone"
+        ),
+    }
+}

@@ -1,0 +1,104 @@
+//! Makes the text of each file, and the commands that deploy. The order of the outputs is the order
+//! of the writes: the secret is ignored by git and Docker before it exists.
+
+mod compose;
+mod config;
+mod fly;
+mod ignore;
+mod image;
+mod kubernetes;
+mod systemd;
+
+use crate::args::Target;
+use crate::changes::{Output, Share};
+use crate::inspect::App;
+use crate::plan::{Commands, Reasons};
+use crate::read::Inputs;
+use crate::{Error, Product, quote};
+
+const SECRET: &str = "litefs.secret";
+const BINARY: &str = ".litefs/litefs";
+const SCRIPT: &str = ".litefs/exec.sh";
+const INSTALLED_SCRIPT: &str = "/etc/litefs-exec.sh";
+
+/// What each renderer looks at.
+struct Context<'a> {
+    inputs: &'a Inputs<'a>,
+    app: &'a App,
+}
+
+/// A target's files and commands.
+type Deployment = (Vec<Output>, Commands);
+
+pub(crate) fn all(
+    inputs: &Inputs<'_>,
+    app: &App,
+    product: &dyn Product,
+    reasons: &mut Reasons,
+) -> Result<Deployment, Error> {
+    let cx = Context { inputs, app };
+    let mut outputs = ignore::files(&cx);
+    outputs.extend(secret(&cx, product, reasons)?);
+    outputs.push(config::file(&cx, product, reasons)?);
+    outputs.extend(cx.script());
+    if let Some(dockerfile) = &inputs.dockerfile {
+        outputs.extend(image::files(&cx, dockerfile, product, reasons)?);
+    }
+    let (files, commands) = match inputs.target {
+        Target::Fly => fly::deployment(&cx, reasons)?,
+        Target::Compose => compose::deployment(&cx, reasons),
+        Target::Kubernetes => kubernetes::deployment(&cx, reasons),
+        Target::Systemd => systemd::deployment(&cx, reasons),
+    };
+    outputs.extend(files);
+    Ok((outputs, commands))
+}
+
+/// A clone of the project lacks the secret. A new one would split a cluster that runs.
+fn secret(
+    cx: &Context<'_>,
+    product: &dyn Product,
+    reasons: &mut Reasons,
+) -> Result<Option<Output>, Error> {
+    if cx.inputs.memory.digests.contains_key(SECRET) && !cx.inputs.project.has(SECRET) {
+        reasons.warn(format!(
+            "{SECRET} is missing. Copy it from where it was made. For a new cluster, run \
+             `litefs secret new {SECRET}`."
+        ));
+        return Ok(None);
+    }
+    let secret = product.new_secret().map_err(Error::io("write", SECRET))?;
+    let reason = "the same on all nodes: keep a copy";
+    let output = Output::text(SECRET, format!("{}\n", secret.trim_end()), reason);
+    Ok(Some(output.with_share(Share::Secret)))
+}
+
+impl Context<'_> {
+    fn config_path(&self) -> &str {
+        let own = self.inputs.config.as_ref();
+        own.map_or("litefs.yml", |own| &own.path)
+    }
+
+    fn dockerfile_path(&self) -> &str {
+        let file = self.inputs.dockerfile.as_ref();
+        file.map_or("Dockerfile", |file| &file.path)
+    }
+
+    /// Returns the script that changes the user and runs migrations, if the program needs it.
+    fn script(&self) -> Option<Output> {
+        let program = self.app.program.as_ref()?;
+        let migrates = program.migration.is_some() && !self.app.placement.is_primary_only;
+        let user = quote::shell(program.user.as_deref().unwrap_or_default());
+        let values = [("user", &*user), ("mount", &quote::shell(&self.app.mount))];
+        let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
+        let reason = "sets the program's user, and migrates on the primary";
+        let is_needed = self.inputs.has_shell() && (migrates || program.user.is_some());
+        is_needed.then(|| Output::text(SCRIPT, text, reason))
+    }
+
+    /// Returns the command that runs init again with one more region.
+    fn init_with_region(&self) -> String {
+        let regions = quote::shell(&format!("{},NEW", self.app.regions.join(",")));
+        format!("litefs init --yes --regions {regions}")
+    }
+}

@@ -1,0 +1,57 @@
+//! Writes a script that installs the project on a machine, with a drop-in for the package's unit.
+
+use super::{Context, Deployment, INSTALLED_SCRIPT, SCRIPT, SECRET};
+use crate::changes::Output;
+use crate::plan::{Commands, Reasons};
+use crate::quote::{self, shell};
+
+const INSTALL: &str = ".litefs/install.sh";
+const DROP_IN: &str = ".litefs/litefs.conf";
+
+pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
+    let app = cx.app;
+    reasons.warn(format!(
+        "Each machine needs the litefs package, and this directory with {SECRET}. The machines \
+         must reach each other by their host names, on port 20202. Put the program's own \
+         variables into /etc/litefs.env."
+    ));
+    let variable = |(name, value): &(String, String)| {
+        format!(
+            "Environment={}\n",
+            quote::systemd(&format!("{name}={value}"))
+        )
+    };
+    let environment: String = app.env.iter().map(variable).collect();
+    let template = include_str!("../../templates/litefs.conf");
+    let drop_in = quote::fill(template, &[("environment", &environment)]);
+    let link = |(to, link): &(String, String)| format!("link {} {}\n", shell(to), shell(link));
+    let mut steps: String = app.databases.links.iter().map(link).collect();
+    if cx.script().is_some() {
+        steps += &format!("put 644 {SCRIPT} {INSTALLED_SCRIPT}\n");
+    }
+    let values = [
+        ("steps", &*steps),
+        ("config", &shell(cx.config_path())),
+        ("secret", SECRET),
+        ("drop_in", DROP_IN),
+    ];
+    let install = quote::fill(include_str!("../../templates/install.sh"), &values);
+    let files = vec![
+        Output::text(
+            DROP_IN,
+            drop_in,
+            "the program's variables, for litefs.service",
+        ),
+        Output::text(
+            INSTALL,
+            install,
+            "installs these files, and starts the node",
+        ),
+    ];
+    let commands = Commands {
+        deploy: format!("sudo sh {INSTALL}    # on each machine"),
+        doctor: "sudo litefs doctor".to_owned(),
+        add_region: format!("sudo sh {INSTALL}    # on the new machine"),
+    };
+    (files, commands)
+}

@@ -1,0 +1,149 @@
+//! Prints the plan, for people and as JSON.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::changes::{Action, BACKUPS, Change};
+use crate::plan::{Line, Plan};
+use crate::quote;
+
+/// A longer value has its reason on the next line.
+const VALUE_WIDTH: usize = 30;
+const PAGE_WIDTH: usize = 100;
+
+/// How a run ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Written,
+    UpToDate,
+    DryRun,
+    NotConfirmed,
+    Incomplete,
+}
+
+impl Outcome {
+    pub(crate) fn exit_code(self) -> i32 {
+        match self {
+            Self::Written | Self::UpToDate | Self::DryRun => 0,
+            Self::NotConfirmed => 1,
+            Self::Incomplete => 2,
+        }
+    }
+
+    fn name_and_sentence(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Written => ("written", "The files are written."),
+            Self::UpToDate => ("up-to-date", "Nothing has to change."),
+            Self::DryRun => ("dry-run", "Nothing was written, because of --dry-run."),
+            Self::NotConfirmed => (
+                "not-confirmed",
+                "Nothing was written. To write these files, add --yes.",
+            ),
+            Self::Incomplete => (
+                "incomplete",
+                "Nothing was written. Each line with a ? says what is missing.",
+            ),
+        }
+    }
+}
+
+fn action_and_reason(change: &Change) -> (&'static str, String) {
+    let (path, reason) = (&change.output.path, change.output.reason.clone());
+    match change.action {
+        Action::Create => ("create", reason),
+        Action::Unchanged => ("unchanged", reason),
+        Action::Update => ("update", reason),
+        Action::Keep => ("keep", "you have edited it".to_owned()),
+        Action::Conflict => (
+            "conflict",
+            format!("you have edited it: merge {path}.new into it"),
+        ),
+        Action::Edit => ("edit", format!("{reason}; yours is copied to {BACKUPS}")),
+    }
+}
+
+/// Breaks `text` into lines. All but the first begin with `indent` spaces.
+fn wrap(text: &str, indent: usize) -> String {
+    let (mut out, mut column) = (String::new(), indent);
+    for word in text.split(' ') {
+        if column > indent && column + word.len() > PAGE_WIDTH {
+            out = format!("{}\n{:indent$}", out.trim_end(), "");
+            column = indent;
+        }
+        out.extend([word, " "]);
+        column += word.len() + 1;
+    }
+    out.trim_end().to_owned()
+}
+
+fn row(topic: &str, value: &str, reason: &str) -> String {
+    // Text from the project must not steer the terminal.
+    let plain = |text: &str| text.replace(char::is_control, " ");
+    let indent = VALUE_WIDTH + 16;
+    let (value, reason) = (plain(value), wrap(&plain(reason), indent));
+    match value.chars().count() > VALUE_WIDTH {
+        true => format!("  {topic:<11} {value}\n{:indent$}{reason}\n", ""),
+        false => format!("  {topic:<11} {value:<VALUE_WIDTH$}  {reason}\n"),
+    }
+}
+
+pub(crate) fn plan(plan: &Plan) -> String {
+    let mut out = "Plan\n".to_owned();
+    for line in &plan.reasons.lines {
+        let value = line.value.as_deref().unwrap_or("?");
+        out += &row(line.topic, value, &line.reason);
+    }
+    if !plan.changes.is_empty() {
+        out += "\nFiles\n";
+    }
+    for change in &plan.changes {
+        let (action, reason) = action_and_reason(change);
+        out += &row(action, &change.output.path, &reason);
+    }
+    let warnings = plan.reasons.all_warnings();
+    if !warnings.is_empty() {
+        out += "\nBefore you deploy\n";
+    }
+    for warning in warnings {
+        out += &format!("  - {}\n", wrap(&warning.replace(char::is_control, " "), 4));
+    }
+    out
+}
+
+pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
+    let mut out = format!("\n{}\n", outcome.name_and_sentence().1);
+    if matches!(outcome, Outcome::Written | Outcome::UpToDate) {
+        if dir != Path::new(".") {
+            let dir = quote::shell(&dir.to_string_lossy());
+            out += &format!("Run the commands below in {dir}.\n");
+        }
+        let commands = &plan.commands;
+        out += &format!(
+            "\nDeploy:\n  {}\nThen look for traps:\n  {}\nAdd a region:\n  {}\n",
+            commands.deploy.replace(" && ", " &&\n    "),
+            commands.doctor,
+            commands.add_region
+        );
+    }
+    out
+}
+
+pub(crate) fn json(plan: &Plan, outcome: Outcome) -> String {
+    let line = |it: &Line| json!({"topic": it.topic, "value": it.value, "reason": it.reason});
+    let file = |change: &Change| {
+        let (action, reason) = action_and_reason(change);
+        json!({"path": change.output.path, "action": action, "reason": reason})
+    };
+    let next = &plan.commands;
+    let commands =
+        json!({"deploy": next.deploy, "doctor": next.doctor, "add_region": next.add_region});
+    let all = json!({
+        "outcome": outcome.name_and_sentence().0,
+        "plan": plan.reasons.lines.iter().map(line).collect::<Vec<_>>(),
+        "files": plan.changes.iter().map(file).collect::<Vec<_>>(),
+        "warnings": plan.reasons.all_warnings(),
+        "commands": (outcome != Outcome::Incomplete).then_some(commands),
+    });
+    format!("{all:#}\n")
+}

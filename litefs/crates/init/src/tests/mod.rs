@@ -1,0 +1,133 @@
+//! Runs the command on small projects in temporary directories.
+
+mod parsers;
+mod projects;
+mod runs;
+
+use std::fs;
+
+use clap::Parser as _;
+use serde_json::Value;
+
+use crate::{Args, Error, Product};
+
+const NODE: [(&str, &str); 2] = [
+    (
+        "Dockerfile",
+        "FROM node:22\nENV DATABASE_URL=file:/data/shop.db?mode=rwc\nEXPOSE 3000\nCMD node shop.js\n",
+    ),
+    ("package.json", r#"{"dependencies": {"express": "5"}}"#),
+];
+
+#[derive(clap::Parser)]
+struct Cli {
+    #[command(flatten)]
+    args: Args,
+}
+
+struct Fake;
+
+impl Product for Fake {
+    fn new_secret(&self) -> std::io::Result<String> {
+        Ok(format!("{:?}", std::time::Instant::now()))
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<String, String> {
+        let text = match bytes.strip_prefix(b"\xff\xfe") {
+            Some(wide) => wide.iter().step_by(2).copied().collect(),
+            None => bytes
+                .strip_prefix(b"\xef\xbb\xbf")
+                .unwrap_or(bytes)
+                .to_vec(),
+        };
+        String::from_utf8(text).map_err(|error| error.to_string())
+    }
+
+    fn check_config(&self, text: &str, _: &[(&str, &str)]) -> Result<(), String> {
+        let parsed = crate::read::config::OwnConfig::parse("litefs.yml", text);
+        parsed.map(drop).map_err(|error| error.to_string())
+    }
+
+    fn version(&self) -> &str {
+        "1.2.3"
+    }
+}
+
+struct Dir(tempfile::TempDir);
+
+impl Dir {
+    fn with(files: &[(&str, &str)]) -> Self {
+        let dir = Self(tempfile::tempdir().unwrap());
+        files.iter().for_each(|(path, text)| dir.write(path, text));
+        dir
+    }
+
+    fn path(&self, path: &str) -> std::path::PathBuf {
+        self.0.path().join(path)
+    }
+
+    fn write(&self, path: &str, content: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+        fs::write(self.path(path), content).unwrap();
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.path(path)).unwrap()
+    }
+
+    fn replace(&self, path: &str, from: &str, to: &str) {
+        assert!(self.read(path).contains(from), "{}", self.read(path));
+        self.write(path, self.read(path).replace(from, to));
+    }
+
+    /// Returns the exit code and the output. `reply` is that of a user at a terminal.
+    fn converse(&self, flags: &str, reply: Option<bool>) -> Result<(i32, String), Error> {
+        let line = format!("init {} --image litefs:1 {flags}", self.0.path().display());
+        let args = Cli::try_parse_from(shlex::split(&line).unwrap())
+            .unwrap()
+            .args;
+        let (mut out, ask) = (Vec::new(), || reply.unwrap());
+        let code = crate::converse(&args, &Fake, &mut out, reply.and(Some(&ask)))?;
+        Ok((code, String::from_utf8(out).unwrap()))
+    }
+
+    fn init(&self, flags: &str) -> Report {
+        let (_, out) = self
+            .converse(&format!("--yes --json {flags}"), None)
+            .unwrap();
+        Report(serde_json::from_str(&out).unwrap())
+    }
+
+    #[track_caller]
+    fn assert_has(&self, path: &str, parts: &[&str]) {
+        let text = self.read(path);
+        for part in parts {
+            assert!(text.contains(part), "{path} lacks {part}:\n{text}");
+        }
+    }
+}
+
+struct Report(Value);
+
+impl Report {
+    fn column(&self, list: &str, key: &str, wanted: &str, column: &str) -> String {
+        let rows = self.0[list].as_array().unwrap().iter();
+        let cells = rows
+            .filter(|row| row[key] == wanted)
+            .map(|row| &row[column]);
+        let cells: Vec<&str> = cells.map(|cell| cell.as_str().unwrap_or("?")).collect();
+        cells.join(", ")
+    }
+
+    fn value(&self, topic: &str) -> String {
+        self.column("plan", "topic", topic, "value")
+    }
+
+    fn files(&self, action: &str) -> String {
+        self.column("files", "action", action, "path")
+    }
+
+    fn says(&self, text: &str) -> bool {
+        self.0.to_string().contains(text)
+    }
+}

@@ -1,0 +1,169 @@
+//! What a run writes, and what it leaves alone.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use super::{Dir, NODE};
+
+#[test]
+fn nothing_is_written_without_consent() {
+    let dir = Dir::with(&NODE);
+    for (flags, reply, code) in [
+        ("", None, 1),
+        ("", Some(false), 1),
+        ("--json", Some(true), 1),
+        ("--dry-run --yes", None, 0),
+    ] {
+        assert_eq!(dir.converse(flags, reply).unwrap().0, code, "{flags}");
+        assert_eq!(fs::read_dir(dir.path("")).unwrap().count(), NODE.len());
+    }
+    let (code, out) = dir.converse("", Some(true)).unwrap();
+    assert_eq!((code, out.matches("[y/N]").count()), (0, 1));
+    assert!(out.contains("up --build --wait") && out.contains("Add a region"));
+}
+
+#[test]
+fn a_missing_fact_names_its_flag_and_nothing_is_written() {
+    let dir = Dir::with(&[]);
+    let (code, out) = dir.converse("--yes --target fly", None).unwrap();
+    assert_eq!((code, fs::read_dir(dir.path("")).unwrap().count()), (2, 0));
+    for flag in ["--dockerfile", "--command", "--port", "--database"] {
+        assert!(out.contains(flag), "{out}");
+    }
+}
+
+#[test]
+fn a_second_run_without_flags_changes_nothing() {
+    for target in ["fly", "compose", "kubernetes", "systemd"] {
+        let dir = Dir::with(&NODE);
+        let flags = "--command 'app $PORT' --port 8080 --database a.db --migrate up --user app";
+        assert_eq!(
+            dir.init(&format!("--target {target} {flags}")).0["outcome"],
+            "written"
+        );
+        let again = dir.init("");
+        assert_eq!(again.0["outcome"], "up-to-date", "{}", again.0);
+        assert_eq!(again.files("keep"), "");
+    }
+}
+
+#[test]
+fn a_new_region_changes_only_the_compose_file() {
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    let report = dir.init("--regions node1,node2,node3,syd");
+    assert_eq!(
+        report.files("update"),
+        "compose.litefs.yml, .litefs/init.json"
+    );
+    assert_eq!(report.files("edit"), "");
+}
+
+#[test]
+fn the_secret_is_private_and_ignored_after_every_exception() {
+    let dir = Dir::with(&NODE);
+    dir.write(".dockerignore", "*\nlitefs.secret\n!litefs.*");
+    dir.write("Dockerfile.dockerignore", "");
+    dir.init("");
+    let mode = fs::metadata(dir.path("litefs.secret"))
+        .unwrap()
+        .permissions()
+        .mode();
+    assert_eq!(mode & 0o777, 0o600);
+    for path in [".gitignore", ".dockerignore", "Dockerfile.dockerignore"] {
+        assert!(dir.read(path).ends_with("litefs.secret\n"), "{path}");
+    }
+}
+
+#[test]
+fn a_clone_without_the_secret_gets_no_new_one() {
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    fs::remove_file(dir.path("litefs.secret")).unwrap();
+    assert!(dir.init("").says("litefs.secret is missing"));
+    assert!(!dir.path("litefs.secret").exists());
+}
+
+#[test]
+fn edits_survive_later_runs() {
+    let dir = Dir::with(&NODE);
+    dir.init("--target fly");
+    dir.replace("litefs.yml", "# Written by", "# Mine, after");
+    dir.replace("fly.toml", "\"off\"", "\"stop\"");
+    dir.replace("Dockerfile", "STOPSIGNAL", "LABEL a=b\nSTOPSIGNAL");
+    assert_eq!(
+        dir.init("").files("keep"),
+        "litefs.yml, Dockerfile, fly.toml"
+    );
+    assert_eq!(dir.init("--port 4000").files("conflict"), "litefs.yml");
+    dir.assert_has("litefs.yml", &["# Mine", "localhost:3000"]);
+    dir.assert_has("litefs.yml.new", &["localhost:4000"]);
+}
+
+#[test]
+fn a_changed_dockerfile_reaches_the_configuration() {
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    dir.replace("Dockerfile", "shop.js", "main.js");
+    assert_eq!(
+        dir.init("").files("update"),
+        "litefs.yml, .litefs/init.json"
+    );
+    dir.assert_has("litefs.yml", &["node main.js"]);
+}
+
+#[test]
+fn files_of_the_user_are_copied_before_each_change() {
+    let dir = Dir::with(&NODE);
+    dir.write("compose.litefs.yml", "mine");
+    dir.init("");
+    assert_eq!(dir.read(".litefs/backup/compose.litefs.yml"), "mine");
+    dir.write("Dockerfile", format!("{}USER app\n", NODE[0].1));
+    dir.init("");
+    assert_eq!(dir.read(".litefs/backup/Dockerfile"), NODE[0].1);
+    dir.assert_has(".litefs/backup/Dockerfile.2", &["USER app"]);
+}
+
+#[test]
+fn files_from_windows_are_read_and_keep_their_line_ends() {
+    let dir = Dir::with(&[]);
+    let text = NODE[0]
+        .1
+        .replace("CMD node", "CMD node \\\n")
+        .replace('\n', "\r\n");
+    let wide = text.bytes().flat_map(|byte| [byte, 0]);
+    dir.write(
+        "Dockerfile",
+        [0xff, 0xfe].into_iter().chain(wide).collect::<Vec<u8>>(),
+    );
+    dir.write(
+        "package.json",
+        "\u{feff}{\"dependencies\": {\"yjs\": \"13\"}}",
+    );
+    let report = dir.init("");
+    assert_eq!(report.value("command"), "node shop.js");
+    assert_eq!(report.value("runs-on"), "primary");
+    dir.assert_has("Dockerfile", &[&text, "# litefs init: end\r\n"]);
+    assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn a_file_that_cannot_be_used_is_named() {
+    for (path, flags) in [
+        ("fly.toml", ""),
+        ("compose.yml", ""),
+        ("litefs.yml", ""),
+        (".litefs/init.json", ""),
+        ("../Dockerfile", "--dockerfile ../Dockerfile"),
+    ] {
+        let dir = Dir::with(&NODE);
+        if flags.is_empty() {
+            dir.write(path, "a: [");
+        }
+        let error = dir.converse(flags, None).unwrap_err();
+        assert!(
+            error.is_usage() && error.to_string().starts_with(path),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,5 @@
+  @node@:
+    <<: *node
+    environment: {<<: *environment, LITEFS_NODE: @node@}
+    ports: ["@ports@"]
+    volumes: [@volume@]

@@ -1,0 +1,44 @@
+#!/bin/sh
+# Written by `litefs init`. litefs.yml starts the program through this script.
+#   exec.sh CMD...            runs CMD as the program's user; litefs itself needs root
+#   exec.sh --migrate CMD...  does the same, on the primary if CMD has to write
+set -eu
+user=@user@
+mount=@mount@
+
+if [ "$1" = --migrate ]; then
+  shift
+  # A migration with nothing to do succeeds on a replica, and the role stays where it is. With write
+  # forwarding that attempt could write, at the same time as those of other nodes.
+  if [ -e "$mount/.primary" ] && ! grep -qs '^write-forwarding:.*sqlite' /etc/litefs.yml; then
+    sh "$0" "$@" && exit
+    echo "litefs: the migration has to write, so it runs again with this node as the primary" >&2
+  fi
+  exec litefs run -promote -wait 10m -- sh "$0" "$@"
+fi
+[ -n "$user" ] || exec "$@"
+
+uid=${user%%:*} gid=0 home=/ groups=--clear-groups
+while IFS=: read -r name _ id group_id _ dir _; do
+  if [ "$name" = "$uid" ] || [ "$id" = "$uid" ]; then
+    uid=$id gid=$group_id home=$dir groups=--init-groups
+    break
+  fi
+done </etc/passwd
+if [ "$user" != "${user#*:}" ]; then
+  gid=${user#*:} groups=--clear-groups
+  while IFS=: read -r name _ id _; do
+    if [ "$name" = "$gid" ]; then gid=$id; fi
+  done </etc/group
+fi
+case ${HOME:-/} in / | /root) export HOME="$home" ;; esac
+# Programs that log to /dev/stdout open it again, which only its owner may do.
+for stream in /proc/$$/fd/1 /proc/$$/fd/2; do
+  if [ -p "$stream" ]; then chown "$uid" "$stream" || true; fi
+done
+
+# Both tools become the program, so it gets litefs's signals. BusyBox's setpriv cannot set a user.
+if setpriv --help 2>&1 | grep -q reuid; then
+  exec setpriv --reuid "$uid" --regid "$gid" "$groups" -- "$@"
+fi
+exec nsenter -F -S "$uid" -G "$gid" -- "$@"

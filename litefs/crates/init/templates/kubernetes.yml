@@ -1,0 +1,83 @@
+# Written by `litefs init`. You may edit it: a later run keeps your changes.
+# The nodes find each other by this Service, also before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: @name@-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: "@name@"}
+  ports: [{name: litefs, port: 20202}]
+---
+# Clients connect here.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "@name@"
+spec:
+  selector: {app.kubernetes.io/name: "@name@"}
+  ports: [{name: http, port: 80, targetPort: http}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "@name@"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: "@name@"}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: "@name@"
+spec:
+  serviceName: @name@-nodes
+  replicas: @replicas@
+  podManagementPolicy: Parallel # a new cluster waits for its first three pods
+  selector:
+    matchLabels: {app.kubernetes.io/name: "@name@"}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: "@name@"}
+    spec:
+      terminationGracePeriodSeconds: 60 # time for the primary to hand its role over
+      enableServiceLinks: false # their variables, such as APP_PORT, may be the program's own
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: "@name@"}
+      containers:
+        - name: app
+          image: @image@
+          imagePullPolicy: @pull@
+          securityContext: {privileged: true} # for /dev/fuse and the mount
+          ports:
+            - {name: http, containerPort: @port@}
+            - {name: litefs, containerPort: 20202}
+          env:
+            - {name: LITEFS_NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: LITEFS_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+@env@          envFrom:
+            - secretRef: {name: @name@-env, optional: true}
+          readinessProbe:
+            @probe@
+            periodSeconds: 5
+            timeoutSeconds: 5
+          volumeMounts:
+            - {name: data, mountPath: @data@}
+            - {name: secret, mountPath: /run/litefs, readOnly: true}
+      volumes:
+        - name: secret
+          secret: {secretName: @name@-litefs, defaultMode: 256} # mode 0400
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: @storage@

@@ -1,0 +1,12 @@
+@header@ You may edit it: a later run keeps your changes.
+data:
+  dir: @data@ # litefs's own files, on a disk that survives restarts
+fuse:
+  dir: @mount@ # the program opens its databases here
+  allow-other: @allow_other@
+@security@@lease@durability: @durability@ # later: litefs cluster durability VALUE
+proxy:
+  addr: ":@proxy_port@" # clients connect here
+  target: "localhost:@port@"
+  db: [@databases@]
+@more@@exec@
