@@ -74,7 +74,12 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         None if in_mount.is_some() => "it is in the mount".to_owned(),
         None if is_on_volume || !inputs.has_shell() => {
             let remedy = "let the program read a variable, and name it with --database-env";
-            let problem = format!("{path} cannot become a link on a volume or without a shell");
+            let why = if is_on_volume {
+                "the volume would hide it"
+            } else {
+                "the image has no shell"
+            };
+            let problem = format!("{path} cannot become a link, because {why}");
             return reasons.lack("database", format!("{problem}: {remedy}"));
         }
         None => {

@@ -1,4 +1,4 @@
-//! Finds out what the project runs. Each fact comes from a flag, or from the first file that has it.
+//! Finds out what the project runs. A fact comes from a flag, or from the first file that has it.
 
 mod database;
 mod framework;

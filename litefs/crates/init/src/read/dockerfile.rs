@@ -29,6 +29,7 @@ pub(crate) struct Stage {
     args: Vec<(String, String)>,
     shell: Vec<String>,
     has_own_cmd: bool,
+    has_run_shell: bool,
 }
 
 /// A Dockerfile.
@@ -99,7 +100,8 @@ impl Dockerfile {
 
     pub(crate) fn has_shell(&self) -> bool {
         let base = &self.stage.base;
-        base != "scratch" && !base.contains("distroless") && !base.contains("chainguard/static")
+        let is_bare = base == "scratch" || base.contains("distroless") || base.contains("/static");
+        !is_bare || self.stage.has_run_shell
     }
 }
 
@@ -151,6 +153,7 @@ impl Stage {
             ("VOLUME", _) => self
                 .volumes
                 .extend(serde_json::from_str(rest).unwrap_or(words)),
+            ("RUN", _) => self.has_run_shell |= !rest.starts_with('['),
             ("SHELL", _) => self.shell = serde_json::from_str(rest).unwrap_or_default(),
             ("CMD", _) => (self.cmd, self.has_own_cmd) = (self.start(rest), true),
             ("ENTRYPOINT", _) => {

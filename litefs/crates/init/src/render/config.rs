@@ -103,7 +103,7 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
         reasons.say(
             "lease",
             "as it is",
-            &format!("{} has an election", own.path),
+            &format!("the peers in {} must name these nodes", own.path),
         );
     }
     for section in ["tracing", "backup"].into_iter().filter(|it| own.has(it)) {
@@ -114,6 +114,12 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
     }
     if !own.has("security") {
         new = new.with_section("security", security(cx.inputs.target));
+        if !own.needs_election() {
+            reasons.warn_of_first_deploy(
+                "nodes that run without a secret need `security.allow-plaintext: true` on the \
+                 new ones, until all have the secret.",
+            );
+        }
     } else if !own.text.contains(security(cx.inputs.target)) {
         let wanted = security(cx.inputs.target).trim_end();
         reasons.warn(format!(

@@ -38,7 +38,7 @@ pub(super) fn files(
         return Err(Error::file(config, "a Dockerfile cannot name it", remedy));
     }
     let mut wanted = format!(
-        "{BEGIN}# Keep this block last. After you change the lines above, run `litefs init` again.\n\
+        "{BEGIN}# Keep this block last. After a change above it, run `litefs init` again.\n\
          COPY {source} {INSTALLED}\nCOPY {config} /etc/litefs.yml\n"
     );
     if !keeps_start(cx) {

@@ -14,7 +14,8 @@ use crate::{Args, Error, Product};
 const NODE: [(&str, &str); 2] = [
     (
         "Dockerfile",
-        "FROM node:22\nENV DATABASE_URL=file:/data/shop.db?mode=rwc\nEXPOSE 3000\nCMD node shop.js\n",
+        "FROM node:22\nENV DATABASE_URL=file:/data/shop.db?mode=rwc\nEXPOSE 3000\n\
+         CMD node shop.js\n",
     ),
     ("package.json", r#"{"dependencies": {"express": "5"}}"#),
 ];

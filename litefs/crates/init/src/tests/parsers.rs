@@ -63,9 +63,13 @@ fn an_executable_must_be_static_and_for_x86_64() {
     assert_eq!(executable::flaw(&elf), Some("is not for x86-64 Linux"));
 }
 
-const PIECES: &str = "FROM |ENV |ARG |CMD |ENTRYPOINT |COPY |<<A|A|é|=| |\n|\n|\\|\"|'|$|${|}|[|]|#|\
-    a.db|sqlite:|join(|__dirname|env(|PORT|.listen(|lease:|services:|  |: |[http_service]|\
+const PIECES: &str = "FROM |ENV |ARG |CMD |ENTRYPOINT |COPY |<<A|A|é|=| |\n|\n|\\|\"|'|$|${|}|\
+    [|]|#|a.db|sqlite:|join(|__dirname|env(|PORT|.listen(|lease:|services:|  |: |[http_service]|\
     # litefs init: begin\n|# litefs init: end\n";
+
+fn piece() -> impl Strategy<Value = &'static str> {
+    prop::sample::select(PIECES.split('|').collect::<Vec<_>>())
+}
 
 proptest! {
     #![proptest_config(ProptestConfig {
@@ -76,7 +80,7 @@ proptest! {
 
     #[test]
     fn no_text_makes_a_parser_panic(
-        pieces in prop::collection::vec(prop::sample::select(PIECES.split('|').collect::<Vec<_>>()), 0..60),
+        pieces in prop::collection::vec(piece(), 0..60),
         bytes in prop::collection::vec(any::<u8>(), 0..80),
     ) {
         crate::fuzz(pieces.concat().as_bytes());
