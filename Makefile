@@ -1,4 +1,4 @@
-# make demo          three nodes on this machine
+# make demo          an example app in three regions on this machine (litefs dev)
 # make test          everything that CI runs
 # make lint          rustfmt, clippy, ruff, mypy, shellcheck and scripts/shape
 # make check         the linters, and the tests that need no mount
@@ -92,7 +92,7 @@ dist check-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
-check-deploy: PACKAGES += lintian podman runc netavark aardvark-dns iptables iproute2 systemd
+check-deploy: PACKAGES += lintian busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
 check-deploy: dist
 	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
 	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status

@@ -47,6 +47,7 @@ pub use last_resort::end_dead_connections;
 pub use mirror::KEEP_FILE_ATTRIBUTES;
 pub use mount::{MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount};
 pub use notify::{Invalidator, KnownFile};
+pub use passthrough::probe as probe_passthrough;
 pub use volume::{
     Caller, Flow, LockHolder, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, Serve,
     VirtualFile, Volume,

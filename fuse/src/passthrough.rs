@@ -34,7 +34,10 @@ pub(crate) fn ask_for(config: &mut KernelConfig) -> io::Result<()> {
 }
 
 /// Tries passthrough with a file of `dir`.
-pub(crate) fn probe(dir: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// The kernel does not give it to this process, or not for that file system.
+pub fn probe(dir: &Path) -> io::Result<()> {
     let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let device = File::options().read(true).write(true).open("/dev/fuse")?;
     for (key, value) in [

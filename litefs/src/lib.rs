@@ -7,7 +7,7 @@
 //! node                starts and stops the parts, and implements the ports of `api` and `proxy`
 //! write_forwarding    programs on a replica write a borrowed database
 //! cluster             elections, takeovers, handoffs, members, and quorum commits
-//! proxy, exec         the HTTP proxy; the programs that litefs starts
+//! proxy, exec, doctor the HTTP proxy; the programs that litefs starts; the checks for traps
 //! api, mount          HTTP routes and their client; the FUSE volume
 //! replication, store  the stream between nodes; all databases of a node, and its data directory
 //! db, net             one database; dialing and listening
@@ -26,6 +26,7 @@ pub mod config;
 pub mod db;
 #[cfg(test)]
 mod docs_tests;
+mod doctor;
 pub mod encryption;
 pub mod exec;
 pub mod exit;

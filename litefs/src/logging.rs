@@ -4,6 +4,7 @@ use crate::config::{LogFormat, LogLevel, Resolved};
 use std::io;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::util::SubscriberInitExt;
 
 /// Why logging cannot be set up.
@@ -18,13 +19,14 @@ pub enum LoggingError {
     Again(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Sends events to stderr for the rest of the process's life.
+/// Sends events to `file`, or else to stderr, for the rest of the process's life.
 ///
 /// # Errors
 /// [`LoggingError`], with nothing changed.
-pub fn init(config: &Resolved) -> Result<(), LoggingError> {
+pub fn init(config: &Resolved, file: Option<std::fs::File>) -> Result<(), LoggingError> {
     let rust_log = std::env::var("RUST_LOG").ok();
-    let subscriber = subscriber(config, rust_log.as_deref(), io::stderr)?;
+    let writer = file.map_or_else(|| BoxMakeWriter::new(io::stderr), BoxMakeWriter::new);
+    let subscriber = subscriber(config, rust_log.as_deref(), writer)?;
     let set = match config.fuse.debug {
         // fuser logs requests by the crate `log`, and only this call forwards those records.
         true => subscriber.try_init().map_err(Into::into),

@@ -35,6 +35,21 @@ pub const HEADERS: Target = Target {
     fixed_bytes: MIB,
 };
 
+/// The files of a project, as `litefs init` reads them.
+pub const PROJECT: Target = Target {
+    check: |input| {
+        init::fuzz(input);
+        Some(())
+    },
+    seeds: || {
+        vec![
+            "ARG V=1\nFROM a:$V AS b\nENV A=\"x y\" \\\n B=${A:-z}\nFROM b\nUSER app\nEXPOSE 80/tcp\nCMD [\"a\"]".into(),
+            include_str!("../seeds/config.yml").into(),
+        ]
+    },
+    fixed_bytes: 32 * MIB,
+};
+
 /// litefs.yml is accepted, or refused with a message that names it.
 pub const CONFIG: Target = Target {
     check: check_config,

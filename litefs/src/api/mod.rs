@@ -15,6 +15,7 @@ mod credentials;
 pub mod diverged;
 pub mod error;
 pub mod events;
+pub mod findings;
 pub mod illness;
 pub mod info;
 mod limits;

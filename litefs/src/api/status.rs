@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{Answering, Peer};
 use super::error::NodeError;
+use super::findings::{Checkup, Finding};
 use crate::base::illness::Illness;
 
 /// How the primary is found.
@@ -208,6 +209,9 @@ pub struct NodeStatus {
     /// Of the primary: warnings about other clusters and other primaries among its peers.
     #[serde(default)]
     pub rivals: Vec<String>,
+    /// What `litefs doctor` has found on it. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkup: Option<Checkup>,
 }
 
 /// A database on a node.
@@ -239,7 +243,7 @@ pub struct ReplicaSeen {
     pub illness: Option<Illness>,
     /// How long ago it was last heard.
     pub heard_ms_ago: u64,
-    /// The shortest round trip of its stream, in milliseconds.
+    /// The round trip to it, in milliseconds.
     #[serde(default)]
     pub round_trip_ms: Option<u64>,
     /// What it has acknowledged.
@@ -310,6 +314,9 @@ pub struct Status {
     /// Warnings about other clusters and other primaries among the primary's peers.
     #[serde(default)]
     pub rivals: Vec<String>,
+    /// The findings of `litefs doctor`. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Vec<Finding>>,
     /// The node that was asked.
     pub asked: String,
     /// The primary, if one answers.
@@ -408,10 +415,10 @@ pub struct DbCopy {
 
 /// What the route needs of a node.
 pub trait StatusApi: Send + Sync + 'static {
-    /// Says what this node knows by itself. Does not block.
-    fn node_status(&self) -> NodeStatus;
+    /// Says what this node knows by itself. With `check`, it repeats all checks of `litefs doctor`.
+    fn node_status(&self, check: bool) -> Answering<'_, NodeStatus>;
     /// Asks the others too.
-    fn status(&self) -> Answering<'_, Status>;
+    fn status(&self, check: bool) -> Answering<'_, Status>;
 }
 
 /// Makes the route.
@@ -424,14 +431,16 @@ pub fn router(node: Arc<dyn StatusApi>) -> Router {
 #[derive(Deserialize)]
 struct StatusQuery {
     only: Option<String>,
+    check: Option<String>,
 }
 
 async fn status(
     State(node): State<Arc<dyn StatusApi>>,
     Query(query): Query<StatusQuery>,
 ) -> Result<Response, NodeError> {
+    let check = query.check.as_deref() == Some("true");
     match query.only.as_deref() {
-        Some("node") => Ok(Json(node.node_status()).into_response()),
-        _ => Ok(Json(node.status().await?).into_response()),
+        Some("node") => Ok(Json(node.node_status(check).await?).into_response()),
+        _ => Ok(Json(node.status(check).await?).into_response()),
     }
 }

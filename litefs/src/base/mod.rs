@@ -17,6 +17,7 @@ pub(crate) mod memory;
 pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;
+pub(crate) mod progress;
 pub(crate) mod shared_bytes;
 pub mod version;
 

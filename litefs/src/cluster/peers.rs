@@ -142,7 +142,16 @@ impl Peers {
 
     /// Asks a node for its own status only.
     pub(crate) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
-        let url = format!("{}/v1/status?only=node", base(url));
+        self.checked_status(url, false).await
+    }
+
+    /// The same. With `check`, the node first repeats all checks of `litefs doctor`.
+    pub(crate) async fn checked_status(
+        &self,
+        url: &str,
+        check: bool,
+    ) -> anyhow::Result<NodeStatus> {
+        let url = format!("{}/v1/status?only=node&check={check}", base(url));
         self.ask_for_json(Request::get(url), Bytes::new(), ASK)
             .await
     }

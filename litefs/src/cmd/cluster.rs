@@ -6,8 +6,10 @@ use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;
 use hyper::StatusCode;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::NodeArgs;
+use super::output::Output;
 use super::status::{self, label};
 use crate::api::client::{Client, ClientError, path_with_query};
 use crate::api::cluster::{Added, Peer};
@@ -67,6 +69,8 @@ struct AddArgs {
     /// How long to wait for the node to catch up and vote, such as 30s or 10m.
     #[arg(long, value_name = "DURATION", default_value = DEFAULT_WAIT, value_parser = crate::config::parse_duration)]
     wait: Duration,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Remove a node. It loses its vote, and does not rejoin by itself.
@@ -80,6 +84,8 @@ struct RemoveArgs {
     removed: String,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Set when commits return: async, quorum, or bounded:500ms,100.
@@ -94,6 +100,8 @@ struct DurabilityArgs {
     db: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Keep the primary in a region.
@@ -115,6 +123,8 @@ struct PreferArgs {
     none: bool,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -144,23 +154,27 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
     let path = path_with_query("/v1/cluster/add", "url", &args.added.to_string());
     let added: Added = post(&client, &path).await?;
     if !added.is_candidate {
-        println!(
-            "{} follows this cluster; it has no vote (lease.candidate: false)",
-            label(&added.node)
-        );
-        return Ok(0);
+        let node = label(&added.node);
+        let text = format!("{node} follows this cluster; it has no vote (lease.candidate: false)");
+        return Ok(args
+            .output
+            .done(text, &json!({"node": added.node, "role": "follower"})));
     }
+    let spinner = crate::base::progress::spinner("waiting for the node");
     let deadline = Instant::now() + args.wait;
     let mut stands_by_since = None;
-    let seat = loop {
+    let (role, seat) = loop {
         let status = status::ask(&client).await;
         let stands_by = |row: &NodeRow| row.node.id == added.node.id && row.stands_by;
         stands_by_since = (status.as_ref().is_ok_and(|s| s.nodes.iter().any(stands_by)))
             .then(|| stands_by_since.unwrap_or_else(Instant::now));
         let why = match status {
-            Ok(status) if votes(&status, &added.node) => break "is a voter",
+            Ok(status) if votes(&status, &added.node) => break ("voter", "is a voter"),
             _ if stands_by_since.is_some_and(|since| since.elapsed() >= SEATING) => {
-                break "stands by: it gets a vote when the cluster needs one";
+                break (
+                    "standby",
+                    "stands by: it gets a vote when the cluster needs one",
+                );
             }
             Ok(status) => progress(&status, &added.node),
             Err(error) => format!("{error:#}"),
@@ -173,10 +187,14 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
                 args.wait
             );
         }
+        spinner.set_message(format!("waiting for the node: {why}"));
         tokio::time::sleep(POLL).await;
     };
-    println!("{} {seat}", label(&added.node));
-    Ok(0)
+    drop(spinner);
+    let text = format!("{} {seat}", label(&added.node));
+    Ok(args
+        .output
+        .done(text, &json!({"node": added.node, "role": role})))
 }
 
 fn votes(status: &Status, node: &Peer) -> bool {
@@ -218,8 +236,8 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<i32> {
         Some(Protection::Tls) => "it gets no more data, but it still knows the cluster's secret",
         _ => "if it runs, it follows without a vote until it is stopped or added again",
     };
-    println!("{} was removed; {fate}", label(node));
-    Ok(0)
+    let text = format!("{} was removed; {fate}", label(node));
+    Ok(args.output.done(text, &json!({"removed": node})))
 }
 
 /// What is of interest of the answer.
@@ -238,7 +256,8 @@ async fn durability(args: &DurabilityArgs) -> anyhow::Result<i32> {
     }
     let answer: Held = post(&client, &path).await?;
     let of = args.db.as_deref().unwrap_or("the cluster");
-    println!("durability of {of} is {}", args.value);
+    let json = json!({"durability": args.value, "database": args.db, "unheld": answer.unheld});
+    let code = (args.output).done(format_args!("durability of {of} is {}", args.value), &json);
     if let Some(db) = &args.db {
         let status = status::ask(&client).await?;
         let names = status.databases.iter().map(|row| row.name.as_str());
@@ -260,9 +279,9 @@ async fn durability(args: &DurabilityArgs) -> anyhow::Result<i32> {
         );
     }
     if !answer.unheld.is_empty() {
-        print!("{}", status::unheld(&answer.unheld));
+        args.output.remark(&status::unheld(&answer.unheld));
     }
-    Ok(0)
+    Ok(code)
 }
 
 /// What to say of a database that is not there, with the name that was meant, maybe.
@@ -284,11 +303,11 @@ async fn prefer(args: &PreferArgs) -> anyhow::Result<i32> {
     let region = args.region.as_deref().unwrap_or_default();
     let path = path_with_query("/v1/cluster/preferred-region", "value", region);
     let _: serde_json::Value = post(&client, &path).await?;
-    match region {
-        "" => println!("no region is preferred"),
-        region => println!("the preferred region of the primary is {region}"),
-    }
-    Ok(0)
+    let text = match region {
+        "" => "no region is preferred".to_owned(),
+        region => format!("the preferred region of the primary is {region}"),
+    };
+    Ok(args.output.done(text, &json!({"preferredRegion": region})))
 }
 
 /// Makes a request of the primary, by way of the node that is asked; waits for an election to end.

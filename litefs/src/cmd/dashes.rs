@@ -7,75 +7,54 @@
 
 use std::ffi::OsString;
 
-/// Flags with a value.
-const VALUED: [&str; 15] = [
-    "config",
-    "consistency",
-    "db",
-    "dir",
-    "durability",
-    "handoffs",
-    "kills",
-    "name",
-    "nodes",
-    "pos",
-    "timeout",
-    "to",
-    "url",
-    "wait",
-    "with-halt-lock-on",
-];
+use clap::Command;
 
-/// Flags without. `-v` is short and needs no change.
-const SWITCHES: [&str; 11] = [
-    "debug",
-    "fuse.debug",
-    "help",
-    "if-candidate",
-    "json",
-    "no-expand-env",
-    "promote",
-    "skip-unmount",
-    "tracing",
-    "verbose",
-    "version",
-];
-
-/// Rewrites known flags, up to the first `--`; leaves everything else as it is.
-pub(super) fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+/// Rewrites the flags of `command` and its subcommands, up to the first `--`. Leaves everything else
+/// as it is.
+pub(super) fn normalize(
+    command: &Command,
+    args: impl IntoIterator<Item = OsString>,
+) -> Vec<OsString> {
     let mut is_ours = true;
     let rewritten = |arg: OsString| {
         is_ours &= arg != "--";
         match arg.to_str().filter(|_| is_ours) {
-            Some(text) => rewrite(text),
+            Some(text) => rewrite(command, text),
             None => Some(arg),
         }
     };
     args.into_iter().filter_map(rewritten).collect()
 }
 
-/// The flag as clap takes it; `None` for a switch that is switched off.
-fn rewrite(arg: &str) -> Option<OsString> {
+/// Returns whether the flag with this name takes a value, if there is such a flag.
+fn takes_value(command: &Command, name: &str) -> Option<bool> {
+    let own = command
+        .get_arguments()
+        .find(|arg| arg.get_long() == Some(name));
+    let own = own.map(|arg| arg.get_action().takes_values());
+    own.or_else(|| {
+        command
+            .get_subcommands()
+            .find_map(|sub| takes_value(sub, name))
+    })
+}
+
+/// Returns the flag as clap takes it, or `None` for a switch that is switched off.
+fn rewrite(command: &Command, arg: &str) -> Option<OsString> {
     let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
         return Some(arg.into());
     };
-    let (name, value) = match flag.split_once('=') {
-        Some((name, value)) => (name, Some(value)),
-        None => (flag, None),
-    };
-    if SWITCHES.contains(&name) {
-        match value {
-            None | Some("true" | "1") => return Some(format!("--{name}").into()),
-            Some("false" | "0") => return None,
-            Some(_) => {}
-        }
+    let (name, value) = flag
+        .split_once('=')
+        .map_or((flag, None), |(n, v)| (n, Some(v)));
+    // clap adds these two only when it parses.
+    let built_in = matches!(name, "help" | "version").then_some(false);
+    match (built_in.or_else(|| takes_value(command, name)), value) {
+        (None, _) => Some(arg.into()),
+        (Some(false), Some("true" | "1")) => Some(format!("--{name}").into()),
+        (Some(false), Some("false" | "0")) => None,
+        (Some(_), _) => Some(format!("--{flag}").into()),
     }
-    let is_known = SWITCHES.contains(&name) || VALUED.contains(&name);
-    Some(if is_known {
-        format!("--{flag}").into()
-    } else {
-        arg.into()
-    })
 }
 
 #[cfg(test)]
@@ -96,10 +75,17 @@ mod tests {
                 "run --promote -- app -config y",
             ),
             ("mount --tracing=0 -tracing=maybe", "mount --tracing=maybe"),
+            (
+                "dev -regions fra -if-primary",
+                "dev --regions fra --if-primary",
+            ),
             ("export -configs -x - name", "export -configs -x - name"),
         ] {
             let given = given.split(' ').map(OsString::from);
-            assert_eq!(normalize(given).join(" ".as_ref()), want);
+            assert_eq!(
+                normalize(&crate::cmd::help::command(), given).join(" ".as_ref()),
+                want
+            );
         }
     }
 }

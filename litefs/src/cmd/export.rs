@@ -7,13 +7,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
 use super::NodeArgs;
+use super::output::Output;
 use crate::api::client::{Client, path_with_query};
 use crate::api::server::MODE;
 use crate::base::Permissions;
 use crate::base::files::with_suffix;
+use crate::base::progress;
 
 /// The mode of a copy that only its owner may read.
 pub(super) const PRIVATE: u32 = 0o600;
@@ -31,6 +35,8 @@ pub(super) struct Args {
     name: String,
     /// File to write.
     path: PathBuf,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -49,19 +55,19 @@ async fn export(args: &Args) -> anyhow::Result<i32> {
         // The error is what matters; PATH is as it was.
         let _ = std::fs::remove_file(&temporary);
     }
-    println!(
-        "exported database {:?} to {} ({} bytes)",
-        args.name,
-        args.path.display(),
-        bytes?
-    );
-    Ok(0)
+    let (name, path, bytes) = (&args.name, args.path.to_string_lossy(), bytes?);
+    let text = format!("exported database {name:?} to {path} ({bytes} bytes)");
+    Ok((args.output).done(text, &json!({"name": name, "path": path, "bytes": bytes})))
 }
 
 /// Writes the database to `path` and syncs it; returns its length.
 async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u64> {
     let request = path_with_query("/export", "name", &args.name);
+    let bar = progress::spinner("exporting");
     let (head, mut body) = client.get(&request).await?.into_parts();
+    if let Some(len) = body.size_hint().exact() {
+        progress::count_bytes(&bar, len);
+    }
     let of_database = head.headers.get(MODE).and_then(|mode| mode.to_str().ok());
     let mode = mode_of_copy(
         of_database.and_then(|mode| u32::from_str_radix(mode, 8).ok()),
@@ -77,6 +83,7 @@ async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u
         if let Some(data) = frame.data_ref() {
             file.write_all(data).await.with_context(context)?;
             bytes += data.len() as u64;
+            bar.set_position(bytes);
         }
     }
     file.flush().await.with_context(context)?;
@@ -160,6 +167,7 @@ mod tests {
     async fn args(name: &str, path: PathBuf) -> Args {
         let url = serve(Router::new().route("/export", routing::get(answer))).await;
         Args {
+            output: Output::default(),
             node: NodeArgs { url },
             name: name.to_owned(),
             path,

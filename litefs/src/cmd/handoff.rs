@@ -4,8 +4,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use serde_json::json;
 
 use super::NodeArgs;
+use super::output::Output;
 use super::status::{self, label};
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::Peer;
@@ -29,6 +31,8 @@ pub(super) struct HandoffArgs {
     /// priority.
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Make the node at --url the primary.
@@ -38,6 +42,8 @@ pub(super) struct HandoffArgs {
 pub(super) struct PromoteArgs {
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
@@ -50,8 +56,8 @@ pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
             Some(name) => {
                 let to = status::find(&before, name)?;
                 if before.primary.as_ref() == Some(&to.node.id) {
-                    println!("{} is the primary already", label(&to.node));
-                    return Ok(0);
+                    let text = format!("{} is the primary already", label(&to.node));
+                    return Ok(args.output.done(text, &unchanged(&before)));
                 }
                 if !to.votes && !to.stands_by {
                     bail!(
@@ -62,7 +68,7 @@ pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
                 path_with_query("/handoff", "node", &to.node.id)
             }
         };
-        change(&client, &path, &before).await
+        change(&client, &path, &before, args.output).await
     })
 }
 
@@ -71,12 +77,16 @@ pub(super) fn promote(args: &PromoteArgs) -> anyhow::Result<i32> {
         let client = Client::new(args.node.url.clone());
         let before = status::ask(&client).await?;
         if before.primary.as_ref() == Some(&before.asked) {
-            println!("this node is the primary already");
-            return Ok(0);
+            return Ok((args.output).done("this node is the primary already", &unchanged(&before)));
         }
         check_elected(&before)?;
-        change(&client, "/promote", &before).await
+        change(&client, "/promote", &before, args.output).await
     })
+}
+
+fn unchanged(status: &Status) -> serde_json::Value {
+    let primary = status::primary(status).map(|row| &row.node);
+    json!({"primary": primary, "former": primary, "ms": 0})
 }
 
 fn check_elected(status: &Status) -> anyhow::Result<()> {
@@ -90,7 +100,12 @@ fn check_elected(status: &Status) -> anyhow::Result<()> {
 }
 
 /// Asks for the change, waits until the new primary takes writes, and says so.
-async fn change(client: &Client, path: &str, before: &Status) -> anyhow::Result<i32> {
+async fn change(
+    client: &Client,
+    path: &str,
+    before: &Status,
+    output: Output,
+) -> anyhow::Result<i32> {
     let began = Instant::now();
     let asked = tokio::time::timeout(HANDOFF, client.post_json::<Peer>(path)).await;
     let Ok(to) = asked else {
@@ -114,12 +129,14 @@ async fn change(client: &Client, path: &str, before: &Status) -> anyhow::Result<
             label(&to)
         );
     }
-    let from = status::primary(before).map(|row| label(&row.node));
-    println!(
-        "primary is {}, before it was {}; handed over in {} ms",
-        label(&to),
-        from.as_deref().unwrap_or("none"),
-        handed.as_millis()
+    let (former, ms) = (
+        status::primary(before).map(|row| &row.node),
+        handed.as_millis(),
     );
-    Ok(0)
+    let text = format!(
+        "primary is {}, before it was {}; handed over in {ms} ms",
+        label(&to),
+        former.map_or_else(|| "none".to_owned(), label)
+    );
+    Ok(output.done(text, &json!({"primary": to, "former": former, "ms": ms})))
 }

@@ -10,11 +10,14 @@ use futures_util::TryStreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
+use serde_json::json;
 use tokio_util::io::ReaderStream;
 
 use super::NodeArgs;
+use super::output::Output;
 use crate::api::client::{Client, path_with_query};
 use crate::base::files::with_suffix;
+use crate::base::progress;
 use crate::store::original;
 
 const CHUNK_LEN: usize = 64 << 10;
@@ -35,6 +38,8 @@ pub(super) struct Args {
     name: String,
     /// File to read.
     path: PathBuf,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -43,12 +48,21 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 
 async fn import(args: &Args) -> anyhow::Result<i32> {
     let context = || format!("read {}", args.path.display());
+    let bar = progress::spinner("importing");
     let whole = WithCompanions::of(&args.path).with_context(context)?;
     let file = tokio::fs::File::open(whole.path())
         .await
         .with_context(context)?;
     let bytes = file.metadata().await.with_context(context)?.len();
-    let body = StreamBody::new(ReaderStream::with_capacity(file, CHUNK_LEN).map_ok(Frame::data));
+    progress::count_bytes(&bar, bytes);
+    let sent = bar.clone();
+    let chunks = ReaderStream::with_capacity(file, CHUNK_LEN).inspect_ok(move |chunk| {
+        sent.inc(chunk.len() as u64);
+        if sent.position() >= bytes {
+            progress::spin(&sent, "the primary commits the database");
+        }
+    });
+    let body = StreamBody::new(chunks.map_ok(Frame::data));
     let request = path_with_query("/import", "name", &args.name);
     let client = Client::new(args.node.url.clone());
     let answer = client.post(&request, body).await?;
@@ -57,12 +71,10 @@ async fn import(args: &Args) -> anyhow::Result<i32> {
         .collect()
         .await
         .with_context(|| format!("read {}{request}", client.url()))?;
-    println!(
-        "imported {} as database {:?} ({bytes} bytes)",
-        args.path.display(),
-        args.name
-    );
-    Ok(0)
+    bar.finish_and_clear();
+    let (name, path) = (&args.name, args.path.to_string_lossy());
+    let text = format!("imported {path} as database {name:?} ({bytes} bytes)");
+    Ok((args.output).done(text, &json!({"name": name, "path": path, "bytes": bytes})))
 }
 
 /// Returns the directory of a database of the original LiteFS, if `path` is the file of one.
@@ -234,6 +246,7 @@ mod tests {
         for content in [vec![7_u8; 3 * CHUNK_LEN + 5], b"smaller".to_vec()] {
             std::fs::write(&path, &content).unwrap();
             let args = Args {
+                output: Output::default(),
                 node: node.clone(),
                 name: "my app.db".to_owned(),
                 path: path.clone(),
@@ -274,6 +287,7 @@ mod tests {
             };
             let before = files();
             let args = Args {
+                output: Output::default(),
                 node: node.clone(),
                 name: name.to_owned(),
                 path: dir.path().join("primary/dbs").join(name).join("database"),
@@ -324,6 +338,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let args = Args {
+            output: Output::default(),
             node,
             name: "db".to_owned(),
             path: path.clone(),

@@ -7,12 +7,18 @@ mod bench;
 mod child;
 mod cluster;
 mod dashes;
+mod dev;
+mod doctor;
 mod export;
 mod handoff;
+mod help;
 mod import;
+mod init;
 mod keep;
 mod lost;
 mod mount;
+mod node_process;
+mod output;
 mod recover;
 mod run;
 mod secret;
@@ -23,10 +29,15 @@ mod verify;
 mod version;
 mod wait;
 
+use crate::api::client::ClientError;
 use crate::config::NodeUrl;
 use crate::exit;
-use clap::{Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 use std::ffi::OsString;
+use std::io::ErrorKind;
+
+/// The port of a node whose litefs.yml names none.
+const DEFAULT_PORT: u16 = 20202;
 
 /// SQLite databases in a directory, replicated to every node.
 #[derive(Debug, Parser)]
@@ -38,6 +49,9 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Dev(dev::Args),
+    Init(::init::Args),
+    Doctor(doctor::Args),
     Mount(mount::Args),
     Run(run::Args),
     Export(export::Args),
@@ -53,6 +67,9 @@ enum Command {
     Secret(secret::Args),
     Token(token::Args),
     Version(version::Args),
+    Completions(help::CompletionsArgs),
+    #[command(hide = true)]
+    Manpages(help::ManpagesArgs),
     #[command(hide = true)]
     Keep(keep::Args),
 }
@@ -61,13 +78,21 @@ enum Command {
 #[derive(Debug, Clone, clap::Args)]
 struct NodeArgs {
     /// URL of the node's API.
-    #[arg(long, value_name = "URL", default_value_t = NodeUrl::new("localhost", 20202))]
+    #[arg(long, value_name = "URL", default_value_t = NodeUrl::new("localhost", DEFAULT_PORT))]
     url: NodeUrl,
+}
+
+fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
+    let mut command = help::command();
+    let words = dashes::normalize(&command, args);
+    let matches = command.try_get_matches_from_mut(words)?;
+    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
 /// Parses the command line, runs the command, prints its error; returns the exit code.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
-    let cli = match Cli::try_parse_from(dashes::normalize(args)) {
+    crate::net::use_builtin_resolvers();
+    let cli = match parse(args) {
         Ok(cli) => cli,
         Err(error) => {
             // Nothing is left to tell the user if even this cannot be printed.
@@ -79,6 +104,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Mount(args) => {
             fuse::run_daemon(move || exit_code(mount::run(&args, crate::node::run)))
         }
+        Command::Dev(args) => dev::run(&args),
+        Command::Init(args) => init::run(&args),
+        Command::Doctor(args) => doctor::run(&args),
         Command::Run(args) => run::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Import(args) => import::run(&args),
@@ -93,6 +121,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Secret(args) => secret::run(&args),
         Command::Token(args) => token::run(&args),
         Command::Version(args) => version::run(&args),
+        Command::Completions(args) => help::completions(&args),
+        Command::Manpages(args) => help::manpages(&args),
         Command::Keep(args) => keep::run(&args),
     };
     exit_code(end)
@@ -101,15 +131,25 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
 /// Prints a command's error, and returns its exit code.
 fn exit_code(end: anyhow::Result<i32>) -> i32 {
     end.unwrap_or_else(|error| {
-        eprintln!("litefs: {error:#}");
+        eprintln!("litefs: {error:#}{}", next_step(&error));
         exit::code_of(&error)
     })
+}
+
+/// Returns what to do about an error that every command can meet.
+fn next_step(error: &anyhow::Error) -> &'static str {
+    match error.downcast_ref() {
+        Some(ClientError::Connect { source, .. }) if source.kind() != ErrorKind::InvalidData => {
+            "\nIs `litefs mount` running there? Name another node with --url URL."
+        }
+        _ => "",
+    }
 }
 
 /// Says whether a command line is understood; runs nothing.
 #[cfg(test)]
 pub(crate) fn check(words: &[&str]) -> Result<(), clap::Error> {
-    Cli::try_parse_from(dashes::normalize(words.iter().map(OsString::from))).map(drop)
+    parse(words.iter().map(OsString::from)).map(drop)
 }
 
 /// Runs a command that only asks a node: one thread is enough.

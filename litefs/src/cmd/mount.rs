@@ -30,6 +30,12 @@ pub(super) struct Args {
     /// Log at trace level: every step.
     #[arg(long)]
     tracing: bool,
+    /// For `litefs dev`: append the log to this file, apart from the program's output.
+    #[arg(long, hide = true)]
+    log_file: Option<PathBuf>,
+    /// For `litefs dev`: dial other nodes from this address.
+    #[arg(long, hide = true)]
+    dial_from: Option<std::net::IpAddr>,
     /// Program to run instead of `exec` of the config file.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -42,7 +48,17 @@ pub(super) fn run(
 ) -> anyhow::Result<i32> {
     let env = Env::from_process();
     let config = config::load(args.config.as_deref(), &args.overrides(), &env)?;
-    crate::logging::init(&config)?;
+    let log_file = args.log_file.as_ref().map(|path| {
+        let file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(path);
+        file.with_context(|| format!("open {}", path.display()))
+    });
+    crate::logging::init(&config, log_file.transpose()?)?;
+    if let Some(address) = args.dial_from {
+        crate::net::SOURCE.get_or_init(|| address);
+    }
     if env.get("LITEFS_CLOUD_TOKEN").is_some() {
         tracing::warn!("LITEFS_CLOUD_TOKEN has no effect: backup is not in this version");
     }
@@ -84,16 +100,12 @@ fn stay_up(error: &anyhow::Error) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Cli, Command, dashes};
+    use super::super::{Command, parse};
     use super::*;
-    use clap::Parser as _;
 
     fn args(line: &str) -> Args {
         let words = line.split(' ').map(OsString::from);
-        match Cli::try_parse_from(dashes::normalize(words))
-            .unwrap()
-            .command
-        {
+        match parse(words).unwrap().command {
             Command::Mount(args) => args,
             other => panic!("{other:?}"),
         }

@@ -259,20 +259,16 @@ impl Args {
 #[cfg(test)]
 mod tests {
     use super::super::tests::serve;
-    use super::super::{Cli, Command, dashes};
+    use super::super::{Command, parse};
     use super::*;
     use crate::api::info::PrimaryInfo;
     use axum::{Json, Router, routing};
-    use clap::Parser as _;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn args(line: &str) -> Args {
         let words = format!("litefs run {line} -- app -v");
         let words = words.split_whitespace().map(OsString::from);
-        match Cli::try_parse_from(dashes::normalize(words))
-            .unwrap()
-            .command
-        {
+        match parse(words).unwrap().command {
             Command::Run(args) => args,
             other => panic!("{other:?}"),
         }

@@ -42,7 +42,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     Ok(0)
 }
 
-fn create(path: &Path) -> anyhow::Result<()> {
+pub(super) fn create(path: &Path) -> anyhow::Result<()> {
     let mut file = match File::options()
         .write(true)
         .create_new(true)
@@ -50,7 +50,9 @@ fn create(path: &Path) -> anyhow::Result<()> {
         .open(path)
     {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("it exists, and is left as it is: docs/operate/security.md says how to change a secret")
+            bail!(
+                "it exists, and is left as it is: docs/operate/security.md says how to change a secret"
+            )
         }
         file => file?,
     };

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 
 use super::NodeArgs;
 use super::table::table;
-use crate::api::client::{Client, ClientError};
+use crate::api::client::Client;
 use crate::api::cluster::Peer;
 use crate::api::status::{
     DbCopy, DbRow, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS,
     silent_voters_warning, ttl_too_short, without_vote,
 };
+use crate::doctor::count_in_words;
 
 const WAITING_WITNESS: &str =
     "the witness has no vote yet: if that lasts, see its log and that of the primary";
@@ -50,19 +51,19 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 
 /// Asks a node for the whole cluster.
 pub(super) async fn ask(client: &Client) -> anyhow::Result<Status> {
-    let asked = tokio::time::timeout(PATIENCE, client.get_large_json("/v1/status")).await;
+    ask_at(client, "/v1/status").await
+}
+
+/// The same, with a query.
+pub(super) async fn ask_at(client: &Client, path: &str) -> anyhow::Result<Status> {
+    let asked = tokio::time::timeout(PATIENCE, client.get_large_json(path)).await;
     let Ok(answer) = asked else {
         bail!(
             "the node at {} does not answer within {PATIENCE:?}: see its log",
             client.url()
         );
     };
-    match answer {
-        Err(refusal @ ClientError::Status { .. }) => Err(refusal.into()),
-        answer => {
-            answer.context("ask the node: is `litefs mount` running there, and is --url right?")
-        }
-    }
+    Ok(answer?)
 }
 
 /// Returns whether a name is a node's identity, host name or address.
@@ -201,6 +202,14 @@ fn show_times(status: &Status) -> String {
     let trips: Vec<String> = status.nodes.iter().filter_map(trip).collect();
     if !trips.is_empty() {
         out.push_str(&format!("round trip  {}\n", trips.join(", ")));
+    }
+    if let Some(findings) = &status.findings {
+        let hint = if findings.is_empty() {
+            ""
+        } else {
+            ": see `litefs doctor`"
+        };
+        out.push_str(&format!("doctor      {}{hint}\n", count_in_words(findings)));
     }
     out
 }
@@ -481,6 +490,7 @@ mod tests {
             failure_tolerance: Some(0),
             departed: Vec::new(),
             rivals: Vec::new(),
+            findings: None,
             asked: format!("{:016X}", 10),
             primary: Some(format!("{:016X}", 11)),
             nodes: vec![

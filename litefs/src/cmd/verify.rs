@@ -30,7 +30,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         None => "/v1/verify".to_owned(),
     };
     let client = Client::new(args.node.url.clone());
+    let spinner = crate::base::progress::spinner("checking all pages");
     let verified: Verified = super::block_on(async { Ok(client.post_large_json(&path).await?) })?;
+    drop(spinner);
     if args.json {
         println!("{}", serde_json::to_string_pretty(&verified)?);
     } else {

@@ -1,10 +1,16 @@
 //! `litefs version`.
 
+use super::output::Output;
+
 /// Print the version.
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {}
+pub(super) struct Args {
+    #[command(flatten)]
+    output: Output,
+}
 
-pub(super) fn run(_: &Args) -> anyhow::Result<i32> {
-    println!("litefs {}", crate::base::version::text());
-    Ok(0)
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let version = crate::base::version::text();
+    let json = serde_json::json!({"version": version});
+    Ok(args.output.done(format_args!("litefs {version}"), &json))
 }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use serde_json::json;
 
 use super::NodeArgs;
+use super::output::Output;
 use crate::api::client::Client;
 use crate::base::DbName;
 use crate::config::Consistency;
@@ -34,6 +36,8 @@ pub(super) struct Args {
     /// How long to wait at most.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::config::parse_duration)]
     timeout: Duration,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -53,7 +57,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         let Ok(waited) = tokio::time::timeout(args.timeout + GRACE, asked).await else {
             bail!("{} does not answer: see its log", args.node.url);
         };
-        println!("{}", waited?.position.unwrap_or_default());
-        Ok(0)
+        let position = waited?.position;
+        let json = json!({"position": position});
+        Ok(args.output.done(position.unwrap_or_default(), &json))
     })
 }

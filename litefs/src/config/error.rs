@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub enum ConfigError {
     /// None of the searched files exists.
     #[error(
-        "no config file found (searched {}): create one, or name it with -config PATH",
+        "no config file found (searched {}): create one with `litefs init`, or name it with --config PATH",
         list(searched)
     )]
     NotFound {
@@ -44,6 +44,14 @@ pub enum ConfigError {
     Tab {
         /// Line in the file, from 1.
         line: usize,
+    },
+    /// A line has something that came along when it was copied.
+    #[error("line {line}: {cause}")]
+    Pasted {
+        /// Line in the file, from 1.
+        line: usize,
+        /// What it is, and what to do.
+        cause: String,
     },
     /// A `${...}` that is not one of the known forms.
     #[error(

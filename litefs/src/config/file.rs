@@ -4,7 +4,7 @@
 //! this version are parsed all the same, so that their mistakes are found.
 
 use super::duration::GoDuration;
-use super::scalar::Flag;
+use super::scalar::{Flag, Number};
 use super::size::ByteSize;
 use super::{ConfigError, keys};
 use serde::Deserialize;
@@ -27,6 +27,7 @@ pub(crate) struct File {
     pub(crate) durability: Option<String>,
     pub(crate) write_forwarding: Option<String>,
     pub(crate) log: Option<Log>,
+    pub(crate) doctor: Option<Doctor>,
     pub(crate) proxy: Option<Proxy>,
     pub(crate) backup: Option<Backup>,
     pub(crate) tracing: Option<Tracing>,
@@ -55,7 +56,7 @@ pub(crate) struct Fuse {
     pub(crate) list_virtual: Option<Flag>,
     pub(crate) passthrough: Option<String>,
     pub(crate) replica_wal: Option<String>,
-    pub(crate) threads: Option<u16>,
+    pub(crate) threads: Option<Number<u16>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -88,7 +89,7 @@ pub(crate) struct Lease {
     pub(crate) peers: Option<Vec<String>>,
     pub(crate) ttl: Option<GoDuration>,
     pub(crate) region: Option<String>,
-    pub(crate) priority: Option<u32>,
+    pub(crate) priority: Option<Number<u32>>,
     pub(crate) witness: Option<Flag>,
     pub(crate) if_copied: Option<String>,
     pub(crate) consul: Option<Consul>,
@@ -113,6 +114,12 @@ pub(crate) struct Log {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Doctor {
+    pub(crate) ignore: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Proxy {
     pub(crate) addr: Option<String>,
     pub(crate) target: Option<String>,
@@ -122,7 +129,7 @@ pub(crate) struct Proxy {
     pub(crate) passthrough: Option<Vec<String>>,
     pub(crate) always_forward: Option<Vec<String>>,
     pub(crate) session_cookies: Option<Vec<String>>,
-    pub(crate) retry_on_primary: Option<Vec<u16>>,
+    pub(crate) retry_on_primary: Option<Vec<Number<u16>>>,
     pub(crate) primary_redirect_timeout: Option<GoDuration>,
     pub(crate) read_timeout: Option<GoDuration>,
     pub(crate) write_timeout: Option<GoDuration>,
@@ -156,8 +163,8 @@ pub(crate) struct Backup {
 pub(crate) struct Tracing {
     pub(crate) enabled: Option<Flag>,
     pub(crate) path: Option<String>,
-    pub(crate) max_size: Option<i64>,
-    pub(crate) max_count: Option<i64>,
+    pub(crate) max_size: Option<Number<i64>>,
+    pub(crate) max_count: Option<Number<i64>>,
     pub(crate) compress: Option<Flag>,
 }
 

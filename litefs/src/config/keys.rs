@@ -83,6 +83,7 @@ pub const KEYS: &[Key] = &[
     key("log.format", Full),
     key("log.timestamp", Full),
     key("log.debug", Full),
+    key("doctor.ignore", Ours),
     key("proxy.target", Full),
     key("proxy.addr", Full),
     key("proxy.db", Full),

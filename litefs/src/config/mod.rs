@@ -18,6 +18,7 @@ mod error;
 mod file;
 mod if_copied;
 mod keys;
+mod pasted;
 mod path_pattern;
 mod proxy;
 mod replica_wal;
@@ -89,11 +90,19 @@ pub fn load(
 /// # Errors
 /// As [`load`], without the name of the file.
 pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, ConfigError> {
-    let expanded = match overrides.no_expand_env {
-        true => text.to_owned(),
-        false => expand(text, env)?,
-    };
-    Resolved::from_file(file::File::parse(&expanded)?, overrides, env.os_hostname())
+    pasted::parse_or_blame(text, |text| {
+        let expanded = match overrides.no_expand_env {
+            true => text.to_owned(),
+            false => expand(text, env)?,
+        };
+        Resolved::from_file(file::File::parse(&expanded)?, overrides, env.os_hostname())
+    })
+}
+
+/// Returns the keys of an expanded config file as they stand there. Only their form is checked.
+pub(crate) fn document(text: &str) -> Result<serde_json::Value, ConfigError> {
+    pasted::parse_or_blame(text, file::File::parse)?;
+    Ok(serde_yaml_ng::from_str(text).unwrap_or_default())
 }
 
 /// Where a config file is looked for, in order.
@@ -133,7 +142,7 @@ fn find(searched: &[PathBuf]) -> Result<(PathBuf, String), ConfigError> {
     })
 }
 
-fn read(path: &Path) -> Result<String, ConfigError> {
+pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|source| ConfigError::Read {
         path: path.to_owned(),
         source,

@@ -146,7 +146,9 @@ impl Proxy {
         let passthrough = patterns("proxy.passthrough", file.passthrough)?;
         let always_forward = patterns("proxy.always-forward", file.always_forward)?;
         let session_cookies = session_cookies(file.session_cookies)?;
-        let retry_on_primary = statuses(file.retry_on_primary)?;
+        let retry_on_primary = statuses(
+            (file.retry_on_primary).map(|list| list.iter().map(|number| number.0).collect()),
+        )?;
         let Some(target) = file.target.filter(|text| !text.is_empty()) else {
             return Ok(None);
         };

@@ -211,6 +211,8 @@ pub struct Log {
     pub level: LogLevel,
     /// Whether a flag set the level, so that `RUST_LOG` does not change it.
     pub level_is_from_flag: bool,
+    /// `doctor.ignore`: the checks whose findings are neither logged nor shown.
+    pub ignored_checks: Vec<String>,
 }
 
 /// `log.format`.
@@ -254,7 +256,7 @@ impl Resolved {
             skip_sync: flag(file.skip_sync, false),
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
-            log: Log::from_file(&file.log.unwrap_or_default(), overrides)?,
+            log: Log::from_file(&file.log.unwrap_or_default(), file.doctor, overrides)?,
             proxy: super::Proxy::from_file(file.proxy.unwrap_or_default(), is_primary_only)?,
             security: file.security.map(super::Security::from_file).transpose()?,
             data,
@@ -339,7 +341,7 @@ impl Fuse {
                 ));
             }
         };
-        let threads = match file.threads {
+        let threads = match file.threads.map(|number| number.0) {
             None => DEFAULT_FUSE_THREADS,
             Some(threads) => NonZeroU16::new(threads)
                 .filter(|threads| threads.get() <= MAX_FUSE_THREADS)
@@ -420,7 +422,7 @@ impl Lease {
                 ttl => ttl,
             },
             region: file.region.unwrap_or_default(),
-            priority: file.priority.unwrap_or_default(),
+            priority: file.priority.map_or(0, |number| number.0),
             promote: flag(file.promote, false),
             if_copied: super::IfCopied::parse(file.if_copied.as_deref())?,
         };
@@ -460,7 +462,11 @@ impl Lease {
 }
 
 impl Log {
-    fn from_file(file: &file::Log, overrides: &Overrides) -> Result<Self, ConfigError> {
+    fn from_file(
+        file: &file::Log,
+        doctor: Option<file::Doctor>,
+        overrides: &Overrides,
+    ) -> Result<Self, ConfigError> {
         let format = match file.format.as_deref() {
             None | Some("" | "text") => LogFormat::Text,
             Some("json") => LogFormat::Json,
@@ -486,6 +492,7 @@ impl Log {
             timestamp: flag(file.timestamp, false),
             level,
             level_is_from_flag: overrides.tracing || overrides.debug,
+            ignored_checks: doctor.and_then(|doctor| doctor.ignore).unwrap_or_default(),
         })
     }
 }

@@ -27,6 +27,40 @@ impl<'de> Deserialize<'de> for Flag {
     }
 }
 
+/// A whole number, also in quotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Number<T>(pub(crate) T);
+
+impl<'de, T: TryFrom<i64>> Deserialize<'de> for Number<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(NumberVisitor(PhantomData))
+    }
+}
+
+struct NumberVisitor<T>(PhantomData<T>);
+
+impl<T: TryFrom<i64>> Visitor<'_> for NumberVisitor<T> {
+    type Value = Number<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a whole number")
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Number<T>, E> {
+        let fitting = T::try_from(number).map(Number);
+        fitting.map_err(|_| E::custom(format!("{number} is out of range")))
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Number<T>, E> {
+        self.visit_str(&number.to_string())
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Number<T>, E> {
+        let number = text.trim().parse();
+        self.visit_i64(number.map_err(|_| E::custom(format!("`{text}` is not a whole number")))?)
+    }
+}
+
 /// Reads any scalar as the text it was written as, then parses it.
 pub(crate) fn from_text<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where

@@ -43,6 +43,10 @@ impl Kept {
         let inherited = [Some(theirs.as_raw_fd()), lock.map(|lock| lock.as_raw_fd())];
         let open: Vec<RawFd> = inherited.into_iter().flatten().collect();
         let mut keeper = keeper::command(&open, &command.argv);
+        // These belong to the node, which reports to systemd itself (sd_notify(3)).
+        for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
+            keeper.env_remove(name);
+        }
         if std::env::var_os("HOSTNAME").is_none() {
             keeper.env("HOSTNAME", crate::config::Env::from_process().os_hostname());
         }

@@ -2,7 +2,8 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,6 +22,10 @@ use crate::security::{Security, Session, server_name};
 
 /// How long a node may leave bytes unacknowledged on a connection that is kept.
 const SILENCE: Duration = Duration::from_secs(10);
+
+/// The address from which this node dials other nodes, if the kernel is not to choose it. The relays
+/// of `litefs dev` tell the regions apart by it.
+pub(crate) static SOURCE: OnceLock<IpAddr> = OnceLock::new();
 
 /// How this process presents itself to the other end.
 #[derive(Debug, Clone, Default)]
@@ -57,6 +62,7 @@ impl Dialer {
     pub fn within(&self, patience: Duration) -> Connector {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
+        tcp.set_local_address(self.security().and(SOURCE.get().copied()));
         // The addresses of a name share this time.
         tcp.set_connect_timeout(Some(patience));
         Connector {
@@ -189,4 +195,18 @@ fn explain(error: io::Error) -> io::Error {
         _ => return error,
     };
     io::Error::new(error.kind(), format!("{why} (TLS: {error})"))
+}
+
+/// Keeps a static program from loading the system's name services, which need the C library that
+/// they were built for. glibc has `files` and `dns` built in since 2.34. Call it before any look-up.
+pub(crate) fn use_builtin_resolvers() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    {
+        unsafe extern "C" {
+            /// Overrides a line of nsswitch.conf (nss.h).
+            fn __nss_configure_lookup(db: *const libc::c_char, line: *const libc::c_char) -> i32;
+        }
+        // SAFETY: both texts end with NUL, and live as long as the process.
+        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+    }
 }

@@ -249,6 +249,7 @@ impl NodeApi for Api {
                 source,
             })?
             .len();
+        self.ports.data_dir.note_export();
         Ok(Export {
             len: Some(len),
             mode: db.permissions().map(|permissions| permissions.mode),

@@ -61,6 +61,7 @@ impl Wait {
             _ = ready.wait_for(|is| *is) => {}
             () = giving_up => {}
             () = self.keep_explaining() => {}
+            () = super::announcer::show_first_copy(&self.ports) => {}
         }
         self.log_ready();
     }

@@ -6,8 +6,10 @@
 //! The `phases` stop in the opposite order, also when a later one fails to start. `api`, `status`,
 //! `diverged`, `verify` and `proxied` implement the ports of the HTTP API and of the proxy.
 
+mod announcer;
 mod api;
 mod bare_dir;
+mod checkup;
 mod disk_watch;
 mod diverged;
 mod encryption;
@@ -50,9 +52,11 @@ pub fn run(config: Resolved) -> anyhow::Result<i32> {
     drop_privileges();
     fuse::also_on_main_thread(drop_privileges);
     crate::exec::reap_if_first_process().context("start the thread that reaps orphans")?;
+    // With one core, or a quota of one, a second worker would only be woken in vain.
+    let worker_count = std::thread::available_parallelism().map_or(1, |count| count.get().min(2));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .worker_threads(2)
+        .worker_threads(worker_count)
         .build()?;
     crate::exec::raise_file_limit();
     let result = runtime.block_on(run_node(config, secrets));
@@ -113,10 +117,12 @@ async fn run_joined(
     let serving = Serving::start(config, joined, listeners);
     let running = async {
         joined.run(config)?;
+        tokio::spawn(announcer::serve_manager(joined.roles.ports.clone()));
         let lock = claimed.programs_lock.take();
         programs::run(config, signals, joined, &serving.front, lock).await
     };
     let code = running.await;
+    announcer::stopping();
     tracing::info!("stopping");
     serving.stop(config, joined).await;
     match joined.elected.as_ref().and_then(|e| e.election().barred()) {

@@ -90,6 +90,7 @@ async fn supervise(
         }
     }
     front.programs_start();
+    super::announcer::ready(ports);
     if config.exec.is_empty() {
         while !asks_to_stop(signals.recv().await) {}
         return Ok(0);

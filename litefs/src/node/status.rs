@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use ltx::{Checksum, Pos};
 
+use super::checkup::Checker;
 use crate::api::cluster::{Answering, Peer, show_id};
 use crate::api::status::{
     DbCopy, DbRow, DbStanding, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen,
@@ -36,12 +37,13 @@ pub(super) struct Desk {
     /// Where others may be, by configuration.
     configured: Vec<NodeUrl>,
     resolver: Resolver,
+    checker: Arc<Checker>,
 }
 
 impl Desk {
     pub(super) fn new(
         config: &Resolved,
-        hostname: String,
+        checker: Arc<Checker>,
         ports: Arc<Ports>,
         replicas: Arc<Replicas>,
         election: Option<Arc<Election>>,
@@ -54,7 +56,7 @@ impl Desk {
         }
         let me = Peer {
             id: show_id(ports.node.node_id),
-            hostname,
+            hostname: ports.node.hostname.clone(),
             url: match is_static_replica {
                 true => String::new(),
                 false => lease.advertise_url.to_string(),
@@ -73,12 +75,12 @@ impl Desk {
             me,
             configured,
             resolver: Resolver::new(),
+            checker,
         }
     }
-}
 
-impl StatusApi for Desk {
-    fn node_status(&self) -> NodeStatus {
+    /// Does not block.
+    fn own_status(&self) -> NodeStatus {
         let node = &self.ports.node;
         let is_primary = node.is_known_as_primary();
         let view = self.election.as_ref().map(|e| e.cluster.view());
@@ -148,14 +150,27 @@ impl StatusApi for Desk {
                 .filter(|db| db.is_replaced_by_other())
                 .map(|db| db.name().to_string())
                 .collect(),
-            replicas: seen(self.replicas.list(), self.ports.condition(), Instant::now()),
+            replicas: self.replicas_seen(),
             rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
+            checkup: None,
         }
     }
+}
 
-    fn status(&self) -> Answering<'_, Status> {
+impl StatusApi for Desk {
+    fn node_status(&self, check: bool) -> Answering<'_, NodeStatus> {
         Box::pin(async move {
-            let own = self.node_status();
+            let checkup = self.checker.checkup(check).await;
+            Ok(NodeStatus {
+                checkup,
+                ..self.own_status()
+            })
+        })
+    }
+
+    fn status(&self, check: bool) -> Answering<'_, Status> {
+        Box::pin(async move {
+            let own = self.node_status(check).await?;
             let found = self.configured.iter().map(|peer| self.resolver.nodes(peer));
             let found = futures_util::future::join_all(found).await;
             // A name that stands for nothing is in this node's log; its members are known by their
@@ -174,12 +189,17 @@ impl StatusApi for Desk {
                 .map(|url| url.trim_end_matches('/').to_owned())
                 .filter(|url| !url.is_empty() && *url != own.node.url.trim_end_matches('/'))
                 .collect();
-            let asked = futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url)));
+            let asked =
+                futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url, check)));
             let (answers, trips): (_, Vec<_>) = asked.await.into_iter().unzip();
             let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
             // The wait for a silent node may have outlasted this node's role.
             let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
-            let own = if is_stale { self.node_status() } else { own };
+            let own = if is_stale {
+                self.node_status(false).await?
+            } else {
+                own
+            };
             let mut status = put_together(own, answers);
             for row in &mut status.nodes {
                 row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
@@ -198,9 +218,19 @@ impl StatusApi for Desk {
 type Answer = (String, Result<NodeStatus, String>);
 
 impl Desk {
+    /// The kernel measures a stream only up to the first relay. Raft measures the whole way.
+    fn replicas_seen(&self) -> Vec<ReplicaSeen> {
+        let mut replicas = self.replicas.list();
+        for (id, trip) in self.election.iter().flat_map(|e| e.cluster.round_trips()) {
+            let of_member = replicas.iter_mut().filter(|replica| replica.node_id == id);
+            of_member.for_each(|replica| replica.round_trip = Some(trip));
+        }
+        seen(replicas, self.ports.condition(), Instant::now())
+    }
+
     /// Asks a node for its status. Also returns its id, and the round trip to it.
-    async fn ask(&self, url: String) -> (Answer, Option<(String, Duration)>) {
-        let status = match self.peers.status(&url).await {
+    async fn ask(&self, url: String, check: bool) -> (Answer, Option<(String, Duration)>) {
+        let status = match self.peers.checked_status(&url, check).await {
             Ok(status) => status,
             Err(error) => return ((url, Err(format!("{error:#}"))), None),
         };
@@ -326,7 +356,8 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
             .is_none_or(|ill| !ill.cause.is_of_disk())
     });
     let voter_count = newest.voters.len();
-    Status {
+    let mut status = Status {
+        findings: None,
         failure_tolerance: (voter_count > 0).then(|| margin(voter_count, answering.count())),
         departed: Vec::new(),
         rivals: heard.iter().flat_map(|s| s.rivals.clone()).collect(),
@@ -342,7 +373,9 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         primary: primary_id,
         nodes,
         databases,
-    }
+    };
+    status.findings = Some(crate::doctor::cluster::check(&status, &heard));
+    status
 }
 
 /// Returns the nodes that answered and the members that did not, by id.
@@ -577,211 +610,4 @@ fn copy(of: &Found, name: &str, reference: Option<&DbStanding>) -> DbCopy {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn named(n: u64) -> Peer {
-        Peer {
-            id: show_id(n),
-            hostname: format!("node{n}"),
-            url: format!("http://10.0.0.{n}:20202"),
-            region: String::new(),
-            priority: 0,
-        }
-    }
-
-    fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
-        let standing = |(name, txid, committed_ms): &(&str, u64, i64)| DbStanding {
-            name: (*name).to_owned(),
-            pos: format!("{txid:016x}/8000000000000002"),
-            committed_ms: *committed_ms,
-        };
-        NodeStatus {
-            lease: LeaseType::Raft,
-            cluster_id: Some("LFSC1".to_owned()),
-            node: named(n),
-            protection: crate::api::status::Protection::Tls,
-            version: "1".to_owned(),
-            is_primary: false,
-            candidate: true,
-            is_witness: false,
-            lease_length: None,
-            epoch: 4,
-            lag_ms: Some(7),
-            illness: None,
-            durability: Some("quorum".to_owned()),
-            preferred_region: String::new(),
-            database_durability: BTreeMap::from([("b.db".to_owned(), "async".to_owned())]),
-            voters: (1..=3).map(named).collect(),
-            learners: Vec::new(),
-            is_changing: false,
-            databases: databases.iter().map(standing).collect(),
-            unheld: Vec::new(),
-            local: Vec::new(),
-            replaced: Vec::new(),
-            damaged: Default::default(),
-            unreplicated: BTreeMap::new(),
-            replicas: Vec::new(),
-            rivals: Vec::new(),
-        }
-    }
-
-    fn primary(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
-        NodeStatus {
-            is_primary: true,
-            epoch: 5,
-            lag_ms: Some(0),
-            ..node(n, databases)
-        }
-    }
-
-    fn roles(status: &Status) -> Vec<(&str, &str)> {
-        let of = |row: &'_ NodeRow| row.role.as_str();
-        status
-            .nodes
-            .iter()
-            .map(|row| (row.node.hostname.as_str(), of(row)))
-            .collect()
-    }
-
-    #[test]
-    fn a_node_that_does_not_answer_is_a_row() {
-        let own = node(2, &[("a.db", 9, 1_000), ("b.db", 3, 500)]);
-        let answers = vec![
-            (
-                named(1).url,
-                Ok(primary(1, &[("a.db", 12, 1_004), ("b.db", 3, 500)])),
-            ),
-            (named(3).url, Err("connection refused".to_owned())),
-        ];
-        let status = put_together(own, answers);
-        assert_eq!(
-            roles(&status),
-            [
-                ("node1", "primary"),
-                ("node2", "voter"),
-                ("node3", "unreachable")
-            ]
-        );
-        assert_eq!(status.nodes[2].error.as_deref(), Some("connection refused"));
-        assert!(status.nodes[2].votes);
-        assert_eq!((status.epoch, status.primary), (5, Some(show_id(1))));
-        let [a, b] = &status.databases[..] else {
-            panic!("{:?}", status.databases)
-        };
-        assert_eq!(a.copies.len(), 2, "nothing is known of node3's");
-        assert_eq!((a.copies[1].behind, a.copies[1].lag_ms), (Some(3), Some(4)));
-        assert_eq!((b.copies[1].behind, b.copies[1].lag_ms), (Some(0), Some(0)));
-        assert_eq!(a.durability.as_deref(), Some("quorum"));
-        assert_eq!(b.durability.as_deref(), Some("async"));
-    }
-
-    #[test]
-    fn removed_databases_are_not_listed() {
-        let removed = |mut status: NodeStatus| {
-            status.databases[0].pos = "000000000000000a/8000000000000000".to_owned();
-            status
-        };
-        let listed = |own: NodeStatus, other: NodeStatus| {
-            let status = put_together(own, vec![(named(1).url, Ok(other))]);
-            let names = status.databases.into_iter().map(|db| db.name);
-            names.collect::<Vec<_>>()
-        };
-        let both = &[("a.db", 9, 1), ("b.db", 3, 1)];
-        // The other node has yet to hear of it.
-        let own = removed(primary(2, both));
-        assert_eq!(listed(own, node(1, both)), ["b.db"]);
-        assert_eq!(listed(removed(node(2, both)), node(1, both)).len(), 2);
-        assert_eq!(
-            listed(removed(node(2, both)), removed(node(1, both))),
-            ["b.db"]
-        );
-        // It was made again, and this node has yet to get it.
-        assert_eq!(listed(removed(node(2, both)), primary(1, both)).len(), 2);
-    }
-
-    #[test]
-    fn without_a_primary_nothing_is_behind_or_level() {
-        let status = put_together(node(2, &[("a.db", 9, 1)]), vec![]);
-        assert_eq!(status.primary, None);
-        assert_eq!(status.databases[0].copies[0].behind, None);
-        assert_eq!(status.nodes.len(), 3);
-    }
-
-    #[test]
-    fn two_that_call_themselves_primary_are_told_apart_by_their_epoch() {
-        let old = NodeStatus {
-            epoch: 3,
-            ..primary(1, &[("a.db", 20, 1)])
-        };
-        let status = put_together(old, vec![(named(2).url, Ok(primary(2, &[("a.db", 9, 1)])))]);
-        assert_eq!(
-            roles(&status)[..2],
-            [("node2", "primary"), ("node1", "voter")]
-        );
-    }
-
-    #[test]
-    fn contents_that_differ_are_told() {
-        let mut own = node(2, &[("a.db", 9, 1)]);
-        own.databases[0].pos = "0000000000000009/8000000000000001".to_owned();
-        let status = put_together(own, vec![(named(1).url, Ok(primary(1, &[("a.db", 9, 1)])))]);
-        let copy = &status.databases[0].copies[1];
-        assert!(copy.differs && copy.behind == Some(0), "{copy:?}");
-    }
-
-    #[test]
-    fn followers_are_known_from_the_primary_and_strangers_are_named() {
-        let mut own = primary(1, &[("a.db", 9, 1)]);
-        own.voters.truncate(1);
-        let seen = |n: u64, is_connected| ReplicaSeen {
-            id: show_id(n),
-            hostname: format!("node{n}"),
-            is_connected,
-            round_trip_ms: Some(80),
-            illness: None,
-            heard_ms_ago: 61_000,
-            databases: node(n, &[("a.db", 8, 0)]).databases,
-        };
-        own.replicas = vec![seen(7, true), seen(8, false)];
-        let stranger = NodeStatus {
-            cluster_id: Some("LFSC2".to_owned()),
-            ..primary(4, &[("other.db", 99, 1)])
-        };
-        let status = put_together(own, vec![(named(4).url, Ok(stranger))]);
-        assert_eq!(
-            roles(&status),
-            [
-                ("node1", "primary"),
-                ("node7", "follower"),
-                ("node8", "unreachable"),
-                ("node4", "stranger")
-            ]
-        );
-        assert!(status.nodes[2].error.as_ref().unwrap().contains("61 s"));
-        assert!(status.nodes[3].error.as_ref().unwrap().contains("LFSC2"));
-        assert_eq!(status.databases.len(), 1, "none of the stranger's");
-        assert_eq!(status.databases[0].copies[1].behind, Some(1));
-    }
-
-    #[test]
-    fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
-        let with_follower = |status: NodeStatus, is_connected| NodeStatus {
-            replicas: vec![ReplicaSeen {
-                id: show_id(9),
-                hostname: "far".to_owned(),
-                is_connected,
-                illness: None,
-                heard_ms_ago: 0,
-                round_trip_ms: Some(201),
-                databases: Vec::new(),
-            }],
-            ..status
-        };
-        let answers = vec![(named(2).url, Ok(with_follower(primary(2, &[]), true)))];
-        let status = put_together(with_follower(node(1, &[]), false), answers);
-        let far = status.nodes.iter().find(|row| row.node.hostname == "far");
-        let far = far.map(|row| (row.role, row.primary_round_trip_ms));
-        assert_eq!(far, Some((NodeRole::Follower, Some(201))));
-    }
-}
+mod tests;

@@ -27,6 +27,7 @@ mod detour;
 mod home;
 mod issue;
 mod relay;
+mod sightings;
 mod start;
 
 use std::net::IpAddr;
@@ -39,6 +40,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode};
 
 use self::current::Current;
+pub use self::sightings::Sightings;
 use super::answer::{
     Answer, Refusal, Relayed, as_last, bad_body, bad_request, body_lost, no_primary,
     outcome_unknown, say,
@@ -88,6 +90,8 @@ pub(super) struct Proxy {
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
     learned: detour::Learned,
+    /// A leaf lock.
+    sightings: parking_lot::Mutex<Sightings>,
     split_session_warning: Once,
     wrong_name_warning: Once,
 }
@@ -154,6 +158,7 @@ impl Proxy {
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
+            sightings: parking_lot::Mutex::default(),
             split_session_warning: Once::new(),
             wrong_name_warning: Once::new(),
         }

@@ -65,6 +65,7 @@ use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, wait_path};
+pub use handle::Sightings;
 pub use port::{Identity, InFlight, Primary, ProxyNode, Waiting};
 
 /// How often the primary is asked for its positions. That also keeps one pooled connection open.
@@ -131,6 +132,12 @@ impl Front {
         if let Some(proxy) = &self.proxy {
             proxy.programs_start();
         }
+    }
+
+    /// Returns what the proxy has seen of its program.
+    #[must_use]
+    pub fn sightings(&self) -> Sightings {
+        (self.proxy.as_ref()).map_or_else(Sightings::default, |proxy| proxy.sightings())
     }
 
     /// Takes no more clients, and gives their requests a moment.

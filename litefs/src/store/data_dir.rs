@@ -439,6 +439,19 @@ impl DataDir {
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
     }
 
+    /// Returns when this node last exported a database, in milliseconds of the wall clock.
+    pub(crate) fn exported_ms(&self) -> Option<i64> {
+        let file = self.root.join("exported").metadata().ok()?;
+        crate::base::clock::ms_of(file.modified().ok()?)
+    }
+
+    /// Notes an export for `litefs doctor`. Without the note, it only misses a backup.
+    pub(crate) fn note_export(&self) {
+        if let Err(error) = File::create(self.root.join("exported")) {
+            tracing::debug!(%error, "cannot note the export");
+        }
+    }
+
     /// Returns when a replica was last known to follow, in milliseconds of the wall clock.
     pub(crate) fn replicas_seen_ms(&self) -> Option<i64> {
         let text = fs::read_to_string(self.root.join("replicas-seen")).ok()?;

@@ -72,7 +72,7 @@ fn the_quick_start_works_as_it_stands_in_the_manual() {
         .map(|block| block.split("```").next().unwrap())
         .collect();
     if let Some(output) = run("sh", &script, dir.path(), &["sqlite3"]) {
-        assert!(output.ends_with("hello\nstill here\n"), "{output}");
+        assert!(output.ends_with("\nhello\n"), "{output}");
         assert_empty(dir.path());
     }
 }
@@ -80,9 +80,13 @@ fn the_quick_start_works_as_it_stands_in_the_manual() {
 #[test]
 fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
     let dir = testkit::fixture!();
-    let script = r#"LITEFS=$(command -v litefs) TMPDIR=$PWD DEMO_SECONDS=0 "$TOP/scripts/demo""#;
+    let script = r#"LITEFS=$(command -v litefs) TMPDIR=$PWD "$TOP/scripts/demo""#;
     if let Some(output) = run("sh", script, dir.path(), &["sqlite3", "python3"]) {
-        assert!(output.contains("is back, and has all rows"), "{output}");
+        for begin in ["Killed ", "Handed over to ", "Cut "] {
+            let line = output.lines().find(|line| line.starts_with(begin));
+            let loses_nothing = |line: &str| line.contains("go on in") && line.contains(" 0 of ");
+            assert!(line.is_some_and(loses_nothing), "{begin}: {output}");
+        }
         assert_empty(dir.path());
     }
 }
@@ -110,4 +114,32 @@ fn the_commands_for_backups_restore_a_deleted_row() {
 #[test]
 fn the_commands_for_a_secret_and_a_token_work() {
     follow("security", &["sqlite3", "curl"]);
+}
+
+#[test]
+fn the_doctor_finds_the_traps_of_a_file_and_of_a_machine() {
+    follow("traps", &["cc", "setpriv", "prlimit"]);
+}
+
+#[test]
+fn the_doctor_finds_nothing_in_a_healthy_cluster_and_then_each_trap() {
+    follow("doctor", &["sqlite3", "python3", "curl"]);
+}
+
+#[test]
+fn the_doctor_says_what_far_voters_cost() {
+    follow("distance", &[]);
+}
+
+#[test]
+fn a_local_cluster_runs_a_program_for_a_user_who_is_not_root() {
+    follow(
+        "dev",
+        &["sqlite3", "python3", "curl", "setpriv", "fusermount3"],
+    );
+}
+
+#[test]
+fn the_files_of_init_have_no_finding() {
+    follow("init", &[]);
 }

@@ -66,7 +66,7 @@ fn anonymous_len() -> Option<u64> {
 }
 
 /// Returns the memory of the machine, or less if a control group of this process has a limit.
-fn limit() -> u64 {
+pub(crate) fn limit() -> u64 {
     let machine = rustix::system::sysinfo();
     let total = u128::from(machine.totalram) * u128::from(machine.mem_unit);
     let dirs = crate::base::cgroup::dirs("memory").into_iter();

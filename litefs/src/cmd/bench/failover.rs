@@ -21,7 +21,7 @@ use rusqlite::Connection;
 use super::load::{Rows, Writers};
 use super::nodes::{DB, Nodes, Setup, check_host};
 use super::report::Distribution;
-use super::{is_interrupted, stop_on_signals, wait_until};
+use crate::cmd::node_process::{is_interrupted, stop_on_signals, wait_until};
 use crate::config::{DURABILITY_REMEDY, TTL_RANGE, parse_durability, parse_duration};
 
 /// How long the primary is written before it is killed.

@@ -3,18 +3,16 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
-use super::{is_interrupted, wait_until};
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::{Overview, Peer};
 use crate::api::status::{NodeRole, NodeRow, Status};
+use crate::cmd::node_process::{NodeProcess, is_interrupted, wait_until};
 use crate::config::NodeUrl;
 
 /// How long a node has to start, or the cluster to be whole again.
@@ -43,7 +41,7 @@ pub(super) struct Node {
     dir: PathBuf,
     url: NodeUrl,
     proxy_port: u16,
-    child: Option<Child>,
+    process: NodeProcess,
 }
 
 pub(super) struct Nodes {
@@ -88,9 +86,11 @@ impl Nodes {
     /// Stops the node that was added last, and removes its files.
     pub(super) fn remove_last(&mut self) -> anyhow::Result<()> {
         let node = self.nodes.last_mut().context("there is no node")?;
-        node.signal(libc::SIGTERM);
-        node.end(Instant::now() + END);
-        anyhow::ensure!(node.unmount(), "a node's mount stays");
+        node.process.terminate();
+        anyhow::ensure!(
+            node.process.finish(Instant::now() + END),
+            "a node's mount stays"
+        );
         fs::remove_dir_all(&node.dir).with_context(|| format!("remove {}", node.dir.display()))?;
         self.nodes.pop();
         Ok(())
@@ -103,11 +103,8 @@ impl Nodes {
     /// Whether all nodes vote and have the same.
     fn is_whole(&mut self, may_be_empty: bool) -> bool {
         let count = self.nodes.len();
-        let ended = |node: &mut Node| {
-            node.child
-                .as_mut()
-                .is_none_or(|c| !matches!(c.try_wait(), Ok(None)))
-        };
+        let ended =
+            |node: &mut Node| node.process.take_end().is_some() || !node.process.is_started();
         if self.nodes.iter_mut().any(ended) {
             return false;
         }
@@ -176,13 +173,12 @@ impl Drop for Nodes {
     fn drop(&mut self) {
         // All at once: nobody waits for another to take its role.
         for node in &self.nodes {
-            node.signal(libc::SIGTERM);
+            node.process.terminate();
         }
         let deadline = Instant::now() + END;
         let mut is_unmounted = true;
         for node in &mut self.nodes {
-            node.end(deadline);
-            is_unmounted &= node.unmount();
+            is_unmounted &= node.process.finish(deadline);
         }
         if is_unmounted && let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("litefs: remove {}: {error}", self.dir.display());
@@ -232,7 +228,7 @@ impl Node {
             dir,
             url: urls[i].clone(),
             proxy_port,
-            child: None,
+            process: NodeProcess::new(mount),
         })
     }
 
@@ -241,29 +237,12 @@ impl Node {
         let path = self.dir.join("log");
         let log = File::options().create(true).append(true).open(&path);
         let log = log.with_context(|| format!("open {}", path.display()))?;
-        let program = std::env::current_exe().context("find this program")?;
-        let mut command = Command::new(program);
+        let mut command = NodeProcess::command(&self.dir.join("litefs.yml"))?;
         command
-            .args(["mount", "-no-expand-env", "-config"])
-            .arg(self.dir.join("litefs.yml"))
-            .env("NO_COLOR", "1")
             .env_remove("RUST_LOG")
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            // Ctrl-C is ours to hear: nodes are ended in order.
-            .process_group(0);
-        // SAFETY: `prctl` is a mere system call.
-        unsafe {
-            command.pre_exec(
-                || match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) {
-                    0 => Ok(()),
-                    _ => Err(std::io::Error::last_os_error()),
-                },
-            );
-        }
-        self.child = Some(command.spawn().context("start a node")?);
-        Ok(())
+            .stderr(log);
+        self.process.start(&mut command)
     }
 
     pub(super) fn proxy_port(&self) -> u16 {
@@ -298,7 +277,7 @@ impl Node {
     }
 
     pub(super) fn is_primary(&self) -> bool {
-        self.child.is_some()
+        self.process.is_started()
             && self
                 .ask(async |client| client.get_json::<Overview>("/v1/cluster").await)
                 .is_ok_and(|overview| overview.is_primary)
@@ -314,62 +293,9 @@ impl Node {
         self.ask(async |client| client.post_json(&path).await)
     }
 
-    fn signal(&self, signal: i32) {
-        if let Some(child) = &self.child
-            && let Ok(pid) = i32::try_from(child.id())
-        {
-            // SAFETY: the child is ours and not yet waited for.
-            unsafe { libc::kill(pid, signal) };
-        }
-    }
-
     /// Kills the process, and returns when that was.
     pub(super) fn kill(&mut self) -> anyhow::Result<Instant> {
-        let mut child = self.child.take().context("the node does not run")?;
-        let at = Instant::now();
-        let killed = child.kill();
-        child.wait().context("wait for a node that was killed")?;
-        killed.context("kill a node")?;
-        Ok(at)
-    }
-
-    fn end(&mut self, deadline: Instant) {
-        let Some(mut child) = self.child.take() else {
-            return;
-        };
-        loop {
-            match child.try_wait() {
-                Ok(None) if Instant::now() < deadline => {}
-                Ok(None) => {
-                    eprintln!("litefs: {} did not stop and was killed", self.dir.display());
-                    let _ = child.kill();
-                    let _ = child.wait();
-                    return;
-                }
-                _ => return,
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    /// Returns whether nothing is mounted any more.
-    fn unmount(&self) -> bool {
-        let mount = self.dir.join("mnt");
-        if let Err(error) = fuse::clean_stale_mount(&mount) {
-            eprintln!("litefs: unmount {}: {error}", mount.display());
-        }
-        match fuse::is_mounted(&mount) {
-            Ok(false) => true,
-            // It may be gone with its directory.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => true,
-            _ => {
-                eprintln!(
-                    "litefs: {} is still mounted: remove the mount with umount -l",
-                    mount.display()
-                );
-                false
-            }
-        }
+        self.process.kill()
     }
 }
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 
 use super::nodes::{Nodes, Setup, check_host};
 use super::report::Distribution;
-use super::{is_interrupted, stop_on_signals, wait_until};
+use crate::cmd::node_process::{is_interrupted, stop_on_signals, wait_until};
 
 /// How long a node may take to copy the database.
 const PATIENCE: Duration = Duration::from_secs(600);

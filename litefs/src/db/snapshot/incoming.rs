@@ -145,6 +145,10 @@ impl IncomingSnapshot {
     /// # Errors
     /// The disk fails, or a page has the wrong length.
     pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
+        if let Some((pgno, _)) = pages.last() {
+            let len_of = |page_count| u64::from(page_count) * u64::from(self.page_size.get());
+            (self.db.activity()).set_snapshot_progress(len_of(pgno.get()), len_of(self.page_count));
+        }
         match self.last_range {
             Some(_) => Err(DbError::InvalidPages("pages after ranges".to_owned())),
             None => self.write(pages),

@@ -11,6 +11,7 @@ use crate::cluster::fetch::FetchSource;
 use crate::config::{Resolved, Role};
 use crate::net::LocalClients;
 use crate::node::api::Api;
+use crate::node::checkup::Checker;
 use crate::node::{diverged, proxied, status, verify};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
@@ -67,14 +68,6 @@ impl Serving {
             leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
-        let desk = status::Desk::new(
-            config,
-            hostname.clone(),
-            ports.clone(),
-            replicas.clone(),
-            joined.election(),
-        );
-        let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
         let front = crate::proxy::Front::new(
             Arc::new(proxied::Proxied {
                 region: config.lease.election.region.clone(),
@@ -86,6 +79,14 @@ impl Serving {
             config.proxy.as_ref(),
             dialer,
         );
+        let desk = status::Desk::new(
+            config,
+            Checker::start(config, ports.clone(), front.clone()),
+            ports.clone(),
+            replicas.clone(),
+            joined.election(),
+        );
+        let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
         let server = Server::new(api, sender.clone(), for_winner)
             .with_forwarded(front.clone())
             .with_names(crate::api::OwnNames::new(config.lease.host_names()))

@@ -154,6 +154,7 @@ impl Proxy {
         self.learned.writing.insert(url(inbound), now);
         if !self.learned.logged.contains(path, now) {
             self.learned.logged.insert(path, now);
+            self.sightings.lock().writing_path = Some(path.to_owned());
             tracing::warn!(
                 path,
                 status = status.as_u16(),

@@ -24,6 +24,7 @@ impl Proxy {
         caller: &Token,
         kind: Kind,
     ) -> Answer {
+        self.note_socket(inbound, answer.status());
         let is_write = matches!(kind, Kind::Write { .. });
         let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
         let now_ms = crate::base::clock::wall_ms();

@@ -28,6 +28,20 @@ prints() { local output; output=$("${@:2}") && grep -qE "$1" <<<"$output"; }
 # The test's time limit ends this loop.
 eventually() { until "$@"; do sleep 0.2; done; }
 
+# finds IDS COMMAND...: succeeds if a `litefs doctor` has exactly these findings, in alphabetical order.
+finds() {
+  local report code=0
+  report=$("${@:2}" --json) || code=$?
+  [ "$(sed -n 's/^ *"id": "\(.*\)",$/\1/p' <<<"$report" | sort -u | xargs)" = "$1" ] && [ $code = $((${#1} > 0)) ]
+}
+# Prints the line of litefs.yml that accepts what the machine of the tests really has.
+accept_this_machine() {
+  local ids=()
+  [[ $(stat -f -c %T .) != @(tmpfs|overlayfs) ]] || ids+=(volatile-data-dir no-passthrough)
+  printf '6.9\n%s\n' "$(uname -r)" | sort -CV || ids+=(no-passthrough)
+  (IFS=,; echo "doctor: {ignore: [${ids[*]}]}")
+}
+
 # start N LEASE: starts node N with these keys under `lease`.
 start() {
   local mount=mnt$1

@@ -1,0 +1,308 @@
+//! Turns the flags of `litefs dev` and the project's litefs.yml into the settings of each node.
+
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+use wan::Region;
+
+use super::Args;
+use crate::base::DbName;
+use crate::config::{self, ConfigError, Env, Overrides};
+
+/// One digit chooses a region.
+const MAX_REGION_COUNT: usize = 9;
+/// The keys of `proxy` that belong to a platform, and not to the program.
+const PLATFORM_KEYS: [&str; 3] = ["addr", "target", "redirect"];
+/// These checks of `litefs doctor` would be about `litefs dev`, and not about the program.
+const IGNORED_CHECKS: [&str; 4] = [
+    "no-backup",
+    "no-passthrough",
+    "volatile-data-dir",
+    "writes-fail-on-replicas",
+];
+
+/// The settings that all nodes share.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) regions: Vec<Region>,
+    pub(super) db: DbName,
+    pub(super) durability: String,
+    command: Vec<String>,
+    is_primary_only: bool,
+    proxy: Map<String, Value>,
+    write_forwarding: Value,
+}
+
+/// The ports of one region, all on loopback.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Ports {
+    pub(super) api: u16,
+    /// The other nodes reach the API through this one.
+    pub(super) relay: u16,
+    pub(super) proxy: u16,
+    pub(super) program: u16,
+}
+
+/// Where one node is.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Site<'a> {
+    pub(super) region: Region,
+    pub(super) ports: Ports,
+    pub(super) mount: &'a Path,
+    pub(super) data: &'a Path,
+    pub(super) secret: &'a Path,
+}
+
+impl Plan {
+    /// `project` is the text of the project's litefs.yml. Only its keys for the program count.
+    pub(super) fn new(args: &Args, project: Option<&str>) -> Result<Plan, ConfigError> {
+        let regions = args.regions.clone();
+        let repeats = (1..regions.len()).any(|i| regions[..i].contains(&regions[i]));
+        if repeats || regions.len() > MAX_REGION_COUNT {
+            let problem = "the list is too long, or names a region twice";
+            return Err(ConfigError::setting(
+                "--regions",
+                problem,
+                "name up to nine, each once",
+            ));
+        }
+        let project = project
+            .map(config::document)
+            .transpose()?
+            .unwrap_or_default();
+        let mut proxy = project["proxy"].as_object().cloned().unwrap_or_default();
+        proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
+        let named = project["proxy"]["db"]
+            .as_str()
+            .filter(|db| !db.contains(['*', '?']));
+        let db = args.db.clone().or_else(|| named?.parse().ok());
+        // Clients see their own writes in every database, whatever the program calls it.
+        proxy.insert("db".to_owned(), json!(["**"]));
+        let last = project["exec"]
+            .as_array()
+            .and_then(|entries| entries.last());
+        let of_project = project["durability"].as_str();
+        let default = if project.is_null() { "quorum" } else { "async" };
+        let plan = Plan {
+            regions,
+            db: db.unwrap_or_else(|| "app.db".parse().expect("the name is valid")),
+            durability: args
+                .durability
+                .as_deref()
+                .or(of_project)
+                .unwrap_or(default)
+                .to_owned(),
+            command: args.command.clone(),
+            is_primary_only: args.if_primary || last.is_some_and(|e| is_true(&e["if-primary"])),
+            proxy,
+            write_forwarding: project["write-forwarding"].clone(),
+        };
+        plan.check().map(|()| plan)
+    }
+
+    /// Refuses now what every node would refuse.
+    fn check(&self) -> Result<(), ConfigError> {
+        let site = Site {
+            region: self.regions[0],
+            ports: Ports {
+                api: 1,
+                relay: 2,
+                proxy: 3,
+                program: 4,
+            },
+            mount: Path::new("/mount"),
+            data: Path::new("/data"),
+            secret: Path::new("/secret"),
+        };
+        let overrides = Overrides {
+            no_expand_env: true,
+            ..Overrides::default()
+        };
+        let env = Env::new([], String::new());
+        config::parse(&self.config(site, &[], None), &overrides, &env).map(drop)
+    }
+
+    pub(super) fn has_program(&self) -> bool {
+        !self.command.is_empty()
+    }
+
+    /// Returns the variables of a region's program, each with its placeholder.
+    pub(super) fn variables(&self, site: Site<'_>) -> [(&'static str, &'static str, String); 4] {
+        let db = site.mount.join(self.db.as_str());
+        [
+            ("PORT", "{port}", site.ports.program.to_string()),
+            ("DATABASE_PATH", "{db}", db.display().to_string()),
+            ("LITEFS_DIR", "{dir}", site.mount.display().to_string()),
+            ("LITEFS_REGION", "{region}", site.region.to_string()),
+        ]
+    }
+
+    /// Replaces the placeholders in a word or a line.
+    pub(super) fn fill(&self, site: Site<'_>, text: &str, quote: fn(&str) -> String) -> String {
+        let variables = self.variables(site).into_iter();
+        variables.fold(text.to_owned(), |text, (_, name, value)| {
+            text.replace(name, &quote(&value))
+        })
+    }
+
+    /// Returns a node's litefs.yml. With `setup`, the node takes the role and runs that script first.
+    pub(super) fn config(&self, site: Site<'_>, peers: &[Ports], setup: Option<&str>) -> String {
+        let url = |ports: &Ports| format!("http://127.0.0.1:{}", ports.relay);
+        let mut exec =
+            Vec::from_iter(setup.map(|script| json!({"cmd": line(["sh", "-c", script])})));
+        let words = self
+            .command
+            .iter()
+            .map(|word| self.fill(site, word, str::to_owned));
+        match self.has_program() {
+            true => exec.push(json!({"cmd": line(words), "if-primary": self.is_primary_only})),
+            // A node ends with its last program.
+            false => exec.extend(setup.map(|_| json!({"cmd": "sleep 2147483647"}))),
+        }
+        let mut proxy = self.proxy.clone();
+        proxy.insert(
+            "addr".into(),
+            format!("127.0.0.1:{}", site.ports.proxy).into(),
+        );
+        proxy.insert(
+            "target".into(),
+            format!("localhost:{}", site.ports.program).into(),
+        );
+        proxy.insert("served-by".into(), true.into());
+        let config = json!({
+            "data": {"dir": site.data.to_string_lossy()},
+            "fuse": {"dir": site.mount.to_string_lossy()},
+            "http": {"addr": format!("127.0.0.1:{}", site.ports.api)},
+            "security": {"secret-file": site.secret.to_string_lossy()},
+            "lease": {
+                "type": "raft",
+                "hostname": site.region.to_string(),
+                "region": site.region.to_string(),
+                "advertise-url": url(&site.ports),
+                "peers": Vec::from_iter(peers.iter().map(url)),
+                "promote": setup.is_some(),
+            },
+            "durability": self.durability,
+            "write-forwarding": self.write_forwarding,
+            "proxy": self.has_program().then_some(proxy),
+            "exec": exec,
+            "log": {"timestamp": true},
+            "doctor": {"ignore": IGNORED_CHECKS},
+        });
+        serde_yaml_ng::to_string(&config).expect("JSON is YAML")
+    }
+}
+
+/// Reads a switch as the nodes do.
+fn is_true(value: &Value) -> bool {
+    let word = value.as_str().map(str::to_ascii_lowercase);
+    value == true || matches!(word.as_deref(), Some("true" | "yes" | "on" | "y"))
+}
+
+/// Quotes a word for a shell. Arguments of a process contain no NUL.
+pub(super) fn quote(word: &str) -> String {
+    shlex::try_quote(word).map(String::from).unwrap_or_default()
+}
+
+pub(super) fn line(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    Vec::from_iter(words.into_iter().map(|word| quote(word.as_ref()))).join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    fn plan(words: &[&str], project: Option<&str>) -> Result<Plan, ConfigError> {
+        #[derive(clap::Parser)]
+        struct Cli {
+            #[command(flatten)]
+            args: Args,
+        }
+        Plan::new(&Cli::parse_from([&["dev"], words].concat()).args, project)
+    }
+
+    fn resolved(plan: &Plan) -> config::Resolved {
+        let site = Site {
+            region: plan.regions[1],
+            ports: Ports {
+                api: 11,
+                relay: 12,
+                proxy: 13,
+                program: 14,
+            },
+            mount: Path::new("/my dir/$HOME"),
+            data: Path::new("/data"),
+            secret: Path::new("/secret"),
+        };
+        let overrides = Overrides {
+            no_expand_env: true,
+            ..Overrides::default()
+        };
+        let text = plan.config(site, &[site.ports], None);
+        config::parse(&text, &overrides, &Env::new([], "box".into())).unwrap()
+    }
+
+    #[test]
+    fn words_of_the_command_reach_the_program_as_they_are() {
+        let words = [
+            "--",
+            "app",
+            "it's: #1",
+            "",
+            "--db={db}",
+            "{region}:{port}",
+            "{other}",
+        ];
+        let config = resolved(&plan(&words, None).unwrap());
+        assert_eq!(
+            config.exec[0].argv,
+            [
+                "app",
+                "it's: #1",
+                "",
+                "--db=/my dir/$HOME/app.db",
+                "iad:14",
+                "{other}"
+            ]
+        );
+        assert_eq!(config.durability, consensus::Durability::Quorum);
+    }
+
+    #[test]
+    fn a_projects_file_gives_its_rules_and_not_its_addresses() {
+        let project = "lease: {type: raft, advertise-url: 'http://.vm..internal:20202'}\n\
+            exec: [{cmd: node x.js, if-primary: Yes}]\n\
+            proxy: {addr: ':80', target: ':3000', db: x.db, redirect: fly-replay, \
+            always-forward: [/live/*]}";
+        let plan = plan(&["--", "app"], Some(project)).unwrap();
+        let config = resolved(&plan);
+        let proxy = config.proxy.unwrap();
+        assert_eq!(
+            (plan.db.as_str(), plan.durability.as_str()),
+            ("x.db", "async")
+        );
+        assert_eq!(
+            (proxy.addr.port(), proxy.redirect),
+            (13, config::Redirect::Forward)
+        );
+        assert!(proxy.is_primary_only && proxy.routing.always_forward.len() == 1);
+    }
+
+    #[test]
+    fn mistakes_are_refused_before_a_node_starts() {
+        for (words, project, cause) in [
+            (&["--regions", "fra,FRA"][..], None, "twice"),
+            (&["--durability", "sometimes"], None, "durability"),
+            (
+                &["--", "app"],
+                Some("proxy: {alway-forward: []}"),
+                "always-forward",
+            ),
+        ] {
+            let error = plan(words, project).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Writes and reads a database in every region during a drill.
+//!
+//! Each region has a writer and a reader. A writer succeeds only while its node is the primary.
+//! They use a database of their own, and keep it open only for one statement.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rusqlite::{Connection, OpenFlags};
+
+use super::outcome::{Read, Write};
+
+const DB: &str = "litefs-dev.db";
+const PAUSE: Duration = Duration::from_millis(25);
+
+/// The threads end when this is dropped.
+pub(super) struct Probes(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    is_over: AtomicBool,
+    last_id: AtomicI64,
+    writes: Mutex<Vec<Write>>,
+    reads: Mutex<Vec<Read>>,
+}
+
+fn open(mount: &Path) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(mount.join(DB), OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    db.busy_timeout(PAUSE)?;
+    Ok(db)
+}
+
+/// Creates the database on the primary, if it is missing.
+pub(super) fn create(mount: &Path) -> rusqlite::Result<()> {
+    let sql =
+        "PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS probes(id INTEGER PRIMARY KEY)";
+    Connection::open(mount.join(DB))?.execute_batch(sql)
+}
+
+/// Returns the rows that a region has.
+pub(super) fn ids(mount: &Path) -> rusqlite::Result<HashSet<i64>> {
+    let db = open(mount)?;
+    db.busy_timeout(Duration::from_secs(5))?;
+    let mut query = db.prepare("SELECT id FROM probes")?;
+    query.query_map([], |row| row.get(0))?.collect()
+}
+
+impl Probes {
+    pub(super) fn start(mounts: impl Iterator<Item = PathBuf>) -> Probes {
+        let shared = Arc::new(Shared {
+            // Higher than the ids of every earlier drill.
+            last_id: (crate::base::clock::wall_ms() * 1000).into(),
+            ..Shared::default()
+        });
+        for (region, mount) in mounts.enumerate() {
+            for probe in [Shared::write, Shared::read] {
+                let (shared, mount) = (shared.clone(), mount.clone());
+                std::thread::spawn(move || {
+                    while !shared.is_over.load(Ordering::Acquire) {
+                        probe(&shared, region, &mount);
+                        std::thread::sleep(PAUSE);
+                    }
+                });
+            }
+        }
+        Probes(shared)
+    }
+
+    /// Returns the commits that were acknowledged, in the order of their ends.
+    pub(super) fn writes(&self) -> Vec<Write> {
+        self.0.writes.lock().clone()
+    }
+
+    pub(super) fn reads(&self) -> Vec<Read> {
+        self.0.reads.lock().clone()
+    }
+}
+
+impl Drop for Probes {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Ordering::Release);
+    }
+}
+
+impl Shared {
+    fn write(&self, region: usize, mount: &Path) {
+        let commit = || {
+            let mut db = open(mount)?;
+            let tx = db.transaction_with_behavior(rusqlite::TransactionBehavior::Immediate)?;
+            let (id, began) = (
+                self.last_id.fetch_add(1, Ordering::AcqRel) + 1,
+                Instant::now(),
+            );
+            tx.execute("INSERT INTO probes VALUES (?)", [id])?;
+            tx.commit()?;
+            let mut writes = self.writes.lock();
+            writes.push(Write {
+                region,
+                id,
+                began,
+                ended: Instant::now(),
+            });
+            Ok::<_, rusqlite::Error>(())
+        };
+        // A replica refuses every write.
+        let _ = commit();
+    }
+
+    fn read(&self, region: usize, mount: &Path) {
+        let at = Instant::now();
+        let newest = open(mount).and_then(|db| {
+            db.busy_timeout(Duration::from_secs(1))?;
+            db.query_row("SELECT coalesce(max(id), 0) FROM probes", [], |row| {
+                row.get(0)
+            })
+        });
+        self.reads.lock().push(Read {
+            region,
+            at,
+            newest_id: newest.ok(),
+        });
+    }
+}

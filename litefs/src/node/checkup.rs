@@ -1,0 +1,149 @@
+//! Runs the checks of `litefs doctor` on this node: at its start, and when its status is asked for.
+//!
+//! A check may wait for the disk, so it has a thread of its own. A request waits only a moment for
+//! it, and then takes the last result.
+
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::api::findings::Checkup;
+use crate::base::{clock, files};
+use crate::cluster::ports::Ports;
+use crate::config::Resolved;
+use crate::db::Db;
+use crate::doctor::machine::{self, Load};
+use crate::doctor::usage::{self, Usage};
+use crate::doctor::{self, Finding, host, settings};
+use crate::proxy::Front;
+
+/// `litefs status` is content with a result of this age, and waits so long for a newer one.
+const FRESH: Duration = Duration::from_secs(10);
+const GLANCE: Duration = Duration::from_millis(50);
+/// `litefs doctor` waits so long. Another node gives this one two seconds.
+const THOROUGH: Duration = Duration::from_millis(1200);
+/// The journal mode is read of so many databases, those that were written last.
+const SAMPLED_COUNT: usize = 20;
+/// An export counts as a backup for so long.
+const BACKUP_MS: i64 = 2 * 24 * 3600 * 1000;
+
+pub(super) struct Checker {
+    config: Resolved,
+    ports: Arc<Ports>,
+    front: Arc<Front>,
+    /// Held during a check. Has the time of a sync, which only thorough checks measure.
+    running: Arc<tokio::sync::Mutex<Option<Duration>>>,
+    /// A leaf lock.
+    last: Mutex<Option<(Instant, Checkup)>>,
+}
+
+impl Checker {
+    /// Makes the checker, and logs what the settings and the machine show.
+    pub(super) fn start(config: &Resolved, ports: Arc<Ports>, front: Arc<Front>) -> Arc<Checker> {
+        let checker = Arc::new(Checker {
+            config: config.clone(),
+            ports,
+            front,
+            running: Arc::default(),
+            last: Mutex::default(),
+        });
+        let first = checker.clone();
+        tokio::task::spawn_blocking(move || {
+            let found = first.of_node(None, Load::default());
+            let found = doctor::arrange(found, &first.config.log.ignored_checks);
+            if !found.is_empty() {
+                let ids =
+                    Vec::from_iter(found.iter().map(|finding| finding.id.as_str())).join(", ");
+                let count = doctor::count_in_words(&found);
+                tracing::warn!("`litefs doctor` has {count} for this node: {ids}");
+            }
+        });
+        checker
+    }
+
+    /// Checks again, and returns the newest result. Without `is_thorough` it writes nothing, and a
+    /// recent result is enough.
+    pub(super) async fn checkup(self: &Arc<Self>, is_thorough: bool) -> Option<Checkup> {
+        let checking = async {
+            let mut sync_time = self.running.clone().lock_owned().await;
+            let checked_at = self.last.lock().as_ref().map(|(at, _)| *at);
+            if !is_thorough && checked_at.is_some_and(|at| at.elapsed() < FRESH) {
+                return;
+            }
+            let checker = self.clone();
+            let check = tokio::task::spawn_blocking(move || {
+                if is_thorough {
+                    *sync_time = host::sync_time(&checker.config);
+                }
+                let checkup = checker.check(*sync_time);
+                *checker.last.lock() = Some((Instant::now(), checkup));
+            });
+            // The runtime has logged a panic.
+            let _ = check.await;
+        };
+        let _ = tokio::time::timeout(if is_thorough { THOROUGH } else { GLANCE }, checking).await;
+        self.last
+            .lock()
+            .as_ref()
+            .map(|(_, checkup)| checkup.clone())
+    }
+
+    /// Blocks.
+    fn check(&self, sync_time: Option<Duration>) -> Checkup {
+        let all = self.ports.store.all();
+        let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
+        databases.retain(|(_, at)| at.page_count > 0);
+        databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
+        let lens =
+            (databases.iter()).map(|(_, at)| u64::from(at.page_count) * u64::from(at.page_size));
+        let load = Load {
+            database_count: databases.len() as u64,
+            largest_len: lens.max().unwrap_or(0),
+        };
+        let databases = databases.iter().map(|(db, _)| db);
+        let sampled = databases.clone().take(SAMPLED_COUNT);
+        let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
+        let diverged =
+            (all.iter()).filter(|db| crate::store::diverged::count(&db.paths().meta) > 0);
+        let seen = self.front.sightings();
+        let usage = Usage {
+            in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
+            databases: databases.map(|db| db.name().clone()).collect(),
+            diverged: diverged.map(|db| db.name().clone()).collect(),
+            is_program_silent: seen
+                .unheard_target
+                .is_some_and(|target| !host::listens(&target)),
+            writing_path: seen.writing_path,
+            socket_path: seen.socket_path,
+        };
+        let mut findings = self.of_node(sync_time, load);
+        findings.extend(usage::check(&self.config, &usage));
+        let ignored = self.config.log.ignored_checks.clone();
+        let exported_ms = self.ports.data_dir.exported_ms();
+        Checkup {
+            findings: doctor::arrange(findings, &ignored),
+            ignored,
+            has_backup: exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
+                || host::is_running("litestream"),
+        }
+    }
+
+    /// Checks the settings and the machine. Blocks.
+    fn of_node(&self, sync_time: Option<Duration>, load: Load) -> Vec<Finding> {
+        let mut measured = host::measure(&self.config, Some(self.ports.node.has_passthrough()));
+        measured.sync_time = sync_time;
+        let mut findings = settings::check(&self.config, &host::variables());
+        findings.extend(machine::check(&self.config, &measured, load));
+        findings
+    }
+}
+
+/// Returns whether a database is in a rollback mode. Byte 18 of its header is 1 then, and 2 in WAL
+/// mode (sqlite.org/fileformat.html, section 1.3.3).
+fn has_journal(db: &Db) -> bool {
+    let mut version = [0];
+    let read = files::open_regular(&db.paths().main).and_then(|f| f.read_at(&mut version, 18));
+    read.is_ok() && version == [1] && !db.has_wal()
+}

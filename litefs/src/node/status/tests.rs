@@ -1,0 +1,207 @@
+use super::*;
+
+fn named(n: u64) -> Peer {
+    Peer {
+        id: show_id(n),
+        hostname: format!("node{n}"),
+        url: format!("http://10.0.0.{n}:20202"),
+        region: String::new(),
+        priority: 0,
+    }
+}
+
+fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
+    let standing = |(name, txid, committed_ms): &(&str, u64, i64)| DbStanding {
+        name: (*name).to_owned(),
+        pos: format!("{txid:016x}/8000000000000002"),
+        committed_ms: *committed_ms,
+    };
+    NodeStatus {
+        lease: LeaseType::Raft,
+        cluster_id: Some("LFSC1".to_owned()),
+        node: named(n),
+        protection: crate::api::status::Protection::Tls,
+        version: "1".to_owned(),
+        is_primary: false,
+        candidate: true,
+        is_witness: false,
+        lease_length: None,
+        epoch: 4,
+        lag_ms: Some(7),
+        illness: None,
+        durability: Some("quorum".to_owned()),
+        preferred_region: String::new(),
+        database_durability: BTreeMap::from([("b.db".to_owned(), "async".to_owned())]),
+        voters: (1..=3).map(named).collect(),
+        learners: Vec::new(),
+        is_changing: false,
+        databases: databases.iter().map(standing).collect(),
+        unheld: Vec::new(),
+        local: Vec::new(),
+        replaced: Vec::new(),
+        damaged: Default::default(),
+        unreplicated: BTreeMap::new(),
+        replicas: Vec::new(),
+        rivals: Vec::new(),
+        checkup: None,
+    }
+}
+
+fn primary(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
+    NodeStatus {
+        is_primary: true,
+        epoch: 5,
+        lag_ms: Some(0),
+        ..node(n, databases)
+    }
+}
+
+fn roles(status: &Status) -> Vec<(&str, &str)> {
+    let of = |row: &'_ NodeRow| row.role.as_str();
+    status
+        .nodes
+        .iter()
+        .map(|row| (row.node.hostname.as_str(), of(row)))
+        .collect()
+}
+
+#[test]
+fn a_node_that_does_not_answer_is_a_row() {
+    let own = node(2, &[("a.db", 9, 1_000), ("b.db", 3, 500)]);
+    let answers = vec![
+        (
+            named(1).url,
+            Ok(primary(1, &[("a.db", 12, 1_004), ("b.db", 3, 500)])),
+        ),
+        (named(3).url, Err("connection refused".to_owned())),
+    ];
+    let status = put_together(own, answers);
+    assert_eq!(
+        roles(&status),
+        [
+            ("node1", "primary"),
+            ("node2", "voter"),
+            ("node3", "unreachable")
+        ]
+    );
+    assert_eq!(status.nodes[2].error.as_deref(), Some("connection refused"));
+    assert!(status.nodes[2].votes);
+    assert_eq!((status.epoch, status.primary), (5, Some(show_id(1))));
+    let [a, b] = &status.databases[..] else {
+        panic!("{:?}", status.databases)
+    };
+    assert_eq!(a.copies.len(), 2, "nothing is known of node3's");
+    assert_eq!((a.copies[1].behind, a.copies[1].lag_ms), (Some(3), Some(4)));
+    assert_eq!((b.copies[1].behind, b.copies[1].lag_ms), (Some(0), Some(0)));
+    assert_eq!(a.durability.as_deref(), Some("quorum"));
+    assert_eq!(b.durability.as_deref(), Some("async"));
+}
+
+#[test]
+fn removed_databases_are_not_listed() {
+    let removed = |mut status: NodeStatus| {
+        status.databases[0].pos = "000000000000000a/8000000000000000".to_owned();
+        status
+    };
+    let listed = |own: NodeStatus, other: NodeStatus| {
+        let status = put_together(own, vec![(named(1).url, Ok(other))]);
+        let names = status.databases.into_iter().map(|db| db.name);
+        names.collect::<Vec<_>>()
+    };
+    let both = &[("a.db", 9, 1), ("b.db", 3, 1)];
+    // The other node has yet to hear of it.
+    let own = removed(primary(2, both));
+    assert_eq!(listed(own, node(1, both)), ["b.db"]);
+    assert_eq!(listed(removed(node(2, both)), node(1, both)).len(), 2);
+    assert_eq!(
+        listed(removed(node(2, both)), removed(node(1, both))),
+        ["b.db"]
+    );
+    // It was made again, and this node has yet to get it.
+    assert_eq!(listed(removed(node(2, both)), primary(1, both)).len(), 2);
+}
+
+#[test]
+fn without_a_primary_nothing_is_behind_or_level() {
+    let status = put_together(node(2, &[("a.db", 9, 1)]), vec![]);
+    assert_eq!(status.primary, None);
+    assert_eq!(status.databases[0].copies[0].behind, None);
+    assert_eq!(status.nodes.len(), 3);
+}
+
+#[test]
+fn two_that_call_themselves_primary_are_told_apart_by_their_epoch() {
+    let old = NodeStatus {
+        epoch: 3,
+        ..primary(1, &[("a.db", 20, 1)])
+    };
+    let status = put_together(old, vec![(named(2).url, Ok(primary(2, &[("a.db", 9, 1)])))]);
+    assert_eq!(
+        roles(&status)[..2],
+        [("node2", "primary"), ("node1", "voter")]
+    );
+}
+
+#[test]
+fn contents_that_differ_are_told() {
+    let mut own = node(2, &[("a.db", 9, 1)]);
+    own.databases[0].pos = "0000000000000009/8000000000000001".to_owned();
+    let status = put_together(own, vec![(named(1).url, Ok(primary(1, &[("a.db", 9, 1)])))]);
+    let copy = &status.databases[0].copies[1];
+    assert!(copy.differs && copy.behind == Some(0), "{copy:?}");
+}
+
+#[test]
+fn followers_are_known_from_the_primary_and_strangers_are_named() {
+    let mut own = primary(1, &[("a.db", 9, 1)]);
+    own.voters.truncate(1);
+    let seen = |n: u64, is_connected| ReplicaSeen {
+        id: show_id(n),
+        hostname: format!("node{n}"),
+        is_connected,
+        round_trip_ms: Some(80),
+        illness: None,
+        heard_ms_ago: 61_000,
+        databases: node(n, &[("a.db", 8, 0)]).databases,
+    };
+    own.replicas = vec![seen(7, true), seen(8, false)];
+    let stranger = NodeStatus {
+        cluster_id: Some("LFSC2".to_owned()),
+        ..primary(4, &[("other.db", 99, 1)])
+    };
+    let status = put_together(own, vec![(named(4).url, Ok(stranger))]);
+    assert_eq!(
+        roles(&status),
+        [
+            ("node1", "primary"),
+            ("node7", "follower"),
+            ("node8", "unreachable"),
+            ("node4", "stranger")
+        ]
+    );
+    assert!(status.nodes[2].error.as_ref().unwrap().contains("61 s"));
+    assert!(status.nodes[3].error.as_ref().unwrap().contains("LFSC2"));
+    assert_eq!(status.databases.len(), 1, "none of the stranger's");
+    assert_eq!(status.databases[0].copies[1].behind, Some(1));
+}
+
+#[test]
+fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
+    let with_follower = |status: NodeStatus, is_connected| NodeStatus {
+        replicas: vec![ReplicaSeen {
+            id: show_id(9),
+            hostname: "far".to_owned(),
+            is_connected,
+            illness: None,
+            heard_ms_ago: 0,
+            round_trip_ms: Some(201),
+            databases: Vec::new(),
+        }],
+        ..status
+    };
+    let answers = vec![(named(2).url, Ok(with_follower(primary(2, &[]), true)))];
+    let status = put_together(with_follower(node(1, &[]), false), answers);
+    let far = status.nodes.iter().find(|row| row.node.hostname == "far");
+    let far = far.map(|row| (row.role, row.primary_round_trip_ms));
+    assert_eq!(far, Some((NodeRole::Follower, Some(201))));
+}

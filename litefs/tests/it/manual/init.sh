@@ -1,0 +1,13 @@
+# shellcheck shell=bash
+# docs/start/deploy.md: the doctor has no finding for what `litefs init` writes.
+for target in fly compose kubernetes systemd; do
+  cp -r "$TOP/examples/apps/node" $target
+  rm $target/litefs.yml
+  printf 'FROM node:22\nCOPY . .\nENV DATABASE_PATH=/data/shop.db\nEXPOSE 3000\nCMD ["node", "shop.mjs"]\n' >$target/Dockerfile
+  litefs init $target --target $target --yes
+  finds '' env FLY_MACHINE_ID=m FLY_APP_NAME=app FLY_REGION=fra PRIMARY_REGION=fra \
+    litefs doctor --config $target/litefs.yml --skip-machine
+done
+prints 'doctor' litefs completions bash
+litefs manpages pages
+grep -F 'litefs cluster add' pages/litefs-cluster-add.1
