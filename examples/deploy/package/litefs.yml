@@ -9,7 +9,9 @@ data:
   dir: /var/lib/litefs # litefs keeps its own files here
 fuse:
   dir: /litefs # programs open their databases here
-  # allow-other: true # for programs that are not root; every user may then write there
+  # Programs that are not root need this key. Once the node runs, give them the directory:
+  # `chown myapp /litefs && chmod 755 /litefs`.
+  # allow-other: true
 security:
   secret-file: /etc/litefs.secret
 lease:
