@@ -3,7 +3,7 @@
 #
 # 1. Run `litefs secret new /etc/litefs.secret` on one machine, and copy that file to the others.
 # 2. Name all machines in `peers`. Without peers, this node begins a cluster of its own.
-# 3. Run `systemctl enable --now litefs` on every machine, and then `litefs status`.
+# 3. Run `systemctl enable --now --no-block litefs` on every machine, and then `litefs status`.
 
 data:
   dir: /var/lib/litefs # litefs keeps its own files here
