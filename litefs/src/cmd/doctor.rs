@@ -141,9 +141,8 @@ fn show(report: &Report) -> String {
     }
     let count = doctor::count_in_words(&report.findings);
     out += &format!("Checked {}: {count}.\n", report.checked.join(" and "));
-    if let Some(last) = report.findings.last() {
-        let id = &last.id;
-        out += &format!("To accept one, name it in litefs.yml: `doctor: {{ignore: [{id}]}}`.\n");
+    if !report.findings.is_empty() {
+        out += "To accept one, name it in litefs.yml: `doctor: {ignore: [NAME]}`.\n";
     }
     out
 }

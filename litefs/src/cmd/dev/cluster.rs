@@ -281,6 +281,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        say("Stopping.");
         for (index, node) in self.nodes.iter().enumerate() {
             self.network.set_uplink(index, Uplink::Healthy);
             node.process.terminate();
