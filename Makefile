@@ -92,7 +92,7 @@ dist check-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
-check-deploy: PACKAGES += lintian busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
+check-deploy: PACKAGES += lintian e2fsprogs busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
 check-deploy: dist
 	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
 	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
