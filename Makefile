@@ -88,7 +88,7 @@ demo: setup
 	@scripts/demo
 
 .PHONY: dist check-deploy
-dist check-deploy: PACKAGES += binutils buildah rpm
+test dist check-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
