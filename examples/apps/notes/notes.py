@@ -25,7 +25,9 @@ def connect() -> closing[sqlite3.Connection]:
 class Notes(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         with connect() as db:
-            notes = db.execute("SELECT text, region FROM notes ORDER BY id DESC LIMIT 20").fetchall()
+            notes = db.execute(
+                "SELECT text, region FROM notes ORDER BY id DESC LIMIT 20"
+            ).fetchall()
         items = (f"<li>{escape(text)} <small>written in {at}</small></li>" for text, at in notes)
         page = PAGE.substitute(region=REGION, notes="\n".join(items))
         self.respond(200, ("Content-Type", "text/html; charset=utf-8"), page.encode())
@@ -51,5 +53,7 @@ class Notes(BaseHTTPRequestHandler):
 with connect() as setup:
     # On a replica these find nothing to change.
     setup.execute("PRAGMA journal_mode = WAL")
-    setup.execute("CREATE TABLE IF NOT EXISTS notes(id INTEGER PRIMARY KEY, text TEXT, region TEXT)")
+    setup.execute(
+        "CREATE TABLE IF NOT EXISTS notes(id INTEGER PRIMARY KEY, text TEXT, region TEXT)"
+    )
 ThreadingHTTPServer(("localhost", int(os.environ["PORT"])), Notes).serve_forever()

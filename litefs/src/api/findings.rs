@@ -40,6 +40,6 @@ pub struct Checkup {
     pub findings: Vec<Finding>,
     /// Its `doctor.ignore`.
     pub ignored: Vec<String>,
-    /// Whether it has seen a backup being made.
-    pub has_backup: bool,
+    /// Whether it has seen a backup being made, if it has looked.
+    pub has_backup: Option<bool>,
 }

@@ -413,12 +413,41 @@ pub struct DbCopy {
     pub differs: bool,
 }
 
+/// How much a status tells: the query's `detail`. Release 0d54981 always tells the usual.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Detail {
+    /// No databases and no findings, which is quick however many databases there are.
+    Nodes,
+    /// No findings.
+    Databases,
+    /// Each node first repeats all checks of `litefs doctor`.
+    Checked,
+    /// The nodes, the databases, and recent findings.
+    #[default]
+    #[serde(other)]
+    Usual,
+}
+
+impl Detail {
+    /// Returns its part of a query.
+    #[must_use]
+    pub fn query(self) -> &'static str {
+        match self {
+            Detail::Nodes => "detail=nodes",
+            Detail::Databases => "detail=databases",
+            Detail::Checked => "detail=checked",
+            Detail::Usual => "detail=usual",
+        }
+    }
+}
+
 /// What the route needs of a node.
 pub trait StatusApi: Send + Sync + 'static {
-    /// Says what this node knows by itself. With `check`, it repeats all checks of `litefs doctor`.
-    fn node_status(&self, check: bool) -> Answering<'_, NodeStatus>;
+    /// Says what this node knows by itself.
+    fn node_status(&self, detail: Detail) -> Answering<'_, NodeStatus>;
     /// Asks the others too.
-    fn status(&self, check: bool) -> Answering<'_, Status>;
+    fn status(&self, detail: Detail) -> Answering<'_, Status>;
 }
 
 /// Makes the route.
@@ -431,16 +460,16 @@ pub fn router(node: Arc<dyn StatusApi>) -> Router {
 #[derive(Deserialize)]
 struct StatusQuery {
     only: Option<String>,
-    check: Option<String>,
+    #[serde(default)]
+    detail: Detail,
 }
 
 async fn status(
     State(node): State<Arc<dyn StatusApi>>,
     Query(query): Query<StatusQuery>,
 ) -> Result<Response, NodeError> {
-    let check = query.check.as_deref() == Some("true");
     match query.only.as_deref() {
-        Some("node") => Ok(Json(node.node_status(check).await?).into_response()),
-        _ => Ok(Json(node.status(check).await?).into_response()),
+        Some("node") => Ok(Json(node.node_status(query.detail).await?).into_response()),
+        _ => Ok(Json(node.status(query.detail).await?).into_response()),
     }
 }

@@ -20,6 +20,7 @@ use crate::api::cluster::{
     Added, Answering, ClusterApi, FenceReply, FenceRequest, HELD, Invitation, JoinReply,
     JoinRequest, Overview, Peer, parse_id, show_id,
 };
+use crate::api::status::Detail;
 use crate::config::NodeUrl;
 use crate::replication::Sink;
 use crate::store::identity::NEW_NODE;
@@ -101,7 +102,12 @@ impl Cluster {
         let rest = view.voters.iter().filter(|(id, _)| **id != node);
         let asked = rest.map(|(id, member)| async {
             let is_here = *id == election.node_id();
-            let answers = is_here || election.peers.status(&member.url).await.is_ok();
+            let answers = is_here
+                || election
+                    .peers
+                    .status(&member.url, Detail::Nodes)
+                    .await
+                    .is_ok();
             (format!("{} ({})", member.hostname, member.url), answers)
         });
         let rest = futures_util::future::join_all(asked).await;

@@ -20,7 +20,7 @@ use crate::api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
 use crate::api::illness::Report;
-use crate::api::status::NodeStatus;
+use crate::api::status::{Detail, NodeStatus};
 use crate::net::{Dialer, Pool};
 
 /// How long a node may take to answer a simple request, besides [`Peers::slack`]. That includes a
@@ -141,17 +141,8 @@ impl Peers {
     }
 
     /// Asks a node for its own status only.
-    pub(crate) async fn status(&self, url: &str) -> anyhow::Result<NodeStatus> {
-        self.checked_status(url, false).await
-    }
-
-    /// The same. With `check`, the node first repeats all checks of `litefs doctor`.
-    pub(crate) async fn checked_status(
-        &self,
-        url: &str,
-        check: bool,
-    ) -> anyhow::Result<NodeStatus> {
-        let url = format!("{}/v1/status?only=node&check={check}", base(url));
+    pub(crate) async fn status(&self, url: &str, detail: Detail) -> anyhow::Result<NodeStatus> {
+        let url = format!("{}/v1/status?only=node&{}", base(url), detail.query());
         self.ask_for_json(Request::get(url), Bytes::new(), ASK)
             .await
     }

@@ -11,6 +11,7 @@ use super::decide::witness::Floor;
 use super::election::Election;
 use super::ports::Ports;
 use crate::api::cluster::FenceReply;
+use crate::api::status::Detail;
 use crate::store::data_dir::Witnessed;
 
 /// How often the primary is asked. An answer is written down only when the next one arrives, so
@@ -45,7 +46,11 @@ pub(crate) async fn keep_notes(election: Arc<Election>) {
 
 async fn ask_primary(election: &Election) -> Option<Witnessed> {
     let view = election.peers.with_addresses(election.cluster.view());
-    let status = election.peers.status(&view.leader?.1.url).await.ok()?;
+    let status = election
+        .peers
+        .status(&view.leader?.1.url, Detail::Databases)
+        .await
+        .ok()?;
     let is_ours = status.cluster_id == Some(election.cluster.cluster_id());
     let positions = status.databases.into_iter().map(|db| (db.name, db.pos));
     (status.is_primary && is_ours).then(|| Witnessed {

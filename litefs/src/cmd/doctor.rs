@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 
 use crate::api::client::{Client, ClientError};
+use crate::api::status::Detail;
 use crate::config::{self, ConfigError, Env, NodeUrl, Overrides, Resolved};
 use crate::doctor::machine::{self, Load};
 use crate::doctor::{self, Finding, Severity, host, settings};
@@ -40,21 +41,14 @@ struct Report {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let mut report = Report::default();
-    let load = || {
-        config::load(
-            args.config.as_deref(),
-            &Overrides::default(),
-            &Env::from_process(),
-        )
-    };
     let wants_file = args.config.is_some() || args.skip_machine;
     if let Some(url) = &args.url {
         check_cluster(url, &mut report)?;
     }
     if wants_file {
-        check_file(&load()?, args, &mut report);
+        check_file(&load(args)?, args, &mut report);
     } else if args.url.is_none() {
-        check_whatever_is_here(load(), args, &mut report)?;
+        check_whatever_is_here(load(args), args, &mut report)?;
     }
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&report)?),
@@ -65,6 +59,16 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     } else {
         exit::RUNTIME
     })
+}
+
+/// Loads the file. One for another machine may need variables that only its platform sets.
+fn load(args: &Args) -> Result<Resolved, ConfigError> {
+    let load = |env: &Env| config::load(args.config.as_deref(), &Overrides::default(), env);
+    let env = Env::from_process();
+    match load(&env) {
+        Err(_) if args.skip_machine => load(&env.with_unset_as("1")),
+        loaded => loaded,
+    }
 }
 
 /// Asks the node at the port of this machine's litefs.yml. Checks the file if none listens there.
@@ -91,7 +95,7 @@ fn check_whatever_is_here(
 
 fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
     let client = Client::new(url.clone());
-    let status = super::block_on(super::status::ask_at(&client, "/v1/status?check=true"))?;
+    let status = super::block_on(super::status::ask_for(&client, Detail::Checked))?;
     let findings = status.findings.with_context(|| {
         format!("the node at {url} is of an older release: upgrade it, or ask another with --url")
     })?;
@@ -109,8 +113,8 @@ fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
         .checked
         .push(name.unwrap_or_else(|| "litefs.yml".to_owned()));
     let mut found = match args.skip_machine {
-        true => settings::check(config, &[]),
-        false => settings::check(config, &host::variables()),
+        true => settings::check(config, &Default::default()),
+        false => settings::check(config, &host::surroundings()),
     };
     if !args.skip_machine {
         report.checked.push("this machine".to_owned());

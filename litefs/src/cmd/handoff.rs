@@ -11,7 +11,7 @@ use super::output::Output;
 use super::status::{self, label};
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::Peer;
-use crate::api::status::{LeaseType, Status};
+use crate::api::status::{Detail, LeaseType, Status};
 
 /// How long until the other node takes writes.
 const OPEN: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ pub(super) struct PromoteArgs {
 pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
     super::block_on(async {
         let client = Client::new(args.node.url.clone());
-        let before = status::ask(&client).await?;
+        let before = status::ask_for(&client, Detail::Nodes).await?;
         check_elected(&before)?;
         let path = match &args.to {
             None => "/handoff".to_owned(),
@@ -75,7 +75,7 @@ pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
 pub(super) fn promote(args: &PromoteArgs) -> anyhow::Result<i32> {
     super::block_on(async {
         let client = Client::new(args.node.url.clone());
-        let before = status::ask(&client).await?;
+        let before = status::ask_for(&client, Detail::Nodes).await?;
         if before.primary.as_ref() == Some(&before.asked) {
             return Ok((args.output).done("this node is the primary already", &unchanged(&before)));
         }
@@ -115,7 +115,7 @@ async fn change(
     let handed = began.elapsed();
     let is_open = async {
         loop {
-            if let Ok(now) = status::ask(client).await
+            if let Ok(now) = status::ask_for(client, Detail::Nodes).await
                 && now.primary.as_ref() == Some(&to.id)
             {
                 return;

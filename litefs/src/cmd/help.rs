@@ -14,7 +14,6 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         "dev --regions fra,ams,lhr,syd -- ./server --port {port} --database {db}",
         "dev --setup 'bin/rails db:prepare' -- bin/rails server --pid {dir}.pid",
     ]),
-    ("init", &["init", "init --target fly --yes"]),
     ("doctor", &["doctor", "doctor --config litefs.yml --skip-machine"]),
     ("mount", &["mount -- myapp --database /litefs/app.db"]),
     ("run", &["run --promote -- python3 manage.py migrate"]),

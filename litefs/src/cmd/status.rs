@@ -9,7 +9,7 @@ use super::table::table;
 use crate::api::client::Client;
 use crate::api::cluster::Peer;
 use crate::api::status::{
-    DbCopy, DbRow, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS,
+    DbCopy, DbRow, Detail, LeaseType, NodeRole, NodeRow, Protection, Status, TWO_VOTERS,
     silent_voters_warning, ttl_too_short, without_vote,
 };
 use crate::doctor::count_in_words;
@@ -51,12 +51,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 
 /// Asks a node for the whole cluster.
 pub(super) async fn ask(client: &Client) -> anyhow::Result<Status> {
-    ask_at(client, "/v1/status").await
+    ask_for(client, Detail::Usual).await
 }
 
-/// The same, with a query.
-pub(super) async fn ask_at(client: &Client, path: &str) -> anyhow::Result<Status> {
-    let asked = tokio::time::timeout(PATIENCE, client.get_large_json(path)).await;
+/// The same, in more or less detail.
+pub(super) async fn ask_for(client: &Client, detail: Detail) -> anyhow::Result<Status> {
+    let path = format!("/v1/status?{}", detail.query());
+    let asked = tokio::time::timeout(PATIENCE, client.get_large_json(&path)).await;
     let Ok(answer) = asked else {
         bail!(
             "the node at {} does not answer within {PATIENCE:?}: see its log",

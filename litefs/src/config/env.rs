@@ -17,6 +17,8 @@ use std::collections::HashMap;
 pub struct Env {
     vars: HashMap<String, String>,
     os_hostname: String,
+    /// The value of variables that are not set.
+    unset: &'static str,
 }
 
 impl Env {
@@ -40,7 +42,17 @@ impl Env {
         if hostname.is_empty() {
             hostname.clone_from(&os_hostname);
         }
-        Self { vars, os_hostname }
+        Self {
+            vars,
+            os_hostname,
+            unset: "",
+        }
+    }
+
+    /// Gives a value to all variables that are not set.
+    #[must_use]
+    pub fn with_unset_as(self, unset: &'static str) -> Self {
+        Self { unset, ..self }
     }
 
     /// The value of a variable, if it is set.
@@ -56,7 +68,7 @@ impl Env {
     }
 
     fn value(&self, name: &str) -> &str {
-        self.get(name).unwrap_or_default()
+        self.get(name).unwrap_or(self.unset)
     }
 }
 

@@ -112,6 +112,8 @@ checks! {
          app looks healthy, and loses edits.";
     DIVERGED "diverged-transactions" Danger
         "Programs were told that these commits took place, and the cluster does not have them.";
+    NOT_CHECKED "not-checked" Warning
+        "Its disk is slow or hangs, or its machine is busy. It may have further findings.";
 
     NO_PRIMARY "no-primary" Danger
         "No node takes writes.";

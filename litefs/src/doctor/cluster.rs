@@ -10,6 +10,8 @@ use crate::api::status::{NodeRole, NodeRow, NodeStatus, Status};
 const FAR_MS: u64 = 20;
 /// A replica that lacks commits, and has not been caught up for so long, is behind.
 const BEHIND_MS: u64 = 5000;
+/// A replica hears its primary once a second, so a lag below that may be none.
+const EXPOSED_MS: u64 = 2000;
 
 /// Returns all findings. `heard` has the nodes that have responded, the asked one first.
 pub(crate) fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
@@ -37,7 +39,9 @@ pub(crate) fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));
     // A node that is silent or of an older release may be the one that makes the backup.
-    let without_backup = checkups.clone().filter(|(_, checkup)| !checkup.has_backup);
+    let without_backup = checkups
+        .clone()
+        .filter(|(_, checkup)| checkup.has_backup == Some(false));
     let is_voter_silent = (status.nodes.iter()).any(|r| r.votes && r.role == NodeRole::Unreachable);
     if !status.databases.is_empty() && without_backup.count() == heard.len() && !is_voter_silent {
         found.push(checks::NO_BACKUP.found(
@@ -115,15 +119,20 @@ fn node(status: &Status, row: &NodeRow) -> Vec<Finding> {
         found.push(checks::DAMAGED_PAGES.found(problem, fix));
     }
     found.extend(not_replicated(row));
-    let copies = status.databases.iter().flat_map(|db| &db.copies);
-    let behind = copies.filter(|copy| copy.node == row.node.id && copy.behind > Some(0));
-    let lag_ms = behind.filter_map(|copy| copy.lag_ms).max();
+    let lag_ms = lag_ms(status, row);
     if let Some(ms) = lag_ms.filter(|ms| *ms >= BEHIND_MS && row.role != NodeRole::Unreachable) {
         let fix = "End long read transactions on it, and check its disk and its link. Its log \
                    says what it waits for.";
         found.push(checks::LAGGING.found(format!("it is {} s behind", ms / 1000), fix));
     }
     found
+}
+
+/// Returns how old the oldest commit is that a node lacks, at most.
+fn lag_ms(status: &Status, row: &NodeRow) -> Option<u64> {
+    let copies = status.databases.iter().flat_map(|db| &db.copies);
+    let behind = copies.filter(|copy| copy.node == row.node.id && copy.behind > Some(0));
+    behind.filter_map(|copy| copy.lag_ms).max()
 }
 
 fn not_replicated(row: &NodeRow) -> Vec<Finding> {
@@ -184,13 +193,23 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
             )
         });
     let lease_ms = primary.lease_length.map_or(0, |lease| lease.ms);
-    let loss = trips.first().filter(|ms| **ms >= FAR_MS && uses("async")).map(|ms| {
+    // The voter with the most commits takes over.
+    let others = (status.nodes.iter()).filter(|row| row.role == NodeRole::Voter && !row.is_witness);
+    let lag_ms = others
+        .map(|row| lag_ms(status, row).unwrap_or(0))
+        .min()
+        .unwrap_or(0);
+    let is_exposed = |trip: &&u64| (**trip >= FAR_MS || lag_ms >= EXPOSED_MS) && uses("async");
+    let loss = trips.first().filter(is_exposed).map(|trip| {
+        let ms = lag_ms.max(trip / 2);
         let problem = format!(
-            "a crash of the primary loses the commits of the last {} ms, and a network cut those \
-             of {lease_ms} ms",
-            ms / 2
+            "a crash of the primary loses the commits of the last {ms} ms, and a network cut those \
+             of {} ms",
+            ms.max(lease_ms)
         );
-        checks::ASYNC_LOSS.found(problem, format!("Run `litefs cluster durability quorum`. {near}"))
+        let fix =
+            "Run `litefs cluster durability quorum`, which costs a round trip for each commit.";
+        checks::ASYNC_LOSS.found(problem, format!("{fix} {near} Or ignore this check."))
     });
     [quorum, loss]
 }

@@ -12,10 +12,12 @@ use rustix::process::{Resource, geteuid, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC};
+use super::settings::Surroundings;
 use crate::config::{Passthrough, Resolved, SecretSource};
 
-/// A disk is slow only if so many syncs in a row are.
+/// A disk is slow only if so many syncs in a row are, or all that fit into this time.
 const SYNC_TRIES: usize = 5;
+const SYNC_PATIENCE: Duration = Duration::from_millis(500);
 const CONNECT: Duration = Duration::from_millis(500);
 
 /// Measures everything but the syncs. `has_passthrough` is what a running node has found.
@@ -112,20 +114,23 @@ pub(crate) fn sync_time(config: &Resolved) -> Option<Duration> {
         let began = Instant::now();
         file.sync_data().map(|()| began.elapsed())
     };
-    let mut shortest = Duration::MAX;
+    let (mut shortest, began) = (Duration::MAX, Instant::now());
     for _ in 0..SYNC_TRIES {
         shortest = shortest.min(sync().ok()?);
-        if shortest < SLOW_SYNC {
+        if shortest < SLOW_SYNC || began.elapsed() > SYNC_PATIENCE {
             break;
         }
     }
     Some(shortest)
 }
 
-/// Returns the environment of this process, as `NAME=VALUE`.
-pub(crate) fn variables() -> Vec<String> {
+/// Returns what programs of this process would find.
+pub(crate) fn surroundings() -> Surroundings {
     let joined = std::env::vars_os().map(|(k, v)| format!("{}={}", k.display(), v.display()));
-    joined.collect()
+    Surroundings {
+        variables: joined.collect(),
+        target_of: |path| path.read_link().unwrap_or_else(|_| path.to_owned()),
+    }
 }
 
 /// Returns whether a process of this name runs where this one can see it.

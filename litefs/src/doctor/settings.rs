@@ -1,7 +1,7 @@
 //! Finds the traps that a litefs.yml shows by itself.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{Finding, checks};
@@ -23,13 +23,29 @@ const USER_SWITCHES: [&str; 7] = [
     "su", "sudo", "gosu", "su-exec", "runuser", "setpriv", "chpst",
 ];
 
-/// Checks a configuration. `variables` is the environment of its programs, as `NAME=VALUE`.
-pub(crate) fn check(config: &Resolved, variables: &[String]) -> Vec<Finding> {
+/// What the programs of a configuration find on their machine. The default knows nothing.
+pub(crate) struct Surroundings {
+    /// Their environment, as `NAME=VALUE`.
+    pub(super) variables: Vec<String>,
+    /// Returns the target of a symbolic link, or else the path itself.
+    pub(super) target_of: fn(&Path) -> PathBuf,
+}
+
+impl Default for Surroundings {
+    fn default() -> Surroundings {
+        Surroundings {
+            variables: Vec::new(),
+            target_of: Path::to_path_buf,
+        }
+    }
+}
+
+pub(crate) fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
     let found = [
         open_port(config),
         unreachable_address(config),
         proxy_loop(config),
-        database_outside(config, variables),
+        database_outside(config, around),
         replica_writes(config),
         migration_on_replicas(config),
         state_in_memory(config),
@@ -121,21 +137,27 @@ fn database_in(word: &str) -> Option<&Path> {
     (is_database && (is_absolute || is_file_url.contains(&true))).then_some(path)
 }
 
-fn database_outside(config: &Resolved, variables: &[String]) -> Option<Finding> {
+fn database_outside(config: &Resolved, around: &Surroundings) -> Option<Finding> {
     let mut all = words(config.exec.last()?);
     let is_of_database = |variable: &&String| variable.starts_with("DATABASE_");
-    all.extend(variables.iter().filter(is_of_database).cloned());
-    let paths: Vec<&Path> = all.iter().filter_map(|word| database_in(word)).collect();
+    all.extend(around.variables.iter().filter(is_of_database).cloned());
+    let paths = all.iter().filter_map(|word| database_in(word));
+    let paths: Vec<&Path> = paths
+        .filter(|path| !path.starts_with("/usr/share"))
+        .collect();
     let (mount, path) = (&config.fuse.dir, paths.first()?);
     // A program may have a cache or a GeoIP table beside its replicated database.
-    if paths.iter().any(|path| path.starts_with(mount)) {
+    if paths
+        .iter()
+        .any(|path| (around.target_of)(path).starts_with(mount))
+    {
         return None;
     }
     let inside = mount.join(path.file_name()?);
     let (path, mount, inside) = (path.display(), mount.display(), inside.display());
     Some(checks::DATABASE_OUTSIDE.found(
         format!("the program opens {path}, and the mount is {mount}"),
-        format!("Give it {inside}. `litefs import` brings existing data in."),
+        format!("Give it {inside}, or make its path a link to that. `litefs import` brings existing data in."),
     ))
 }
 
@@ -168,8 +190,13 @@ fn replica_writes(config: &Resolved) -> Option<Finding> {
 fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
     let is_migration = |command: &&ExecCommand| {
         let words = words(command);
-        let migrates = |word: &String| word.ends_with("migrate") || word == "db:prepare";
-        words.iter().any(migrates) && !words[0].ends_with("litefs")
+        let migrates = |word: &String| {
+            !word.starts_with('-') && word.ends_with("migrate") || word == "db:prepare"
+        };
+        // `litefs run` takes the role, and so does the script of `litefs init`.
+        let takes_role =
+            |word: &String| word.ends_with("litefs") || word.ends_with("litefs-exec.sh");
+        words.iter().any(migrates) && !words.iter().take(2).any(takes_role)
     };
     let program = on_replicas(config).iter().find(is_migration)?.argv[0].display();
     (!config.lease.election.promote && !config.forwards_writes).then(|| {
@@ -248,7 +275,14 @@ mod tests {
         let text = format!("security: {{secret-env: S}}\nlease: {{{lease}}}\n{rest}");
         let env = Env::new([], "a".to_owned());
         let config = parse(&text, &Overrides::default(), &env).unwrap();
-        check(&config, variables)
+        let variables = variables.to_vec();
+        check(
+            &config,
+            &Surroundings {
+                variables,
+                ..Surroundings::default()
+            },
+        )
     }
 
     #[test]
@@ -290,6 +324,10 @@ mod tests {
             (
                 &promoting,
                 format!("{PROXY}\nexec: [{{cmd: x migrate}}, {{cmd: x}}]"),
+            ),
+            (
+                LEASE,
+                format!("{PROXY}\nexec: app --no-migrate /usr/share/geo.db"),
             ),
             ("type: raft", "exec: app migrate".to_owned()),
             (

@@ -44,6 +44,14 @@ pub(crate) fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
     found.flatten().collect()
 }
 
+/// Returns the finding of a node whose checks did not end in time.
+pub(crate) fn not_checked() -> Finding {
+    checks::NOT_CHECKED.found(
+        "the node's checks did not end in time",
+        "Run `litefs doctor` again. If this stays, run `litefs doctor --config FILE` on that node.",
+    )
+}
+
 fn names(databases: &[DbName]) -> String {
     some_of(databases.iter().map(DbName::as_str))
 }
@@ -62,7 +70,8 @@ fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
     let silent = usage.is_program_silent.then(|| {
         checks::SILENT_PROGRAM.found(
             format!("nothing listens at proxy.target, {}", proxy.target),
-            "Start the program, or correct proxy.target. The node's log has the program's errors.",
+            "If the program is still starting, wait. Otherwise correct proxy.target, or see the \
+             program's errors in the node's log.",
         )
     });
     let forward = |path| format!("Add `always-forward: [{:?}]` under proxy.", pattern(path));

@@ -93,8 +93,8 @@ pub(super) async fn show_first_copy(ports: &Ports) {
     tokio::time::sleep(progress::QUIET).await;
     let mut bar = None;
     for look_index in (0..LOOKS_PER_LINE).cycle() {
-        let (done, len) = copied(ports);
-        if done < len {
+        let is_connected = ports.is_connected.load(Ordering::Acquire);
+        if let Some((done, len)) = is_connected.then(|| copied(ports)).filter(|(a, b)| a < b) {
             let bar = bar.get_or_insert_with(|| progress::bytes_at_once("copying databases"));
             bar.set_length(len);
             bar.set_position(done);

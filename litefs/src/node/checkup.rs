@@ -19,8 +19,11 @@ use crate::doctor::usage::{self, Usage};
 use crate::doctor::{self, Finding, host, settings};
 use crate::proxy::Front;
 
-/// `litefs status` is content with a result of this age, and waits so long for a newer one.
-const FRESH: Duration = Duration::from_secs(10);
+/// `litefs status` takes a result that is younger than so many times the duration of its check. So
+/// a status that is asked for all the time costs little, however many databases there are.
+const FRESH_FACTOR: u32 = 500;
+const LONGEST_FRESH: Duration = Duration::from_secs(300);
+/// It waits so long for a newer one.
 const GLANCE: Duration = Duration::from_millis(50);
 /// `litefs doctor` waits so long. Another node gives this one two seconds.
 const THOROUGH: Duration = Duration::from_millis(1200);
@@ -35,7 +38,7 @@ pub(super) struct Checker {
     front: Arc<Front>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
     running: Arc<tokio::sync::Mutex<Option<Duration>>>,
-    /// A leaf lock.
+    /// The last result, and until when it is fresh. A leaf lock.
     last: Mutex<Option<(Instant, Checkup)>>,
 }
 
@@ -54,11 +57,19 @@ impl Checker {
             let found = first.of_node(None, Load::default());
             let found = doctor::arrange(found, &first.config.log.ignored_checks);
             if !found.is_empty() {
-                let ids =
-                    Vec::from_iter(found.iter().map(|finding| finding.id.as_str())).join(", ");
+                let ids = Vec::from_iter(found.iter().map(|finding| finding.id.as_str()));
                 let count = doctor::count_in_words(&found);
-                tracing::warn!("`litefs doctor` has {count} for this node: {ids}");
+                tracing::warn!(
+                    "`litefs doctor` has {count} for this node: {}",
+                    ids.join(", ")
+                );
             }
+            let checkup = Checkup {
+                findings: found,
+                ignored: first.config.log.ignored_checks.clone(),
+                has_backup: None,
+            };
+            first.last.lock().get_or_insert((Instant::now(), checkup));
         });
         checker
     }
@@ -68,8 +79,8 @@ impl Checker {
     pub(super) async fn checkup(self: &Arc<Self>, is_thorough: bool) -> Option<Checkup> {
         let checking = async {
             let mut sync_time = self.running.clone().lock_owned().await;
-            let checked_at = self.last.lock().as_ref().map(|(at, _)| *at);
-            if !is_thorough && checked_at.is_some_and(|at| at.elapsed() < FRESH) {
+            let fresh_until = self.last.lock().as_ref().map(|(until, _)| *until);
+            if !is_thorough && fresh_until > Some(Instant::now()) {
                 return;
             }
             let checker = self.clone();
@@ -77,17 +88,28 @@ impl Checker {
                 if is_thorough {
                     *sync_time = host::sync_time(&checker.config);
                 }
+                let began = Instant::now();
                 let checkup = checker.check(*sync_time);
-                *checker.last.lock() = Some((Instant::now(), checkup));
+                let fresh = LONGEST_FRESH.min(began.elapsed() * FRESH_FACTOR);
+                *checker.last.lock() = Some((began + fresh, checkup));
             });
             // The runtime has logged a panic.
             let _ = check.await;
         };
-        let _ = tokio::time::timeout(if is_thorough { THOROUGH } else { GLANCE }, checking).await;
-        self.last
+        let patience = if is_thorough { THOROUGH } else { GLANCE };
+        let is_late = tokio::time::timeout(patience, checking).await.is_err();
+        let mut checkup = self
+            .last
             .lock()
             .as_ref()
-            .map(|(_, checkup)| checkup.clone())
+            .map(|(_, checkup)| checkup.clone());
+        if is_late && is_thorough {
+            checkup
+                .get_or_insert_default()
+                .findings
+                .push(usage::not_checked());
+        }
+        checkup
     }
 
     /// Blocks.
@@ -125,8 +147,10 @@ impl Checker {
         Checkup {
             findings: doctor::arrange(findings, &ignored),
             ignored,
-            has_backup: exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
-                || host::is_running("litestream"),
+            has_backup: Some(
+                exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
+                    || host::is_running("litestream"),
+            ),
         }
     }
 
@@ -134,7 +158,7 @@ impl Checker {
     fn of_node(&self, sync_time: Option<Duration>, load: Load) -> Vec<Finding> {
         let mut measured = host::measure(&self.config, Some(self.ports.node.has_passthrough()));
         measured.sync_time = sync_time;
-        let mut findings = settings::check(&self.config, &host::variables());
+        let mut findings = settings::check(&self.config, &host::surroundings());
         findings.extend(machine::check(&self.config, &measured, load));
         findings
     }

@@ -52,11 +52,10 @@ pub fn run(config: Resolved) -> anyhow::Result<i32> {
     drop_privileges();
     fuse::also_on_main_thread(drop_privileges);
     crate::exec::reap_if_first_process().context("start the thread that reaps orphans")?;
-    // With one core, or a quota of one, a second worker would only be woken in vain.
-    let worker_count = std::thread::available_parallelism().map_or(1, |count| count.get().min(2));
+    // Two even with one core: a task that waits for a lock must not stop Raft's heartbeats.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .worker_threads(worker_count)
+        .worker_threads(2)
         .build()?;
     crate::exec::raise_file_limit();
     let result = runtime.block_on(run_node(config, secrets));

@@ -10,8 +10,8 @@ use ltx::{Checksum, Pos};
 use super::checkup::Checker;
 use crate::api::cluster::{Answering, Peer, show_id};
 use crate::api::status::{
-    DbCopy, DbRow, DbStanding, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus, ReplicaSeen,
-    Status, StatusApi, two_clusters,
+    DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus,
+    ReplicaSeen, Status, StatusApi, two_clusters,
 };
 use crate::base::illness::Condition;
 use crate::cluster::decide::seats::margin;
@@ -80,7 +80,7 @@ impl Desk {
     }
 
     /// Does not block.
-    fn own_status(&self) -> NodeStatus {
+    fn own_status(&self, detail: Detail) -> NodeStatus {
         let node = &self.ports.node;
         let is_primary = node.is_known_as_primary();
         let view = self.election.as_ref().map(|e| e.cluster.view());
@@ -88,7 +88,7 @@ impl Desk {
             members.iter().map(|(id, m)| peer(*id, m)).collect()
         };
         let lag = self.ports.lag.known_ms(is_primary);
-        let databases = self.ports.store.all();
+        let databases = self.ports.store.matching(|_| detail != Detail::Nodes);
         let databases = databases.iter().map(|db| (db.name(), db.published()));
         let state = view.as_ref().map(|v| &v.state);
         NodeStatus {
@@ -150,7 +150,7 @@ impl Desk {
                 .filter(|db| db.is_replaced_by_other())
                 .map(|db| db.name().to_string())
                 .collect(),
-            replicas: self.replicas_seen(),
+            replicas: self.replicas_seen(detail),
             rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
             checkup: None,
         }
@@ -158,19 +158,22 @@ impl Desk {
 }
 
 impl StatusApi for Desk {
-    fn node_status(&self, check: bool) -> Answering<'_, NodeStatus> {
+    fn node_status(&self, detail: Detail) -> Answering<'_, NodeStatus> {
         Box::pin(async move {
-            let checkup = self.checker.checkup(check).await;
+            let checkup = match detail {
+                Detail::Nodes | Detail::Databases => None,
+                _ => self.checker.checkup(detail == Detail::Checked).await,
+            };
             Ok(NodeStatus {
                 checkup,
-                ..self.own_status()
+                ..self.own_status(detail)
             })
         })
     }
 
-    fn status(&self, check: bool) -> Answering<'_, Status> {
+    fn status(&self, detail: Detail) -> Answering<'_, Status> {
         Box::pin(async move {
-            let own = self.node_status(check).await?;
+            let own = self.node_status(detail).await?;
             let found = self.configured.iter().map(|peer| self.resolver.nodes(peer));
             let found = futures_util::future::join_all(found).await;
             // A name that stands for nothing is in this node's log; its members are known by their
@@ -190,17 +193,23 @@ impl StatusApi for Desk {
                 .filter(|url| !url.is_empty() && *url != own.node.url.trim_end_matches('/'))
                 .collect();
             let asked =
-                futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url, check)));
+                futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url, detail)));
             let (answers, trips): (_, Vec<_>) = asked.await.into_iter().unzip();
             let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
             // The wait for a silent node may have outlasted this node's role.
             let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
             let own = if is_stale {
-                self.node_status(false).await?
+                NodeStatus {
+                    checkup: own.checkup,
+                    ..self.own_status(detail)
+                }
             } else {
                 own
             };
             let mut status = put_together(own, answers);
+            status
+                .findings
+                .take_if(|_| matches!(detail, Detail::Nodes | Detail::Databases));
             for row in &mut status.nodes {
                 row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
             }
@@ -219,8 +228,11 @@ type Answer = (String, Result<NodeStatus, String>);
 
 impl Desk {
     /// The kernel measures a stream only up to the first relay. Raft measures the whole way.
-    fn replicas_seen(&self) -> Vec<ReplicaSeen> {
+    fn replicas_seen(&self, detail: Detail) -> Vec<ReplicaSeen> {
         let mut replicas = self.replicas.list();
+        if detail == Detail::Nodes {
+            replicas.iter_mut().for_each(|replica| replica.dbs.clear());
+        }
         for (id, trip) in self.election.iter().flat_map(|e| e.cluster.round_trips()) {
             let of_member = replicas.iter_mut().filter(|replica| replica.node_id == id);
             of_member.for_each(|replica| replica.round_trip = Some(trip));
@@ -229,8 +241,8 @@ impl Desk {
     }
 
     /// Asks a node for its status. Also returns its id, and the round trip to it.
-    async fn ask(&self, url: String, check: bool) -> (Answer, Option<(String, Duration)>) {
-        let status = match self.peers.checked_status(&url, check).await {
+    async fn ask(&self, url: String, detail: Detail) -> (Answer, Option<(String, Duration)>) {
+        let status = match self.peers.status(&url, detail).await {
             Ok(status) => status,
             Err(error) => return ((url, Err(format!("{error:#}"))), None),
         };

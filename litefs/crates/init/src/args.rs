@@ -66,6 +66,9 @@ pub struct Args {
     /// Nodes that run the program.
     #[arg(long, value_parser = ["all", "primary"], help_heading = "The program")]
     runs_on: Option<String>,
+    /// Let the program write on replicas too. That slows every query down.
+    #[arg(long, value_parser = ["off", "sqlite"], help_heading = "The program")]
+    write_forwarding: Option<String>,
 
     /// The Dockerfile, relative to the project.
     #[arg(long, value_name = "PATH", help_heading = "Files and images", value_parser = line)]
@@ -129,6 +132,7 @@ impl Args {
             ("migrate", self.migrate.clone()),
             ("user", self.user.clone()),
             ("runs-on", self.runs_on.clone()),
+            ("write-forwarding", self.write_forwarding.clone()),
             ("dockerfile", self.dockerfile.clone()),
             ("config", self.config.clone()),
             ("image", self.image.clone()),

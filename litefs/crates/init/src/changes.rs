@@ -139,13 +139,15 @@ fn decide(output: &Output, found: Option<&[u8]>, last: Option<&str>) -> Action {
     let generated = match &output.share {
         Share::Secret => return Action::Unchanged,
         _ if found == output.content => return Action::Unchanged,
+        // Git ignores it, so the remembered digest may be that of another clone.
+        Share::Executable => return Action::Update,
         Share::Additions | Share::Block { found: None, .. } => return Action::Edit,
         _ if last == Some(&output.digest()) => return Action::Keep,
         Share::Settings(_) => return Action::Edit,
         Share::Block {
             found: Some(block), ..
         } => block.as_bytes(),
-        Share::Text | Share::Executable => found,
+        Share::Text => found,
     };
     match last {
         None => Action::Edit,
@@ -183,14 +185,44 @@ fn back_up(dir: &Path, path: &str) -> std::io::Result<()> {
     fs::copy(dir.join(path), copy).map(drop)
 }
 
+/// Replaces a file in one step, so that a full disk leaves it as it was. A link keeps its target.
 fn write(path: &Path, output: &Output) -> std::io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    match output.share {
-        Share::Secret => options.create_new(true).mode(0o600),
-        Share::Executable => options.mode(0o755),
-        _ => &mut options,
+    let create = |path: &Path, mode| {
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(path)?;
+        file.write_all(&output.content)
+            .and_then(|()| file.sync_all())
+            .inspect_err(|_| drop(fs::remove_file(path)))
     };
-    options.open(path)?.write_all(&output.content)
+    let Ok(path) = path.canonicalize() else {
+        return match output.share {
+            Share::Secret => create(path, 0o600),
+            Share::Executable => create(path, 0o755),
+            _ => create(path, 0o666),
+        };
+    };
+    let new = path.with_added_extension(format!("litefs-{}", std::process::id()));
+    create(&new, 0o600)?;
+    fs::set_permissions(&new, path.metadata()?.permissions())?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a project's file, which a second run writes again"
+    )]
+    fs::rename(&new, &path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_executable_that_another_clone_has_upgraded_is_replaced() {
+        let output = Output::text("litefs", "new".to_owned(), "").with_share(Share::Executable);
+        let action = decide(&output, Some(b"old"), Some(&output.digest()));
+        assert_eq!(action, Action::Update);
+    }
 }

@@ -13,7 +13,10 @@ x-node: &node
   secrets: [litefs]
   restart: unless-stopped
   stop_grace_period: 60s # time for the primary to hand its role over
-  healthcheck: {test: ["CMD", "litefs", "status"], interval: 5s, start_period: 60s}
+  healthcheck: # succeeds once the node has caught up
+    test: ["CMD", "litefs", "run", "--wait", "3s", "--", "litefs", "version"]
+    interval: 5s
+    start_period: 60s
 
 services:
 @services@

@@ -14,7 +14,7 @@ if [ "$1" = --migrate ]; then
     sh "$0" "$@" && exit
     echo "litefs: the migration has to write, so it runs again with this node as the primary" >&2
   fi
-  exec litefs run -promote -wait 10m -- sh "$0" "$@"
+  exec litefs run --promote --wait 10m -- sh "$0" "$@"
 fi
 [ -n "$user" ] || exec "$@"
 

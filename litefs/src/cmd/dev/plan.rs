@@ -72,8 +72,10 @@ impl Plan {
             .unwrap_or_default();
         let mut proxy = project["proxy"].as_object().cloned().unwrap_or_default();
         proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
-        let named = project["proxy"]["db"]
+        let names = &project["proxy"]["db"];
+        let named = names
             .as_str()
+            .or(names[0].as_str())
             .filter(|db| !db.contains(['*', '?']));
         let db = args.db.clone().or_else(|| named?.parse().ok());
         // Clients see their own writes in every database, whatever the program calls it.
@@ -274,7 +276,7 @@ mod tests {
     fn a_projects_file_gives_its_rules_and_not_its_addresses() {
         let project = "lease: {type: raft, advertise-url: 'http://.vm..internal:20202'}\n\
             exec: [{cmd: node x.js, if-primary: Yes}]\n\
-            proxy: {addr: ':80', target: ':3000', db: x.db, redirect: fly-replay, \
+            proxy: {addr: ':80', target: ':3000', db: [x.db, y.db], redirect: fly-replay, \
             always-forward: [/live/*]}";
         let plan = plan(&["--", "app"], Some(project)).unwrap();
         let config = resolved(&plan);

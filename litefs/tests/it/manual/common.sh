@@ -57,8 +57,13 @@ YML
 # launch N CONFIG
 launch() {
   litefs mount -config "$2" &
-  node_pid[$1]=$!
+  started "$1"
 }
+# started N: makes the last background job node N.
+started() { node_pid[$1]=$!; }
+# ended N: waits for node N, which must succeed.
+ended() { wait "${node_pid[$1]}" && unset "node_pid[$1]"; }
+kill_node() { kill -KILL "${node_pid[$1]}"; ended "$1" || unset "node_pid[$1]"; }
 stop() { kill "${node_pid[$1]}"; wait "${node_pid[$1]}"; unset "node_pid[$1]"; }
 # A node that is killed with its guard leaves its mount point immutable, so stop them in order.
 stop_all() { local n; set +x; for n in "${!node_pid[@]}"; do stop "$n" || true; done; }

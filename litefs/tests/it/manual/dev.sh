@@ -17,7 +17,7 @@ exec 3<>keys
 sql old.db "create table notes(id integer primary key, text, region); insert into notes values(1, 'imported', '')"
 "${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --durability async --import old.db \
   --setup 'sqlite3 {db} "create table migrated(x)"' -- python3 notes.py <keys >out &
-node_pid[0]=$!
+started 0
 says '^Ready'
 says '^3 syd +replica, 266 ms away +http://localhost:8082 '
 eventually prints 'read in syd' curl -sf http://localhost:8082
@@ -33,13 +33,13 @@ echo 3 s r 1 c >&3
 says '^Slowed syd by 300 ms\. Writes went on in .*, and 0 of [0-9]+ were lost\.'
 says '^Cut fra off\. Writes .* in (ams|syd);.* Reads show old data in fra'
 echo q >&3
-wait "${node_pid[0]}"
+ended 0
 says 'The data stays in'
 
 # The next run has the data. With fra and ams near each other, `quorum` costs little.
 rm out
 "${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd -- python3 notes.py <keys >out &
-node_pid[0]=$!
+started 0
 says '^Ready'
 eventually prints 'hello' curl -sf http://localhost:8081
 prints '^durability +quorum' user litefs status

@@ -65,11 +65,10 @@ rm -r mnt2/uploads
 finds network-data-dir litefs doctor --config <(sed 's,dir: data2,dir: mnt1/data,; s/ignore: \[/&no-passthrough, slow-syncs, /' node2.yml)
 
 eventually all_vote
-kill -KILL "${node_pid[1]}"
+kill_node 1
 has silent-node
-kill -KILL "${node_pid[3]}"
+kill_node 3
 has 'no-primary silent-node'
-wait "${node_pid[1]}" "${node_pid[3]}" || true
 node 1
 node 3
 has ''

@@ -4,9 +4,8 @@ for target in fly compose kubernetes systemd; do
   cp -r "$TOP/examples/apps/node" $target
   rm $target/litefs.yml
   printf 'FROM node:22\nCOPY . .\nENV DATABASE_PATH=/data/shop.db\nEXPOSE 3000\nCMD ["node", "shop.mjs"]\n' >$target/Dockerfile
-  litefs init $target --target $target --yes
-  finds '' env FLY_MACHINE_ID=m FLY_APP_NAME=app FLY_REGION=fra PRIMARY_REGION=fra \
-    litefs doctor --config $target/litefs.yml --skip-machine
+  litefs init $target --target $target --migrate 'npm run migrate' --yes
+  finds '' litefs doctor --config $target/litefs.yml --skip-machine
 done
 prints 'doctor' litefs completions bash
 litefs manpages pages

@@ -44,6 +44,9 @@ machine_has no-passthrough '' unshare --user --map-root-user
 machine_has low-memory 'memory: 1TiB'
 machine_has few-open-files '' prlimit --nofile=512
 machine_has database-outside-mount 'exec: app' env DATABASE_URL=file:/data/app.db
+ln -s /litefs/app.db linked.db
+configure "exec: app $PWD/linked.db"
+finds '' litefs doctor --config litefs.yml
 mkdir small
 mount -t tmpfs -o size=50m tmpfs small
 machine_has volatile-data-dir 'data: {dir: small/data}'
@@ -55,6 +58,6 @@ chmod 644 secret
 machine_has readable-secret ''
 
 # A file that no node accepts is no finding, but a mistake.
-printf '```yaml\nlease: {type: raft}\n```\n' >litefs.yml
+printf '%s\n' '```yaml' 'lease: {type: raft}' '```' >litefs.yml
 litefs doctor 2>error || [ $? = 2 ]
 grep 'line 1: a Markdown fence' error

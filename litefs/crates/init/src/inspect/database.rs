@@ -88,13 +88,15 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         }
     };
     reasons.say("database", &new, &format!("{reason}; {how}"));
-    if !all.names.contains(&name) {
-        if is_on_volume {
-            let import = format!("litefs import -name {name} {path}");
-            reasons.warn_of_first_deploy(&format!(
-                "{name} starts empty. To bring your data in, run `{import}` on a node."
-            ));
-        }
-        all.names.push(name);
+    if all.names.contains(&name) {
+        return;
     }
+    if in_mount.is_none() {
+        let old = if is_on_volume { path } else { "FILE" };
+        reasons.warn_of_first_deploy(&format!(
+            "{name} starts empty. If you have data, run `litefs import --name {name} {old}` on a \
+             node before users come."
+        ));
+    }
+    all.names.push(name);
 }

@@ -158,7 +158,13 @@ fn regions(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<String> {
             return Vec::new();
         }
         (Target::Compose, ..) => nodes("three services survive the loss of one; see --regions"),
-        (Target::Systemd, ..) => nodes("assumed; name your machines with --regions"),
+        (Target::Systemd, ..) => {
+            reasons.warn(
+                "The nodes wait for machines named node1, node2 and node3. If yours have other \
+                 host names, give them with --regions.",
+            );
+            nodes("assumed; name your machines with --regions")
+        }
     };
     let mut regions: Vec<String> = Vec::new();
     for region in fact.value.lines() {

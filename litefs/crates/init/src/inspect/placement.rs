@@ -47,14 +47,14 @@ pub(super) fn find(
     reasons: &mut Reasons,
 ) -> Placement {
     let once = why_once(inputs, framework);
-    let Some(program) = program else {
+    if program.is_none() {
         let own = inputs.config.as_ref();
         if let (Some(why), Some(own)) = (once, own.filter(|it| !it.text.contains("if-primary"))) {
             let remedy = format!("give the program `if-primary: true` in {}", own.path);
             reasons.warn(format!("{why}: {remedy}."));
         }
         return Placement::default();
-    };
+    }
     let fact = inputs.flag("runs-on").unwrap_or_else(|| match once {
         Some(why) => Fact::new("primary".to_owned(), format!("{why}; see --runs-on")),
         None => {
@@ -80,14 +80,17 @@ pub(super) fn find(
         );
         reasons.say("forward", path, &reason);
     }
-    let forwards_writes = program.migration.is_none();
+    let forwards_writes = inputs
+        .flag("write-forwarding")
+        .is_some_and(|it| it.value == "sqlite");
     if forwards_writes {
-        let reason = "without a migration, the program may write when it starts";
+        let reason = "--write-forwarding; small queries and commits get about 25 times slower";
         reasons.say("writes", "on any node", reason);
     } else {
         reasons.warn(
-            "Writes outside of requests, as by jobs, fail on replicas. If the program has such \
-             writes, add `write-forwarding: sqlite` to litefs.yml, or use --runs-on primary.",
+            "Writes outside of requests fail on replicas, such as those of jobs and of each start. \
+             If the program has such writes, use --runs-on primary, or --write-forwarding sqlite, \
+             which makes small queries about 25 times slower.",
         );
     }
     if framework.uses("solid_cache") {

@@ -72,6 +72,17 @@ impl Service {
             .ok()
     }
 
+    /// Returns the address of the host to which the first published port is confined.
+    pub(crate) fn host_address(&self) -> Option<String> {
+        let first = &self.keys["ports"][0];
+        let of_short_form = || text(first)?.rsplitn(3, ':').nth(2).map(str::to_owned);
+        let address = text(&first["host_ip"]).or_else(of_short_form)?;
+        match address.trim_matches(['[', ']']).parse().ok()? {
+            std::net::IpAddr::V4(address) => Some(address.to_string()),
+            std::net::IpAddr::V6(address) => Some(format!("[{address}]")),
+        }
+    }
+
     /// Returns the words of `command` or `entrypoint`.
     pub(crate) fn words(&self, key: &str) -> Option<Vec<String>> {
         match &self.keys[key] {

@@ -35,6 +35,10 @@ impl OwnConfig {
         !self.keys[section].is_null()
     }
 
+    pub(crate) fn has_key(&self, section: &str, key: &str) -> bool {
+        !self.keys[section][key].is_null()
+    }
+
     /// Returns a key's value, with its variables as they are written.
     pub(crate) fn get(&self, section: &str, key: &str) -> Option<String> {
         let value = &self.keys[section][key];

@@ -13,11 +13,16 @@ const FIRST_HOST_PORT: usize = 8080;
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
     let app = cx.app;
+    let host = cx.inputs.service.as_ref().and_then(|it| it.host_address());
+    let host = host.map(|address| address + ":").unwrap_or_default();
     let (mut services, mut volumes) = (String::new(), String::new());
     for (node, host_port) in app.regions.iter().zip(FIRST_HOST_PORT..) {
         let values = [
             ("node", &*yaml(node)),
-            ("ports", &format!("{host_port}:{}", app.ports.public())),
+            (
+                "ports",
+                &format!("{host}{host_port}:{}", app.ports.public()),
+            ),
             (
                 "volume",
                 &yaml_unexpanded(&format!("{node}:{}", app.data_dir)),

@@ -19,6 +19,12 @@ const PLATFORM_ENV: [(&str, &str); 7] = [
     ("PRIMARY_REGION", "fra"),
 ];
 
+/// The first deploy of a cluster that has had no election.
+pub(super) const MOVE_FROM_LITEFS: &str = "nodes of LiteFS 0.5 cannot talk to new ones, so a rolling \
+    deploy fails. Stop all nodes, the primary last. Update and start the former primary first, and \
+    then the others. Three nodes should be candidates. See \"Migrating from LiteFS 0.5\" in the \
+    manual.";
+
 pub(super) fn file(
     cx: &Context<'_>,
     product: &dyn Product,
@@ -93,12 +99,13 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
             &(lease(cx) + &kept.filter_map(line).collect::<String>()),
         );
         reasons.say("lease", "raft", "the nodes elect the primary by themselves");
-        reasons.warn_of_first_deploy(
-            "nodes of LiteFS 0.5 cannot talk to new ones, so a rolling deploy fails. Stop all \
-             nodes, the primary last. Update and start the former primary first, and then the \
-             others. Three nodes should be candidates. See \"Migrating from LiteFS 0.5\" in the \
-             manual.",
-        );
+        reasons.warn_of_first_deploy(MOVE_FROM_LITEFS);
+        if own.has_key("lease", "databases") {
+            reasons.warn_of_first_deploy(
+                "lease.databases is removed, because a candidate needs all databases. Add it \
+                 again on nodes that have `candidate: false`.",
+            );
+        }
     } else {
         reasons.say(
             "lease",
@@ -156,7 +163,16 @@ fn lease(cx: &Context<'_>) -> String {
         Target::Compose => ("${LITEFS_NODE}", "", first),
         Target::Systemd => ("${HOSTNAME}", "", first),
     };
-    let url = |host: &str| quote::yaml(&format!("http://{host}:20202"));
+    let addr = cx
+        .inputs
+        .config
+        .as_ref()
+        .and_then(|own| own.get("http", "addr"));
+    let port = addr
+        .as_deref()
+        .and_then(|addr| addr.rsplit(':').next())
+        .unwrap_or("20202");
+    let url = |host: &str| quote::yaml(&format!("http://{host}:{port}"));
     let mut out = format!("lease:\n  type: raft\n  hostname: \"{node}\"\n");
     if cx.inputs.target == Target::Fly {
         out += "  region: \"${FLY_REGION}\"\n";
@@ -185,7 +201,7 @@ fn exec(cx: &Context<'_>) -> String {
     let (migrate, if_migrating, if_starting) = match cx.app.placement.is_primary_only {
         true => (start, "    if-primary: true\n", "    if-primary: true\n"),
         false if cx.inputs.has_shell() => (&*migrating, "    if-candidate: true\n", ""),
-        false => ("litefs run -promote -- ", "    if-candidate: true\n", ""),
+        false => ("litefs run --promote -- ", "    if-candidate: true\n", ""),
     };
     let migration = program.migration.as_ref();
     let migration = migration.map_or(String::new(), |it| entry(migrate, it, if_migrating));

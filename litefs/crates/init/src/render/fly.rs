@@ -2,6 +2,7 @@
 
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
 
+use super::config::MOVE_FROM_LITEFS;
 use super::{Context, Deployment, SECRET, image};
 use crate::changes::{Output, Share};
 use crate::plan::{Commands, Reasons};
@@ -23,7 +24,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let reason = "volume, port, health check, time to stop, no autostop";
     let output = Output::text("fly.toml", new.to_string(), reason);
     let output = output.with_share(Share::Settings(format!("{settings:?}")));
-    Ok((vec![output], commands(cx, &old)))
+    Ok((vec![output], commands(cx, &old, reasons)))
 }
 
 fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
@@ -142,7 +143,7 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
     }
 }
 
-fn commands(cx: &Context<'_>, old: &FlyToml) -> Commands {
+fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
     let (app, mut steps) = (cx.app, Vec::new());
     let name = quote::shell(&app.name);
     steps.push(format!(
@@ -159,10 +160,12 @@ fn commands(cx: &Context<'_>, old: &FlyToml) -> Commands {
         1 | 2 => format!("{} --region {regions}", count(3)),
         all => format!("{} --region {regions} --max-per-region 1", count(all)),
     };
+    // After the first run, only the remembered step tells that litefs.yml had no election.
+    let moves = (reasons.first_deploy.iter()).any(|step| step.ends_with(MOVE_FROM_LITEFS));
     steps.push(match &cx.inputs.config {
-        Some(own) if own.needs_election() => {
+        Some(_) if moves => {
             "fly deploy --only-machines FORMER_PRIMARY && fly machine start FORMER_PRIMARY && \
-             fly deploy"
+             fly deploy    # later: fly deploy"
                 .to_owned()
         }
         Some(_) => "fly deploy".to_owned(),

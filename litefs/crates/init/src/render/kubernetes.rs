@@ -51,7 +51,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         .collect();
     let probe = match app.ports.proxy {
         Some(_) => format!("httpGet: {{path: {HEALTH_PATH}, port: http}}"),
-        None => "exec: {command: [litefs, status]}".to_owned(),
+        None => "exec: {command: [litefs, run, --wait, 500ms, --, litefs, version]}".to_owned(),
     };
     let port = app.ports.public().to_string();
     let fixed = [("name", name), ("port", &port), ("probe", &probe)];
@@ -113,7 +113,7 @@ fn commands(cx: &Context<'_>, image: &str, is_pushed: bool) -> Commands {
         deploy: steps.join(" && "),
         doctor: format!("kubectl exec {name}-0 -- litefs doctor"),
         add_region: format!(
-            "kubectl scale statefulset/{name} --replicas 4    # in the emptiest zone"
+            "kubectl apply -f {MANIFESTS}    # after you have raised `replicas` there by one"
         ),
     }
 }

@@ -14,6 +14,7 @@ use crate::changes::{Output, Share};
 use crate::inspect::App;
 use crate::plan::{Commands, Reasons};
 use crate::read::Inputs;
+use crate::read::config::HEADER;
 use crate::{Error, Product, quote};
 
 const SECRET: &str = "litefs.secret";
@@ -54,15 +55,22 @@ pub(crate) fn all(
     Ok((outputs, commands))
 }
 
-/// A clone of the project lacks the secret. A new one would split a cluster that runs.
+/// A project may have a secret elsewhere, as a clone does. A new one would split a cluster that runs.
 fn secret(
     cx: &Context<'_>,
     product: &dyn Product,
     reasons: &mut Reasons,
 ) -> Result<Option<Output>, Error> {
-    if cx.inputs.memory.digests.contains_key(SECRET) && !cx.inputs.project.has(SECRET) {
+    let inputs = cx.inputs;
+    let has_had_one = inputs.memory.digests.contains_key(SECRET)
+        || inputs
+            .config
+            .as_ref()
+            .is_some_and(|own| own.has("security"))
+        || (inputs.project.text("litefs.yml")).is_some_and(|text| text.starts_with(HEADER));
+    if has_had_one && !inputs.project.has(SECRET) {
         reasons.warn(format!(
-            "{SECRET} is missing. Copy it from where it was made. For a new cluster, run \
+            "{SECRET} is missing. Put the cluster's secret there. For a new cluster, run \
              `litefs secret new {SECRET}`."
         ));
         return Ok(None);

@@ -12,10 +12,7 @@ fn a_variable_keeps_its_scheme_and_its_query() {
         "Dockerfile",
         &["ENV DATABASE_URL='file:/litefs/shop.db?mode=rwc'"],
     );
-    dir.assert_has(
-        "litefs.yml",
-        &["db: [\"shop.db\"]", "write-forwarding: sqlite"],
-    );
+    dir.assert_has("litefs.yml", &["db: [\"shop.db\"]"]);
 }
 
 #[test]
@@ -153,7 +150,7 @@ fn an_image_without_a_shell_gets_no_script() {
     dir.init("--user root --database-env DB --migrate '/app up'");
     dir.assert_has(
         "litefs.yml",
-        &["litefs run -promote -- /app up", "\"/app -p 80 'a?'\""],
+        &["litefs run --promote -- /app up", "\"/app -p 80 'a?'\""],
     );
     assert!(!dir.path(".litefs/exec.sh").exists());
 }
@@ -174,7 +171,7 @@ fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
     assert!(!dir.read("fly.toml").contains("release_command"));
     let again = dir.init("");
     assert_eq!(again.0["outcome"], "up-to-date");
-    assert!(again.says("litefs import -name shop.db /data/shop.db"));
+    assert!(again.says("litefs import --name shop.db /data/shop.db"));
     let parts = [
         "/data/litefs",
         "localhost:5000",

@@ -167,3 +167,49 @@ fn a_file_that_cannot_be_used_is_named() {
         );
     }
 }
+
+#[test]
+fn a_project_whose_cluster_has_a_secret_gets_no_new_one() {
+    let own = "security: {secret-env: S}\nlease: {type: raft}\nexec: app\n";
+    let dir = Dir::with(&[NODE[0], ("litefs.yml", own)]);
+    assert!(dir.init("").says("litefs.secret is missing"));
+    assert!(!dir.path("litefs.secret").exists());
+
+    let clone = Dir::with(&NODE);
+    clone.init("");
+    for path in ["litefs.secret", ".litefs/init.json"] {
+        fs::remove_file(clone.path(path)).unwrap();
+    }
+    assert!(clone.init("").says("litefs.secret is missing"));
+}
+
+#[test]
+fn every_run_after_a_move_from_litefs_starts_the_former_primary_first() {
+    let own = "http: {addr: ':20101'}\nlease: {type: consul, databases: [a.db]}\nexec: app\n";
+    let dir = Dir::with(&[NODE[0], ("litefs.yml", own)]);
+    for _ in 0..2 {
+        let report = dir.init("--target fly");
+        assert!(report.says("--only-machines FORMER_PRIMARY") && report.says("lease.databases"));
+    }
+    dir.assert_has("litefs.yml", &[".internal:20101"]);
+}
+
+#[test]
+fn a_service_on_loopback_stays_there() {
+    let compose = "services: {web: {build: ., ports: ['127.0.0.1:80:3000']}}";
+    let dir = Dir::with(&[NODE[0], ("compose.yml", compose)]);
+    dir.init("");
+    dir.assert_has("compose.litefs.yml", &["127.0.0.1:8082:8080"]);
+}
+
+#[test]
+fn write_forwarding_is_on_only_when_asked_for() {
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    assert!(!dir.read("litefs.yml").contains("write-forwarding"));
+    assert!(
+        dir.init("--write-forwarding sqlite")
+            .says("25 times slower")
+    );
+    dir.assert_has("litefs.yml", &["write-forwarding: sqlite"]);
+}
