@@ -92,7 +92,7 @@ impl Node {
         self.open.lock().file.clone()
     }
 
-    fn found_at(&self, path: &Path, link_count: u64) {
+    fn found_at(&self, path: &Path, is_only_name: bool) {
         {
             let names = self.names.read();
             if names.current == path && names.others.is_empty() && !names.is_gone {
@@ -107,7 +107,7 @@ impl Node {
                 names.others.push(before);
             }
         }
-        if link_count <= 1 {
+        if is_only_name {
             names.others.clear();
         }
         names.is_gone = false;
@@ -167,12 +167,13 @@ impl Inodes {
         self.tables.read().by_ino.get(&ino).cloned()
     }
 
-    /// Finds or makes the node of a backing file of `link_count` names and counts one lookup of it.
-    pub(crate) fn intern(&self, key: BackingKey, path: &Path, link_count: u64) -> Arc<Node> {
+    /// Finds or makes the node of a backing file and counts one lookup of it.
+    pub(crate) fn intern(&self, st: &libc::stat, path: &Path) -> Arc<Node> {
+        let key = crate::attr::key(st);
         let mut t = self.tables.write();
         if let Some(node) = t.of_backing(key) {
             node.lookups.fetch_add(1, Ordering::Relaxed);
-            node.found_at(path, link_count);
+            node.found_at(path, st.st_nlink <= 1);
             return node;
         }
         let is_free = key.dev == t.device

@@ -131,7 +131,7 @@ impl<V: Volume> Shared<V> {
                 self.give(&path, mode, caller, false)?;
             }
             let st = self.stat_path(&path)?;
-            let node = self.inodes.intern(attr::key(&st), &path, st.st_nlink);
+            let node = self.inodes.intern(&st, &path);
             if !existed {
                 // The mode is for later opens; this one may write whatever it says.
                 Self::put_file(&mut node.open.lock(), file, true);

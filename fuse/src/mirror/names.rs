@@ -31,7 +31,7 @@ impl<V: Volume> Shared<V> {
         }
         match self.stat_path(&path) {
             Ok(st) => {
-                let node = self.inodes.intern(attr::key(&st), &path, st.st_nlink);
+                let node = self.inodes.intern(&st, &path);
                 // With the cache the kernel keeps the first length that it hears. The daemon may
                 // have changed the file before it could find the node to report that.
                 let again = self.cache.as_ref().and_then(|_| self.stat_node(&node).ok());
@@ -54,10 +54,7 @@ impl<V: Volume> Shared<V> {
     /// Interns what was just made at a path.
     fn made(&self, path: &Path) -> Res<FileAttr> {
         let st = self.stat_path(path)?;
-        Ok(attr::from_stat(
-            self.inodes.intern(attr::key(&st), path, st.st_nlink).ino,
-            &st,
-        ))
+        Ok(attr::from_stat(self.inodes.intern(&st, path).ino, &st))
     }
 
     pub(super) fn refuse_virtual(&self, path: &Path) -> Res<()> {
