@@ -122,6 +122,10 @@ impl ProxyNode for Proxied {
         }
     }
 
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { self.election.as_ref()?.cluster.confirm().await.ok() })
+    }
+
     fn confirm_lease(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(election) = &self.election else {

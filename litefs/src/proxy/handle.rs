@@ -18,7 +18,7 @@
 //! - INV-PROXY-2: the position in a response covers everything that the program had committed or
 //!   read when it answered.
 //! - INV-PROXY-3: only the primary lowers a token, and only in an epoch at least as new as the
-//!   token's.
+//!   token's, or once a majority has confirmed that the token's epoch never began.
 //! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
 //!   it. This holds for any order of arrival.
 
@@ -199,7 +199,7 @@ impl Proxy {
                     .answer(&self.config, node, self.progress(), query))
                 .await
             }
-            Class::Read | Class::Write => match self.wishes(&inbound) {
+            Class::Read | Class::Write => match self.wishes(&mut inbound).await {
                 Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
                 Ok((token, level)) => self.read(&mut inbound, token, level).await,
                 Err(answer) => *answer,
@@ -224,7 +224,7 @@ impl Proxy {
         if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
             return Refusal::OtherCluster.answer();
         }
-        let (token, level) = match self.wishes(&inbound) {
+        let (token, level) = match self.wishes(&mut inbound).await {
             Ok(wishes) => wishes,
             Err(answer) => return *answer,
         };
@@ -300,7 +300,7 @@ impl Proxy {
     }
 
     /// What the client has seen, and what it wants to be promised.
-    fn wishes(&self, inbound: &Inbound) -> Result<(Token, Consistency), Box<Answer>> {
+    async fn wishes(&self, inbound: &mut Inbound) -> Result<(Token, Consistency), Box<Answer>> {
         let only = self.config.only.as_ref();
         let mut token = Token::default();
         // A cookie is a browser's, whose user cannot help what is in it.
@@ -337,7 +337,7 @@ impl Proxy {
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
         };
-        Ok((token, level))
+        Ok((self.without_other_clusters(token).await, level))
     }
 
     async fn pass_through(&self, inbound: &mut Inbound) -> Answer {

@@ -69,6 +69,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
+    /// Returns this primary's epoch, if a majority confirms after the call that none is newer.
+    fn confirm_epoch(&self) -> futures_util::future::BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ProxyNode::primary).
     fn begin_request(&self, _is_write: bool) -> Option<InFlight> {

@@ -86,6 +86,23 @@ impl Proxy {
         }
     }
 
+    /// Drops the positions of epochs that this cluster has never had. A client keeps those of a
+    /// cluster that was replaced, and would wait for them for ever.
+    ///
+    /// The token is older than the request. So its epochs began before the confirmation, which a
+    /// majority would refuse if one of them were this cluster's. No clock is involved.
+    pub(super) async fn without_other_clusters(&self, mut token: Token) -> Token {
+        let epoch = self
+            .node
+            .leased_epoch()
+            .filter(|epoch| token.is_newer_than(*epoch));
+        if epoch.is_some() && self.node.confirm_epoch().await == epoch {
+            token.retain(|_, seen| seen.epoch <= epoch);
+            token.rest.take_if(|rest| Some(rest.epoch) > epoch);
+        }
+        token
+    }
+
     /// Ends once the replication lag shows that the primary would answer sooner than this node.
     async fn far_behind(&self) {
         let limit = FAR_BEHIND.max(self.config.timeouts.wait / 2);
