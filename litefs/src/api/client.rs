@@ -84,6 +84,9 @@ fn said(body: &str) -> String {
     }
     match serde_json::from_str::<Answer>(body) {
         Ok(answer) => format!("{} ({})", answer.error, answer.action),
+        Err(_) if body.trim_start().starts_with('<') => {
+            "a web page, so this is no node's own port; that is 20202 by default".to_owned()
+        }
         Err(_) => body.trim().to_owned(),
     }
 }

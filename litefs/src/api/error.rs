@@ -207,7 +207,7 @@ impl NodeError {
                 "there are GET /info, /export, /events, /metrics, /v1/status, /debug/vars, and POST /import"
                     .to_owned()
             }
-            NodeError::NotFound(_) => "list the databases with GET /debug/vars".to_owned(),
+            NodeError::NotFound(_) => "`litefs status` lists the databases; a new one takes a while to reach a replica".to_owned(),
             NodeError::NotPrimary {
                 primary: Some(primary),
             } => format!("ask the primary, {primary}"),

@@ -61,14 +61,15 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     })
 }
 
-/// Loads the file. One for another machine may need variables that only its platform sets.
+/// Loads the file. It may need variables that only its platform sets.
 fn load(args: &Args) -> Result<Resolved, ConfigError> {
     let load = |env: &Env| config::load(args.config.as_deref(), &Overrides::default(), env);
     let env = Env::from_process();
-    match load(&env) {
-        Err(_) if args.skip_machine => load(&env.with_unset_as("1")),
-        loaded => loaded,
-    }
+    load(&env).or_else(|error| {
+        let config = load(&env.with_unset_as("1")).map_err(|_| error)?;
+        eprintln!("litefs: the file needs variables that are not set here, so each counts as 1");
+        Ok(config)
+    })
 }
 
 /// Asks the node at the port of this machine's litefs.yml. Checks the file if none listens there.

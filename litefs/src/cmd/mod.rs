@@ -32,6 +32,7 @@ mod wait;
 use crate::api::client::ClientError;
 use crate::config::NodeUrl;
 use crate::exit;
+use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches as _, Parser, Subcommand};
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -85,7 +86,17 @@ struct NodeArgs {
 fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = help::command();
     let words = dashes::normalize(&command, args);
-    let matches = command.try_get_matches_from_mut(words)?;
+    let takes_program = |word: &OsString| word == "dev" || word == "mount" || word == "run";
+    let lacks_dashes = words.get(1).is_some_and(takes_program) && !words.contains(&"--".into());
+    let matches = command
+        .try_get_matches_from_mut(words)
+        .map_err(|mut error| {
+            if lacks_dashes && error.kind() == clap::error::ErrorKind::UnknownArgument {
+                let tip = ContextValue::StyledStrs(vec!["a program goes behind `--`".into()]);
+                error.insert(ContextKind::Suggested, tip);
+            }
+            error
+        })?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
@@ -140,7 +151,7 @@ fn exit_code(end: anyhow::Result<i32>) -> i32 {
 fn next_step(error: &anyhow::Error) -> &'static str {
     match error.downcast_ref() {
         Some(ClientError::Connect { source, .. }) if source.kind() != ErrorKind::InvalidData => {
-            "\nIs `litefs mount` running there? Name another node with --url URL."
+            "; is `litefs mount` running there, and is --url right?"
         }
         _ => "",
     }

@@ -449,7 +449,7 @@ mod tests {
             ),
             (
                 "fuse:\n  threads: many\n",
-                "line 2: fuse.threads: invalid type: string \"many\", expected u16",
+                "line 2: fuse.threads: `many` is not a whole number",
             ),
             (
                 "fuse: 3\n",

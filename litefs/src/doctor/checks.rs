@@ -150,7 +150,8 @@ mod tests {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/doctor.md");
         let page = std::fs::read_to_string(page).unwrap();
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
-        let listed: Vec<&str> = rows.filter_map(|row| row.split('`').next()).collect();
+        let names = rows.filter_map(|row| row.split('`').next());
+        let listed: Vec<&str> = names.filter(|name| !name.starts_with("litefs ")).collect();
         assert_eq!(listed, Vec::from_iter(ALL.iter().map(|check| check.id)));
     }
 }

@@ -187,12 +187,19 @@ fn replica_writes(config: &Resolved) -> Option<Finding> {
     })
 }
 
+/// Matches `migrate`, `db:migrate` and `scripts/migrate.py`, and not a database of that name.
+fn is_migrate(word: &str) -> bool {
+    let script = [".py", ".js", ".mjs", ".ts", ".sh"]
+        .iter()
+        .find_map(|end| word.strip_suffix(end));
+    script.unwrap_or(word).ends_with("migrate")
+}
+
 fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
     let is_migration = |command: &&ExecCommand| {
         let words = words(command);
-        let migrates = |word: &String| {
-            !word.starts_with('-') && word.ends_with("migrate") || word == "db:prepare"
-        };
+        let migrates =
+            |word: &String| !word.starts_with('-') && is_migrate(word) || word == "db:prepare";
         // `litefs run` takes the role, and so does the script of `litefs init`.
         let takes_role =
             |word: &String| word.ends_with("litefs") || word.ends_with("litefs-exec.sh");

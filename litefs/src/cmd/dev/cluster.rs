@@ -152,20 +152,19 @@ impl Cluster {
     }
 
     fn wait_for_first_program(&mut self) -> anyhow::Result<()> {
-        let (port, began) = (self.nodes[0].ports.program, Instant::now());
-        let listens = move || TcpStream::connect(("localhost", port)).is_ok();
-        if !self.plan.has_program() {
-            return Ok(());
-        }
-        let is_over = move || listens() || began.elapsed() > HEAD_START;
-        self.wait_for("the program", Duration::MAX, |_| Ok(is_over()))?;
-        if !listens() {
-            say(format_args!(
-                "The program does not listen on port {port} yet. Each copy needs its own port: \
-                 let it read $PORT, or put {{port}} into its command."
-            ));
-        }
-        Ok(())
+        let began = Instant::now();
+        self.wait_for("the program", Duration::MAX, |cluster| {
+            Ok(cluster.port_hint().is_none() || began.elapsed() > HEAD_START)
+        })
+    }
+
+    /// Says what to do if no copy of the program listens where its proxy expects it.
+    pub(super) fn port_hint(&self) -> Option<&'static str> {
+        let listens = |node: &Node| TcpStream::connect(("localhost", node.ports.program)).is_ok();
+        (self.plan.has_program() && !self.nodes.iter().any(listens)).then_some(
+            "WARNING: no copy of the program listens on its port yet, so these addresses do not \
+             work.\nEach copy needs its own port: let it read $PORT, or put {port} into its command.",
+        )
     }
 
     /// Waits while the cluster starts. A node that ends meanwhile is an error.
@@ -349,8 +348,8 @@ impl Node {
             .find(is_trouble)
             .map(|line| format!("\n{line}"));
         Some(format!(
-            "the node in {region} has ended ({status}). A node ends with its program, so the \
-             program must keep running{}",
+            "the node in {region} has ended ({status}), as a node does with its program: see the \
+             output above{}",
             last.unwrap_or_default()
         ))
     }

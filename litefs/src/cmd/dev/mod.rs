@@ -178,8 +178,13 @@ fn greet(cluster: &Cluster, has_keys: bool) {
     say(format_args!(
         "The nodes' logs are in {dir}/.nodes. Try `litefs status --url {api}`."
     ));
-    say(match has_keys {
-        true => drills::HELP,
-        false => "Ready.",
-    });
+    if !plan.has_program() {
+        say("No program runs: name one behind `--`. Only the primary's mount takes writes.");
+    } else if let Some(hint) = cluster.port_hint() {
+        say(hint);
+    }
+    if has_keys {
+        say(drills::HELP);
+    }
+    say("Ready.");
 }

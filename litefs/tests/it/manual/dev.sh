@@ -26,6 +26,10 @@ page=$(curl -sfL -b '' -d 'text=<hello>' -w '%{time_total}' http://localhost:808
 grep -F '&lt;hello&gt; <small>written in fra' <<<"$page"
 grep imported <<<"$page"
 awk 'END { exit !($1 >= 0.266) }' <<<"$page"
+# A browser may still have the position of an earlier cluster, in an epoch that this one never had.
+for port in 8080 8082; do
+  prints hello curl -sf -b '__txid=app.db:0000000000000099/8000000000000001@77' http://localhost:$port
+done
 eventually prints '^migrated$' user sqlite3 kept/syd/app.db "select name from sqlite_master"
 prints 'another .litefs dev. runs there' user sh -c 'litefs dev --dir kept 2>&1 || true'
 
@@ -51,4 +55,6 @@ says '^fra \| no such table'
 says 'the node in fra has ended \(exit status: 3\)'
 if user litefs dev --setup 'exit 4' -- true >out 2>&1; then exit 1; fi
 says 'exit code 4'
+if user litefs dev python3 notes.py >out 2>&1; then exit 1; fi
+says 'a program goes behind'
 [ ! -e litefs-dev ]

@@ -4,7 +4,8 @@ for target in fly compose kubernetes systemd; do
   cp -r "$TOP/examples/apps/node" $target
   rm $target/litefs.yml
   printf 'FROM node:22\nCOPY . .\nENV DATABASE_PATH=/data/shop.db\nEXPOSE 3000\nCMD ["node", "shop.mjs"]\n' >$target/Dockerfile
-  litefs init $target --target $target --migrate 'npm run migrate' --yes
+  litefs init $target --target $target --migrate 'npm run migrate' --yes \
+    --command 'node shop.mjs' --port 3000 --database-env DATABASE_PATH --database shop.db
   finds '' litefs doctor --config $target/litefs.yml --skip-machine
 done
 prints 'doctor' litefs completions bash

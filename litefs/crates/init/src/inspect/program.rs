@@ -44,6 +44,13 @@ pub(super) fn find(
         reasons.lack("command", "say what starts the program, with --command CMD");
         return None;
     };
+    let keeps_migration = inputs
+        .flag("migrate")
+        .is_some_and(|flag| flag.value == "none");
+    let (leading, command) = match split_migration(&command).filter(|_| !keeps_migration) {
+        Some((migration, rest)) => (Some(migration), rest),
+        None => (None, command),
+    };
     let command = words::of_shell_line(&reasons.settle("command", command), &[]);
     if command.iter().any(|word| word == "mount") && command[0].ends_with("litefs") {
         reasons.lack(
@@ -61,6 +68,7 @@ pub(super) fn find(
     let release = inputs.fly.as_ref();
     let release = release.and_then(|fly| fly.string(&["deploy", "release_command"]));
     let migration = (inputs.flag("migrate"))
+        .or(leading)
         .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
         .or_else(|| procfile(inputs, "release"))
         .or_else(|| framework.migration(inputs))
@@ -71,6 +79,24 @@ pub(super) fn find(
         migration: migration.map(|line| words::of_shell_line(&line, &[])),
         user: user(inputs, reasons),
     })
+}
+
+/// Splits `sh -c 'MIGRATION && PROGRAM'`, whose first part would fail on replicas.
+fn split_migration(command: &Fact) -> Option<(Fact, Fact)> {
+    let script = match &words::of_shell_line(&command.value, &[])[..] {
+        [shell, flag, script] if shell.ends_with("sh") && flag == "-c" => script.clone(),
+        _ => return None,
+    };
+    let (first, rest) = script.split_once("&&")?;
+    let migrates = first.contains("migrat") || first.contains("db:prepare");
+    // Anything else may set something up for the rest.
+    let is_plain = |c: char| c.is_alphanumeric() || " ./:_-".contains(c);
+    let part = |line: &str| Fact {
+        value: line.trim().to_owned(),
+        ..command.clone()
+    };
+    (migrates && first.chars().all(is_plain) && !rest.trim().is_empty())
+        .then(|| (part(first), part(rest)))
 }
 
 /// Returns a line for a shell.

@@ -213,3 +213,20 @@ fn write_forwarding_is_on_only_when_asked_for() {
     );
     dir.assert_has("litefs.yml", &["write-forwarding: sqlite"]);
 }
+
+#[test]
+fn a_migration_at_the_front_of_the_command_becomes_an_entry_of_its_own() {
+    for command in [
+        "node migrate.js && node shop.js",
+        r#"["sh", "-c", "node migrate.js && node shop.js"]"#,
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.replace("Dockerfile", "node shop.js", command);
+        dir.init("");
+        dir.assert_has(
+            "litefs.yml",
+            &["--migrate node migrate.js\"", "cmd: \"node shop.js\""],
+        );
+        assert_eq!(dir.init("").0["outcome"], "up-to-date");
+    }
+}
