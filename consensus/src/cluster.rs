@@ -105,7 +105,7 @@ pub(crate) struct Inner {
     adopting: Mutex<()>,
     closing: watch::Sender<bool>,
     /// Asks for a heartbeat ahead of its time.
-    heartbeats: mpsc::Sender<()>,
+    pub(crate) heartbeats: mpsc::Sender<()>,
 }
 
 impl Cluster {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::cluster::Cluster;
 use crate::member::NodeId;
 use crate::raft::{RaftInstant, TypeConfig};
-use crate::timing::{DEFAULT_LEASE, MAX_STALL_LEASE, Timing, needed_lease};
+use crate::timing::{DEFAULT_LEASE, MAX_STALL_LEASE, REST, Timing, needed_lease};
 use crate::view::View;
 use crate::wire::{Answer, Rpc};
 
@@ -78,6 +78,8 @@ struct Samples {
     waits: Option<Recent>,
     /// The lease of the leader that has passed the lead to this node, and until when it counts.
     inherited: Option<(Duration, RaftInstant)>,
+    /// See [`Cluster::set_resting`].
+    is_resting: bool,
 }
 
 /// One node's measurements, and the lease that it asks for.
@@ -178,7 +180,13 @@ impl Distances {
         needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value)).max(expected)
     }
 
-    /// Returns the lease that this node asks for.
+    /// Returns the lease that this node asks for now.
+    pub(crate) fn asked_lease(&self) -> Duration {
+        let is_resting = self.ttl.is_none() && self.samples.lock().is_resting;
+        self.timing().lease + REST * u32::from(is_resting)
+    }
+
+    /// Returns the lease that this node asks for while it is not at rest.
     pub(crate) fn timing(&self) -> Timing {
         let inherited = self.samples.lock().inherited;
         let least = match inherited {
@@ -205,6 +213,17 @@ impl Cluster {
     /// warning, so a measurement is too late for it.
     pub fn expect_stalls(&self, length: Duration) {
         self.inner.distances.samples.lock().for_expected_stalls = crate::timing::lease_for(length);
+    }
+
+    /// Says whether this node leads and has no work. It then sends about a third as many heartbeats,
+    /// and a failover takes about a tenth of a second longer. A configured lease stays as it is.
+    pub fn set_resting(&self, is_resting: bool) {
+        let samples = &self.inner.distances.samples;
+        let was_resting = std::mem::replace(&mut samples.lock().is_resting, is_resting);
+        if was_resting && !is_resting {
+            // If the queue is full, a heartbeat is about to be sent.
+            let _ = self.inner.heartbeats.try_send(());
+        }
     }
 
     /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is

@@ -70,10 +70,12 @@ impl Cluster {
         let mut calls = FuturesUnordered::new();
         let (mut due, mut interval) = (TypeConfig::now(), Duration::ZERO);
         let (mut unanswered, mut renewed_at) = (Duration::ZERO, None);
+        // The time that was planned between the last two heartbeats.
+        let mut waited = Duration::ZERO;
         while self.won() == Some(epoch) {
             tokio::select! {
                 biased;
-                Some(()) = calls.next() => self.note_renewal(&mut renewed_at, interval),
+                Some(()) = calls.next() => self.note_renewal(&mut renewed_at, interval.max(waited)),
                 () = TypeConfig::sleep_until(due) => {
                     unanswered = match inner.leases.is_backed(&inner.metrics.borrow_watched()) {
                         true => Duration::ZERO,
@@ -84,7 +86,7 @@ impl Cluster {
                         let members = self.heartbeats(epoch).into_iter();
                         calls.extend(members.map(|(id, rpc)| self.send_heartbeat(id, rpc)));
                     }
-                    interval = self.interval(epoch, timing);
+                    (waited, interval) = (interval, self.interval(epoch, timing));
                     due = TypeConfig::now() + interval;
                 }
                 Some(()) = asked.recv() => {
@@ -96,13 +98,16 @@ impl Cluster {
     }
 
     /// Returns the time until the next heartbeat. A voter may grant less than it is asked for.
-    fn interval(&self, epoch: u64, asked: Timing) -> Duration {
+    fn interval(&self, epoch: u64, needed: Timing) -> Duration {
         let inner = &self.inner;
+        let is_backed = inner.leases.is_backed(&inner.metrics.borrow_watched());
         let view = inner.view.borrow();
         let others = view.voters.keys().filter(|id| **id != inner.node_id);
         let grants = others.map(|id| inner.leases.grant_of(epoch, *id));
         let shortest = grants.flatten().map(|grant| grant.lease).min();
-        Timing::of_lease(asked.lease.min(shortest.unwrap_or(DEFAULT_LEASE))).heartbeat
+        let granted = (shortest.unwrap_or(DEFAULT_LEASE)).min(inner.distances.asked_lease());
+        let rest = granted.saturating_sub(needed.lease) * u32::from(is_backed);
+        Timing::of_lease(granted.min(needed.lease)).heartbeat + rest
     }
 
     /// Measures how long the lease had to last, if a majority has renewed it.

@@ -147,7 +147,7 @@ impl Peer {
             ..
         } = &self.network;
         let (member, is_voter) = self.located();
-        let (configured, asked) = (distances.configured(), distances.timing().lease);
+        let (configured, asked) = (distances.configured(), distances.asked_lease());
         let epoch = rpc.leased_epoch();
         let identity = self.network.identity.read().clone();
         let mut request = Request::new(&identity, self.to, is_voter, millis(configured), rpc);

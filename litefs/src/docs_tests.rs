@@ -242,7 +242,8 @@ fn commands(page: &Page) -> Vec<String> {
     let of_blocks = blocks
         .iter()
         .filter(|(language, _)| matches!(*language, "" | "sh"));
-    let lines = of_blocks.flat_map(|(_, text)| text.lines().map(str::to_owned));
+    let lines = of_blocks.flat_map(|(_, text)| text.lines());
+    let lines = lines.map(|line| line.trim_end_matches('\\').to_owned());
     let all = lines.chain(page.spans());
     all.filter(|line| line.starts_with("litefs ") && !line.contains(['[', '|', '$']))
         .collect()

@@ -111,6 +111,12 @@ impl Chaos {
             let wait = self.rng.random_range(10..350);
             self.pass(self.scaled(Duration::from_millis(wait))).await?;
             self.act().await?;
+            if self.world.seed % 7 == 6 {
+                let id = self.victim();
+                if let Some((_, cluster)) = self.world.node(id) {
+                    cluster.set_resting(wait % 3 > 0);
+                }
+            }
         }
         self.make_peace().await?;
         self.check_healed().await?;

@@ -1,6 +1,9 @@
 //! Wall time and the time since the boot, read in one place.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::Instant;
 
 /// Returns milliseconds since 1970 of a file's time; nothing before 1970.
 #[must_use]
@@ -28,4 +31,11 @@ pub fn wall_ms() -> i64 {
 pub fn boot_ms() -> i64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     now.tv_sec * 1000 + now.tv_nsec / 1_000_000
+}
+
+/// Sleeps until the next whole second of this process. Loops that look once a second use it, so an
+/// idle node wakes once for all of them.
+pub(crate) fn next_second() -> tokio::time::Sleep {
+    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    tokio::time::sleep_until(*BEGAN + Duration::from_secs(BEGAN.elapsed().as_secs() + 1))
 }

@@ -45,11 +45,6 @@ use crate::replication::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
-/// How often a loop looks while all is as it should be. Each change that is urgent wakes it.
-///
-/// It is no whole second, because the lease guard's reads of the host's clock must fall on all parts
-/// of a second (`consensus::pause`).
-pub(super) const CALM_LOOK: Duration = Duration::from_millis(900);
 /// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// How long the primary may take to make a member of a node that has caught up.
@@ -234,7 +229,6 @@ impl Election {
             // The view does not change when a lease comes back in the same epoch.
             let look = match lease {
                 None if view.is_leader => 10 * POLL,
-                _ if is_calm => CALM_LOOK,
                 _ => LOOK,
             };
             match lease {
@@ -255,7 +249,8 @@ impl Election {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = roles.changed(), if is_calm => {}
                 _ = targets.changed(), if is_calm => {}
-                () = tokio::time::sleep(look) => {}
+                () = crate::base::clock::next_second(), if is_calm => {}
+                () = tokio::time::sleep(look), if !is_calm => {}
             }
         }
     }

@@ -6,16 +6,39 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::decide::timing::GUARD_GRACE;
 use super::decide::{doubts, epochs};
-use super::election::{CALM_LOOK, Election, LOOK, POLL};
+use super::election::{Election, LOOK, POLL};
 use crate::db::{CommitGate, DbError};
 
 /// A replica sleeps longer after so many looks without a lease and without writers. The thread that
 /// ends a turn notes its writers a moment after the turn.
 const CALM_AFTER: u32 = 10;
+/// How often such a replica looks. It is no whole second, because the reads of the host's clock must
+/// fall on all parts of a second (`consensus::pause`).
+const CALM_LOOK: Duration = Duration::from_millis(900);
+/// A primary is at rest after this time without a commit.
+const REST_AFTER: Duration = Duration::from_secs(3);
+/// How often a primary at rest looks. Like [`CALM_LOOK`], it does not divide a second.
+const REST_LOOK: Duration = Duration::from_millis(300);
+
+/// Notices that a primary has no commits.
+struct Rest {
+    commit_count: u64,
+    busy_at: Instant,
+}
+
+impl Rest {
+    /// Returns whether the node is at rest. `commit_count` is `None` unless it is a calm primary.
+    fn look(&mut self, commit_count: Option<u64>, now: Instant) -> bool {
+        if commit_count != Some(self.commit_count) {
+            (self.commit_count, self.busy_at) = (commit_count.unwrap_or(0), now);
+        }
+        now - self.busy_at >= REST_AFTER
+    }
+}
 
 /// A message to the lease guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +55,10 @@ impl Election {
         let mut calm_count = 0_u32;
         let node = &self.ports.node;
         let mut reported_turn = None;
+        let mut rest = Rest {
+            commit_count: 0,
+            busy_at: Instant::now(),
+        };
         loop {
             let turn = self.roles.turn();
             let epoch = node.role.epoch.load(Ordering::Acquire);
@@ -81,9 +108,13 @@ impl Election {
             self.roles
                 .open_left(epoch, || self.lease().map(|lease| lease.epoch));
             let lease = self.cluster.checked_lease();
-            if node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed) {
+            let leads = node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed);
+            if leads {
                 self.ports.lag.led();
             }
+            let commit_count = leads.then(|| node.role.commit_count.load(Ordering::Relaxed));
+            let is_resting = rest.look(commit_count, Instant::now());
+            self.cluster.set_resting(is_resting);
             calm_count = match lease.is_none() && self.roles.is_plain_replica() {
                 true => calm_count.saturating_add(1),
                 false => 0,
@@ -96,7 +127,7 @@ impl Election {
                 }
                 Some(until) if node.is_primary() => until
                     .saturating_duration_since(Instant::now())
-                    .clamp(POLL, LOOK),
+                    .clamp(POLL, if is_resting { REST_LOOK } else { LOOK }),
                 // It may become primary at any moment.
                 Some(_) => 10 * POLL,
                 None if calm_count > CALM_AFTER => CALM_LOOK,
@@ -172,6 +203,32 @@ impl Election {
         match is_settled {
             true => self.roles.settled(epoch),
             false => node.role.has_doubts.store(true, Ordering::Release),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_primary_without_commits_for_three_seconds_is_at_rest() {
+        let begin = Instant::now();
+        let mut rest = Rest {
+            commit_count: 0,
+            busy_at: begin,
+        };
+        for (second, commit_count, is_resting) in [
+            (5, None, false),
+            (7, Some(0), false),
+            (8, Some(0), true),
+            (9, Some(1), false),
+            (12, Some(1), true),
+            (13, None, false),
+            (17, Some(1), false),
+        ] {
+            let now = begin + Duration::from_secs(second);
+            assert_eq!(rest.look(commit_count, now), is_resting, "{second}");
         }
     }
 }

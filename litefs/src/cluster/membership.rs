@@ -17,7 +17,7 @@ use consensus::View;
 use tokio_util::sync::CancellationToken;
 
 use super::dns::Resolver;
-use super::election::{CALM_LOOK, Election, peer};
+use super::election::{Election, peer};
 use crate::api::cluster::{Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id};
 use crate::api::status::{Protection, two_clusters};
 use crate::config::NodeUrl;
@@ -80,7 +80,7 @@ impl Members {
                 tokio::select! {
                     _ = views.changed() => {}
                     () = self.election.roster.joining.arrived.notified() => {}
-                    () = tokio::time::sleep(CALM_LOOK) => {}
+                    () = crate::base::clock::next_second() => {}
                 }
             }
             tokio::time::sleep_until(looked_at + LOOK).await;

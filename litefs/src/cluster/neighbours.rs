@@ -18,9 +18,7 @@ use crate::api::status::two_clusters;
 use crate::config::NodeUrl;
 use crate::replication::Sink;
 
-/// The pause between two looks while nodes are starting, or a member is absent.
-const OFTEN: Duration = Duration::from_secs(1);
-/// Otherwise only one in so many looks takes place.
+/// The seconds between two looks, unless nodes are starting or a member is absent.
 const SELDOM: u32 = 15;
 /// How many of the members that departed last are looked for.
 const DEPARTED_COUNT: usize = 3;
@@ -31,7 +29,7 @@ const STARTING: Duration = Duration::from_secs(30);
 pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
     let (resolver, mut suspects) = (Resolver::new(), Vec::new());
     for round in (0..SELDOM).cycle() {
-        tokio::time::sleep(OFTEN).await;
+        crate::base::clock::next_second().await;
         if !election.ports.node.is_primary() {
             election.roster.rivals.lock().clear();
             continue;

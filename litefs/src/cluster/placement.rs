@@ -12,7 +12,6 @@ use super::decide::timing::HANDOFF_PATIENCE;
 use super::election::Election;
 use crate::api::cluster::show_id;
 
-const LOOK: Duration = Duration::from_millis(500);
 /// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 
@@ -51,7 +50,7 @@ pub(super) async fn run(election: Arc<Election>) {
     // The turn of the last attempt that failed, and the pause after it.
     let mut failed: Option<(u64, Duration)> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        crate::base::clock::next_second().await;
         let turn = election.roles.turn();
         // A voter that has connected again may have another setting.
         let connected = connected(&election);

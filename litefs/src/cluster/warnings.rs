@@ -9,7 +9,6 @@ use super::election::Election;
 use super::voters::names;
 use crate::api::status::{TWO_VOTERS, silent_voters_warning, ttl_too_short, without_vote};
 
-const LOOK: Duration = Duration::from_secs(1);
 /// A new cluster of three has two voters for a moment. Each round trip adds to that.
 const PASSING: Duration = Duration::from_secs(5);
 /// A candidate copies the databases before it gets its vote.
@@ -39,7 +38,7 @@ impl Lasting {
 pub(super) async fn run(election: Arc<Election>) {
     let [mut two, mut waiting, mut short, mut silent] = [(); 4].map(|()| Lasting::default());
     loop {
-        tokio::time::sleep(LOOK).await;
+        crate::base::clock::next_second().await;
         let (cluster, view) = (&election.cluster, election.cluster.view());
         let has_two = (view.voters.len() == 2).then(|| TWO_VOTERS.to_owned());
         two.look(has_two, PASSING + election.peers.slack() * 4);
@@ -47,7 +46,7 @@ pub(super) async fn run(election: Arc<Election>) {
         let lacks_votes = (!asking.is_empty()).then(|| without_vote(&asking, view.voters.len()));
         waiting.look(lacks_votes, JOINING);
         let too_short = |needed| ttl_too_short(cluster.timing().lease, needed);
-        short.look(cluster.needed_ttl().map(too_short), LOOK * 2);
+        short.look(cluster.needed_ttl().map(too_short), Duration::from_secs(2));
         silent.look(silent_voters(&election, &view), Duration::ZERO);
     }
 }

@@ -68,7 +68,7 @@ pub(super) async fn run(path: PathBuf, condition: Arc<Condition>) {
         probe = returned;
         verdict.note(found);
         condition.set_disk(verdict.illness.clone(), probe.free_len);
-        tokio::time::sleep(LOOK).await;
+        crate::base::clock::next_second().await;
     }
 }
 

@@ -72,8 +72,6 @@ pub use port::{Identity, InFlight, Primary, ProxyNode, Waiting};
 const WARM: Duration = Duration::from_secs(3);
 /// How often a primary that did not answer is asked again.
 const SILENT: Duration = Duration::from_millis(250);
-/// How often missing trunks are dialled.
-const TEND: Duration = Duration::from_secs(1);
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
@@ -181,7 +179,8 @@ async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
             Some(nodes) => nodes.keep_warm(primary.as_deref(), &node.voter_urls()),
             None => return,
         }
-        let _ = tokio::time::timeout(TEND, changed).await;
+        let _ =
+            tokio::time::timeout_at(crate::base::clock::next_second().deadline(), changed).await;
     }
 }
 

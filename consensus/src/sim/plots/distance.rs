@@ -177,6 +177,64 @@ fn a_leader_that_expects_stalls_keeps_its_lease_through_the_first() {
     });
 }
 
+/// Counts how often the lease of node 1 is renewed in ten seconds.
+async fn renewal_count(world: &World) -> usize {
+    let mut ends = std::collections::BTreeSet::new();
+    for _ in 0..500 {
+        ends.insert(world.lease(1).unwrap().until);
+        world.sleep(ms(20)).await;
+    }
+    ends.len()
+}
+
+#[test]
+fn a_leader_at_rest_sends_fewer_heartbeats_unless_its_lease_is_configured() {
+    for (ttl, at_rest) in [(None, 34..42), (Some(ms(540)), 95..115)] {
+        across(&[Iad, Iad], ttl, 1, |world| async move {
+            for (is_resting, expected) in [(true, at_rest), (false, 95..115)] {
+                world.cluster(1).set_resting(is_resting);
+                let count = renewal_count(&world).await;
+                assert!(expected.contains(&count), "{ttl:?} {is_resting}: {count}");
+                assert_eq!(world.timing_of(1).lease, ms(540));
+            }
+        });
+    }
+}
+
+#[test]
+fn a_leader_at_rest_survives_the_same_stalls_and_is_replaced_almost_as_soon() {
+    for seed in 0..25 {
+        across(&[Iad, Iad, Iad], None, seed, |mut world| async move {
+            world.cluster(1).set_resting(true);
+            assert!(keeps_lease(&world, ms(2000 + seed * 11)).await);
+            if seed % 2 == 0 {
+                world.set_paused(1, true);
+                assert!(keeps_lease(&world, ms(420)).await, "{seed}");
+                world.set_paused(1, false);
+                return assert!(keeps_lease(&world, ms(2000)).await, "{seed}");
+            }
+            let begin = world.elapsed();
+            world.net.refuse_for(1);
+            world.kill(1);
+            world.leader_except(&[1]).await;
+            let took = world.elapsed() - begin;
+            assert!(took < ms(850), "{seed}: {took:?}");
+        });
+    }
+}
+
+#[test]
+fn rest_and_work_in_turn_do_not_look_like_stalls() {
+    across(THREE, None, 1, |world| async move {
+        let before = world.timing_of(1).lease;
+        for turn in 0..40 {
+            world.cluster(1).set_resting(turn % 2 == 0);
+            assert!(keeps_lease(&world, ms(1500 + turn * 13)).await);
+        }
+        assert!(world.timing_of(1).lease <= before + ms(50));
+    });
+}
+
 #[test]
 fn the_lease_in_one_data_centre_grows_with_a_stall_and_shrinks_again() {
     across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
