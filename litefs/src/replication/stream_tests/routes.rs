@@ -36,7 +36,7 @@ async fn http_routes() {
     let missing = get(&primary, "/export?name=zzz").await;
     assert!(missing.starts_with("HTTP/1.1 404"), "{missing}");
     assert!(
-        missing.contains(r#""action":"list the databases"#),
+        missing.contains(r#""action":"`litefs status` lists the databases"#),
         "{missing}"
     );
     let unnamed = get(&primary, "/export").await;
