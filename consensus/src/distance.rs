@@ -215,8 +215,8 @@ impl Cluster {
         self.inner.distances.samples.lock().for_expected_stalls = crate::timing::lease_for(length);
     }
 
-    /// Says whether this node leads and has no work. It then sends about a third as many heartbeats,
-    /// and a failover takes about a tenth of a second longer. A configured lease stays as it is.
+    /// Says whether this node leads and has no work. It then sends less than a third as many heartbeats,
+    /// and a failover takes about 0.15 s longer. A configured lease stays as it is.
     pub fn set_resting(&self, is_resting: bool) {
         let samples = &self.inner.distances.samples;
         let was_resting = std::mem::replace(&mut samples.lock().is_resting, is_resting);

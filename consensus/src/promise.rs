@@ -127,7 +127,7 @@ impl Promise {
             },
         };
         // A file that is a little too long only delays a start, so small changes are not written.
-        let may_shorten = asked.lease < state.longest * 3 / 4
+        let may_shorten = asked.lease < state.longest * 2 / 3
             && (until <= now + asked.promise || mutated!(ShortensAtOnce));
         if asked.lease > state.longest || may_shorten {
             self.store(&mut state, asked.lease);

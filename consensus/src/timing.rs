@@ -20,9 +20,9 @@ use std::time::Duration;
 /// The lease in one data centre.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_millis(540);
 /// What a leader at rest adds to its lease and to the time between heartbeats, so that it survives
-/// the same stalls. With more than a third of the lease, voters would write their promise to disk
+/// the same stalls. With half of the lease or more, voters would write their promise to disk
 /// at each change between rest and work.
-pub(crate) const REST: Duration = Duration::from_millis(180);
+pub(crate) const REST: Duration = Duration::from_millis(260);
 /// No node promises more, whatever it is asked for.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(3600);
 /// Stalls make a lease this long at most. A failover waits for its end, and short partitions

@@ -113,9 +113,7 @@ impl Chaos {
             self.act().await?;
             if self.world.seed % 7 == 6 {
                 let id = self.victim();
-                if let Some((_, cluster)) = self.world.node(id) {
-                    cluster.set_resting(wait % 3 > 0);
-                }
+                self.world.set_resting(id, wait % 3 > 0);
             }
         }
         self.make_peace().await?;

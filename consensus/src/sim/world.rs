@@ -51,6 +51,8 @@ struct Process {
     stale_until: Option<std::time::Instant>,
     /// Until when it may also take that lease for confirmed.
     unaware_until: Option<std::time::Instant>,
+    /// How much longer its lease may be because it was at rest.
+    rest: Duration,
 }
 
 impl Process {
@@ -64,7 +66,7 @@ impl Process {
             .as_ref()
             .map(|cluster| self.node.enter(|| cluster.timing()))
             .unwrap_or_default();
-        let time = since.elapsed();
+        let (lease, time) = (timing.lease + self.rest, since.elapsed());
         self.node.stood_still_for(time);
         if let Some(clock) = shown_by {
             self.node.advance(clock, time);
@@ -74,10 +76,10 @@ impl Process {
             Some(Clock::Wall) => Duration::ZERO,
             // This is more than the error of two reads of a clock that counts seconds.
             Some(Clock::Host) if time > Duration::from_millis(2100) => HOST_INTERVAL,
-            Some(Clock::Host) | None => timing.lease,
+            Some(Clock::Host) | None => lease,
         };
         let now = self.node.enter(crate::runtime::now);
-        self.stale_until = self.stale_until.max(Some(now + timing.lease));
+        self.stale_until = self.stale_until.max(Some(now + lease));
         self.unaware_until = self.unaware_until.max(Some(now + unaware));
     }
 }
@@ -169,6 +171,7 @@ impl World {
             suspended: None,
             stale_until: None,
             unaware_until: None,
+            rest: Duration::ZERO,
         });
         let options = Options {
             dir: PathBuf::from("/raft"),
@@ -220,6 +223,17 @@ impl World {
         let slot = self.slots.get_mut(&id).expect("a machine");
         if let Some(process) = &mut slot.process {
             process.suspended = Some((tokio::time::Instant::now(), shown_by));
+        }
+    }
+
+    /// Tells a node whether it has work, if it runs.
+    pub(crate) fn set_resting(&mut self, id: NodeId, is_resting: bool) {
+        let slot = self.slots.get_mut(&id).expect("a machine");
+        if let Some(process) = &mut slot.process
+            && let Some(cluster) = &process.cluster
+        {
+            process.rest = crate::timing::REST;
+            cluster.set_resting(is_resting);
         }
     }
 

@@ -189,7 +189,7 @@ async fn renewal_count(world: &World) -> usize {
 
 #[test]
 fn a_leader_at_rest_sends_fewer_heartbeats_unless_its_lease_is_configured() {
-    for (ttl, at_rest) in [(None, 34..42), (Some(ms(540)), 95..115)] {
+    for (ttl, at_rest) in [(None, 26..34), (Some(ms(540)), 95..115)] {
         across(&[Iad, Iad], ttl, 1, |world| async move {
             for (is_resting, expected) in [(true, at_rest), (false, 95..115)] {
                 world.cluster(1).set_resting(is_resting);
@@ -218,7 +218,7 @@ fn a_leader_at_rest_survives_the_same_stalls_and_is_replaced_almost_as_soon() {
             world.kill(1);
             world.leader_except(&[1]).await;
             let took = world.elapsed() - begin;
-            assert!(took < ms(850), "{seed}: {took:?}");
+            assert!(took < ms(930), "{seed}: {took:?}");
         });
     }
 }
