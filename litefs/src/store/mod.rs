@@ -117,17 +117,19 @@ impl Store {
             is_open: AtomicBool::new(false),
         };
         let metas = &store.node.dirs.metas;
-        let found: Vec<(DbName, PathBuf)> = fs::read_dir(metas)
-            .map_err(DbError::io("read directory", metas))?
-            .filter_map(Result::ok)
-            .filter(|entry| !retire::clear_if_retired(&*store.node.disk, &entry.path()))
-            .filter_map(|entry| Some((store.name_of(&entry.path())?, entry.path())))
-            .collect();
+        let entries = fs::read_dir(metas).map_err(DbError::io("read directory", metas))?;
+        let entries: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        let found = parallel::map(&entries, |meta| {
+            let is_retired = retire::clear_if_retired(&*store.node.disk, meta);
+            Some(((!is_retired).then(|| store.name_of(meta))??, meta.clone()))
+        });
+        let found = found.into_iter().flatten().collect();
         let found = retire::one_of_each(&*store.node.disk, found);
         store.plan_syncs(found.len());
+        let thread_count = (found.len() / DATABASES_PER_THREAD).clamp(2, MAX_OPEN_THREADS);
         let next = Mutex::new(found.into_iter());
         std::thread::scope(|scope| {
-            for _ in 0..OPEN_THREADS {
+            for _ in 0..thread_count {
                 scope.spawn(|| {
                     while let Some((name, meta)) = { next.lock().next() } {
                         store.open_one(name, meta, trust);
@@ -481,7 +483,10 @@ fn say_original(meta: &Path) {
     }
 }
 
-const OPEN_THREADS: usize = 2;
+/// Many small databases wait for the disk, and threads let those waits overlap. A few may be large,
+/// and each thread needs buffers for one.
+const DATABASES_PER_THREAD: usize = 100;
+const MAX_OPEN_THREADS: usize = 8;
 
 /// Errors that say nothing of what is on the disk.
 const PASSING: [i32; 7] = [

@@ -1,5 +1,7 @@
 //! Checks all pages of all databases slowly, round after round.
 
+use std::iter::Chain;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,11 +9,12 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{PIECE_LEN, check_piece, piece_count};
-use crate::base::chain;
+use crate::base::{DbName, chain};
+use crate::db::Db;
 use crate::store::Store;
 
 /// The pace: a GiB takes 34 minutes.
-const BYTES_PER_SECOND: u32 = 512 << 10;
+const BYTES_PER_SECOND: u64 = 512 << 10;
 /// A smaller database counts as this many bytes, which bounds the files opened each second.
 const MIN_LEN: u64 = 64 << 10;
 /// So many bytes are checked without a pause after a start, which often follows a failure.
@@ -25,36 +28,75 @@ pub(super) async fn run(store: Arc<Store>) {
     let mut unpaced_len = FIRST_LEN;
     loop {
         let next_round = Instant::now() + ROUND;
-        // A node that restarts often still reaches all pages, because the order is random.
-        let mut names: Vec<_> = store.all().iter().map(|db| db.name().clone()).collect();
-        names.shuffle(&mut rand::rng());
-        for name in names {
-            check_database(&store, name.as_str(), &mut unpaced_len).await;
+        let mut round = Round::new(store.clone());
+        loop {
+            let step = tokio::task::spawn_blocking(move || (round.check_some(), round));
+            let Ok((len @ 1.., rest)) = step.await else {
+                break;
+            };
+            round = rest;
+            unpaced_len = unpaced_len.saturating_sub(len);
+            if unpaced_len == 0 {
+                sleep(Duration::from_millis(len * 1000 / BYTES_PER_SECOND)).await;
+            }
         }
         sleep_until(next_round).await;
     }
 }
 
-/// Does not hold the database between two pieces, because it may be removed meanwhile.
-async fn check_database(store: &Store, name: &str, unpaced_len: &mut u64) {
-    let count = store.get(name).map_or(0, |db| piece_count(&db));
-    let first = rand::random_range(0..count.max(1));
-    for piece_index in (first..count).chain(0..first) {
-        let Some(db) = store.get(name) else { return };
-        let published = db.published();
-        let len = u64::from(published.page_count) * u64::from(published.page_size);
-        let check = move || check_piece(&db, piece_index, PATIENCE);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(check).await
-            && error.errno() != libc::ENOENT
+type Pieces = Chain<Range<u32>, Range<u32>>;
+
+/// What is left of a round. It holds no database, because one may be removed meanwhile.
+struct Round {
+    store: Arc<Store>,
+    names: Vec<DbName>,
+    /// The database whose turn it is, and its pieces that are left.
+    current: Option<(DbName, Pieces)>,
+}
+
+impl Round {
+    fn new(store: Arc<Store>) -> Round {
+        // A node that restarts often still reaches all pages, because the order is random.
+        let mut names: Vec<_> = store.all().iter().map(|db| db.name().clone()).collect();
+        names.shuffle(&mut rand::rng());
+        Round {
+            store,
+            names,
+            current: None,
+        }
+    }
+
+    fn next_piece(&mut self) -> Option<(Arc<Db>, u32)> {
+        loop {
+            if let Some((name, pieces)) = &mut self.current
+                && let Some(piece) = self.store.get(name.as_str()).zip(pieces.next())
+            {
+                return Some(piece);
+            }
+            let name = self.names.pop()?;
+            let count = (self.store.get(name.as_str())).map_or(0, |db| piece_count(&db));
+            let first = rand::random_range(0..count.max(1));
+            self.current = Some((name, (first..count).chain(0..first)));
+        }
+    }
+
+    /// Checks the pieces of about one second, so that an idle node seldom wakes. Returns the bytes
+    /// that they count as: 0 at the end of the round.
+    fn check_some(&mut self) -> u64 {
+        let mut checked_len = 0;
+        while checked_len < BYTES_PER_SECOND
+            && let Some((db, piece_index)) = self.next_piece()
         {
-            tracing::warn!(db = name, error = chain(&error), "cannot check the pages");
-            return;
+            let published = db.published();
+            let len = u64::from(published.page_count) * u64::from(published.page_size);
+            checked_len += len.clamp(MIN_LEN, PIECE_LEN.into());
+            if let Err(error) = check_piece(&db, piece_index, PATIENCE)
+                && error.errno() != libc::ENOENT
+            {
+                tracing::warn!(db = %db.name(), error = chain(&error), "cannot check the pages");
+                self.current = None;
+            }
         }
-        let len = len.clamp(MIN_LEN, PIECE_LEN.into());
-        *unpaced_len = unpaced_len.saturating_sub(len);
-        if *unpaced_len == 0 {
-            let pause_ms = len * 1000 / u64::from(BYTES_PER_SECOND);
-            sleep(Duration::from_millis(pause_ms)).await;
-        }
+        checked_len
     }
 }
