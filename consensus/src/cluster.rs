@@ -105,7 +105,7 @@ pub(crate) struct Inner {
     adopting: Mutex<()>,
     closing: watch::Sender<bool>,
     /// Asks for a heartbeat ahead of its time.
-    pub(crate) heartbeats: mpsc::Sender<()>,
+    heartbeats: mpsc::Sender<()>,
 }
 
 impl Cluster {
@@ -312,6 +312,15 @@ impl Cluster {
             let _ = self.inner.heartbeats.try_send(());
         }
         Some(lease)
+    }
+
+    /// Says whether this node leads and has no work. It then sends less than a third as many
+    /// heartbeats, and a failover takes about 0.15 s longer. A configured lease stays as it is.
+    pub fn set_resting(&self, is_resting: bool) {
+        if self.inner.distances.set_resting(is_resting) && !is_resting {
+            // If the queue is full, a heartbeat is about to be sent.
+            let _ = self.inner.heartbeats.try_send(());
+        }
     }
 
     /// Asks a quorum whether this node still leads, and returns the epoch in which it does.

@@ -180,6 +180,11 @@ impl Distances {
         needed_lease(self.far(), waits.map_or(Duration::ZERO, |w| w.value)).max(expected)
     }
 
+    /// Notes whether this node is at rest, and returns whether it was.
+    pub(crate) fn set_resting(&self, is_resting: bool) -> bool {
+        std::mem::replace(&mut self.samples.lock().is_resting, is_resting)
+    }
+
     /// Returns the lease that this node asks for now.
     pub(crate) fn asked_lease(&self) -> Duration {
         let is_resting = self.ttl.is_none() && self.samples.lock().is_resting;
@@ -213,17 +218,6 @@ impl Cluster {
     /// warning, so a measurement is too late for it.
     pub fn expect_stalls(&self, length: Duration) {
         self.inner.distances.samples.lock().for_expected_stalls = crate::timing::lease_for(length);
-    }
-
-    /// Says whether this node leads and has no work. It then sends less than a third as many heartbeats,
-    /// and a failover takes about 0.15 s longer. A configured lease stays as it is.
-    pub fn set_resting(&self, is_resting: bool) {
-        let samples = &self.inner.distances.samples;
-        let was_resting = std::mem::replace(&mut samples.lock().is_resting, is_resting);
-        if was_resting && !is_resting {
-            // If the queue is full, a heartbeat is about to be sent.
-            let _ = self.inner.heartbeats.try_send(());
-        }
     }
 
     /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is
