@@ -1,17 +1,20 @@
 //! Which caller may use which route, on a node that has a secret.
 //!
-//! Every request is judged here before a route or the proxy sees it. A route that [`ROUTES`] does
-//! not list is closed to all but nodes, and a test names it.
+//! Every request is judged here before a handler or the proxy sees it. Only nodes may send a
+//! request that has no route.
 
-use axum::http::{HeaderMap, HeaderName, Method, Request, header};
+use std::fmt;
+
+use axum::http::{HeaderMap, HeaderName, Request, header};
 
 use super::NodeError;
+use super::routes::{self, Route};
 use crate::net::Origin;
 use crate::security::{Role, Token};
 
 /// What a route asks of its caller. Nodes of the cluster may use every route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub enum Need {
     /// Any token, or any process of this machine. The route shows no content of a database.
     Observer,
     /// The same, or a removed node: it learns of its removal here.
@@ -25,49 +28,27 @@ pub(super) enum Need {
     NodeOrRemoved,
 }
 
-pub(super) const ROUTES: &[(&str, &str, Need)] = &[
-    ("GET", "/info", Need::Observer),
-    ("GET", "/events", Need::Observer),
-    ("GET", "/metrics", Need::Observer),
-    ("GET", "/debug/vars", Need::Observer),
-    ("GET", "/v1/status", Need::Observer),
-    ("GET", "/v1/wait", Need::Observer),
-    ("GET", "/v1/positions", Need::Observer),
-    ("GET", "/v1/cluster", Need::ObserverOrRemoved),
-    ("GET", "/export", Need::Role(Role::Read)),
-    ("GET", "/v1/lost", Need::Role(Role::Read)),
-    ("GET", "/v1/lost/{id}", Need::Role(Role::Read)),
-    ("GET", "/v1/lost/{id}/export", Need::Role(Role::Read)),
-    ("POST", "/import", Need::Role(Role::Write)),
-    ("DELETE", "/v1/lost/{id}", Need::Role(Role::Admin)),
-    ("POST", "/v1/verify", Need::Role(Role::Admin)),
-    ("POST", "/handoff", Need::Role(Role::Admin)),
-    ("POST", "/promote", Need::Role(Role::Admin)),
-    ("POST", "/v1/cluster/hold", Need::Role(Role::Admin)),
-    ("POST", "/v1/cluster/add", Need::Role(Role::Admin)),
-    ("POST", "/v1/cluster/remove", Need::Role(Role::Admin)),
-    ("POST", "/v1/cluster/recover", Need::Role(Role::Admin)),
-    ("POST", "/v1/cluster/durability", Need::Role(Role::Admin)),
-    (
-        "POST",
-        "/v1/cluster/preferred-region",
-        Need::Role(Role::Admin),
-    ),
-    ("POST", "/stream", Need::Node),
-    ("POST", "/halt", Need::Node),
-    ("DELETE", "/halt", Need::Node),
-    ("POST", "/tx", Need::Node),
-    ("POST", "/v1/illness", Need::Node),
-    ("POST", "/v1/pages", Need::Node),
-    ("POST", "/v1/cluster/standby", Need::Node),
-    ("POST", "/v1/cluster/fence", Need::Node),
-    ("POST", "/v1/cluster/join", Need::Node),
-    ("POST", "/v1/cluster/invite", Need::Node),
-    ("POST", "/v1/cluster/leave", Need::Node),
-    ("POST", "/v1/cluster/opened", Need::Node),
-    ("POST", "/v1/cluster/accepted", Need::Node),
-    ("POST", "/v1/raft", Need::NodeOrRemoved),
-];
+impl Need {
+    /// May see the content of databases.
+    pub const READ: Need = Need::Role(Role::Read);
+    /// May also replace databases.
+    pub const WRITE: Need = Need::Role(Role::Write);
+    /// May also change the cluster.
+    pub const ADMIN: Need = Need::Role(Role::Admin);
+}
+
+/// Uses the words of the manual.
+impl fmt::Display for Need {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Need::Observer => "local",
+            Need::ObserverOrRemoved => "local, or a removed node",
+            Need::Role(role) => return role.fmt(f),
+            Need::Node => "node",
+            Need::NodeOrRemoved => "node, or a removed node",
+        })
+    }
+}
 
 /// The sender of a request.
 enum Caller {
@@ -131,7 +112,11 @@ impl Caller {
 }
 
 /// Judges a request, and removes the headers that count only between nodes.
-pub(super) fn check<B>(origin: &Origin, request: &mut Request<B>) -> Result<(), NodeError> {
+pub(super) fn check<B>(
+    routes: &[Route],
+    origin: &Origin,
+    request: &mut Request<B>,
+) -> Result<(), NodeError> {
     let caller = Caller::of(origin, request.headers());
     if let (Caller::Node, Origin::Tls(session)) = (&caller, origin) {
         if request.headers().contains_key(header::UPGRADE) {
@@ -141,7 +126,8 @@ pub(super) fn check<B>(origin: &Origin, request: &mut Request<B>) -> Result<(), 
     }
     remove_internal(request.headers_mut());
     let (method, uri) = (request.method(), request.uri());
-    let Some(need) = need_of(method, uri.path()) else {
+    let route = routes::find(routes, method, uri.path());
+    let Some(&Route { need, .. }) = route.filter(|route| routes::serves(route, method)) else {
         caller.check(Need::Observer)?;
         return Err(NodeError::NoEndpoint(format!("{method} {}", uri.path())));
     };
@@ -152,26 +138,6 @@ pub(super) fn check<B>(origin: &Origin, request: &mut Request<B>) -> Result<(), 
         tracing::info!(token = token.name, %method, %uri, allowed = verdict.is_ok(), "request");
     }
     verdict
-}
-
-fn need_of(method: &Method, path: &str) -> Option<Need> {
-    // The router answers HEAD by the route for GET.
-    let method = if method == Method::HEAD {
-        "GET"
-    } else {
-        method.as_str()
-    };
-    let fits = |pattern: &str| {
-        let (wanted, given) = (pattern.split('/'), path.split('/'));
-        wanted.clone().count() == given.clone().count()
-            && wanted
-                .zip(given)
-                .all(|(wanted, given)| wanted == given || wanted.starts_with('{'))
-    };
-    let route = ROUTES
-        .iter()
-        .find(|(listed, pattern, _)| *listed == method && fits(pattern));
-    route.map(|(_, _, need)| *need)
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {

@@ -1,39 +1,16 @@
-//! What nodes that elect a primary say to each other, beside Raft's own messages.
-//!
-//! | route | what |
-//! |---|---|
-//! | `POST /v1/raft` | one message of Raft's, bytes both ways |
-//! | `GET /v1/cluster` | who is there, as this node knows; with `?node=`, whether that former member may return |
-//! | `POST /v1/cluster/fence` | the winner of an election: take nothing from older epochs, and say what you have |
-//! | `POST /v1/cluster/join` | take me in, or learn my new address |
-//! | `POST /v1/cluster/add?url=` | take the node there in, unless it belongs to another cluster |
-//! | `POST /v1/cluster/invite` | to a node: join the cluster of whoever says so |
-//! | `POST /v1/cluster/remove?node=` | take a node out; the primary hands its role over first |
-//! | `POST /v1/cluster/leave` | to the primary: I stop, or am no candidate; take my vote if you can |
-//! | `POST /v1/cluster/recover?survivors=` | go on without the majority; the nodes with these ids must answer |
-//! | `POST /v1/cluster/opened` | the primary: writes are open, follow me |
-//! | `POST /v1/cluster/accepted` | to the primary: I have, on disk, all that your epoch began with |
-//! | `POST /v1/cluster/durability?value=&db=` | when commits return: `async`, `bounded` or `quorum`; of one database, or of all |
-//! | `POST /v1/cluster/preferred-region?value=` | where the primary is to be; empty: anywhere |
-//! | `POST /handoff?node=` | give the primary's role to another node |
-//! | `POST /promote` | take the primary's role |
-//! | `POST /v1/cluster/hold` | keep the primary's role here for as long as this connection is open |
-//!
-//! What only the primary can do (`add`, `remove`, `durability`, `handoff`) another node passes on
-//! to it, once.
+//! The routes for elections, members and the settings of a cluster.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use consensus::Durability;
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
@@ -41,6 +18,7 @@ use tokio::io::AsyncReadExt as _;
 
 use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
 use crate::base::illness::Illness;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
 use crate::net::Dialer;
@@ -318,39 +296,106 @@ pub const HELD: &str = "the primary runs a command that needs its role";
 
 type Node = Arc<dyn ClusterApi>;
 
-/// Makes the routes.
-pub fn router(node: Node, dialer: Dialer) -> Router {
-    let for_primary = Router::new()
-        .route("/v1/cluster/add", post(add))
-        .route("/v1/cluster/remove", post(remove))
-        .route("/v1/cluster/durability", post(durability))
-        .route("/v1/cluster/preferred-region", post(preferred_region))
-        .route("/handoff", post(handoff))
-        .layer(from_fn_with_state((node.clone(), dialer), to_primary));
-    Router::new()
-        .route("/v1/raft", post(raft))
-        .route("/v1/cluster", get(overview))
-        .route("/v1/cluster/fence", post(fence))
-        .route("/v1/cluster/join", post(join))
-        .route("/v1/cluster/invite", post(invite))
-        .route("/v1/cluster/leave", post(leave))
-        .route("/v1/cluster/recover", post(recover))
-        .route("/v1/cluster/opened", post(opened))
-        .route("/v1/cluster/accepted", post(accepted))
-        .route("/promote", post(promote))
-        .route("/v1/cluster/hold", post(hold))
-        .merge(for_primary)
-        .with_state(node)
+/// How a node takes part in its cluster.
+#[derive(Clone)]
+pub enum Member {
+    /// The cluster elects its primary. The dialer passes requests on to the primary.
+    Elected(Node, Dialer),
+    /// The lease is static, and the node serves only `POST /promote`. The primary has its own
+    /// description here.
+    Static(Option<Peer>),
 }
 
-/// Makes `POST /promote` for a static lease; `primary` is this node, if it is the primary.
-pub fn static_router(primary: Option<Peer>) -> Router {
-    let refusal = || NodeError::Conflict {
-        what: "the primary is fixed (lease.type: static)".to_owned(),
-        remedy: "run the program on the primary, or use lease.type: raft".to_owned(),
+/// Declares the routes.
+pub fn routes(member: Option<Member>) -> Table {
+    let elected = match member.clone() {
+        Some(Member::Elected(node, dialer)) => Some((node, dialer)),
+        _ => None,
     };
-    let promote = move || std::future::ready(primary.map(Json).ok_or_else(refusal));
-    Router::new().route("/promote", post(promote))
+    let node = elected.as_ref().map(|(node, _)| node.clone());
+    let promote = Route::post("/promote", Need::ADMIN, Kind::Change)
+        .does("makes this node the primary")
+        .to(promote);
+    routes_of_each_node(node.clone())
+        .merge(Table::new(member, [promote]))
+        .merge(routes_of_primary(node).behind(to_primary, elected))
+}
+
+fn routes_of_each_node(node: Option<Node>) -> Table {
+    let routes = [
+        Route::get("/v1/cluster", Need::ObserverOrRemoved, Kind::Query)
+            .does("shows members, epoch and primary as this node knows them")
+            .optional("node", "also shows whether this former member may return")
+            .to(overview),
+        Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
+            .does("goes on after the loss of a majority")
+            .required("survivors", "the new voters: node ids, with commas")
+            .to(recover),
+        Route::post(HOLD_PATH, Need::ADMIN, Kind::Change)
+            .does("keeps the primary's role here while the connection is open")
+            .returns(Content::Upgrade(HOLD_PROTOCOL))
+            .to(hold),
+        Route::post("/v1/cluster/fence", Need::Node, Kind::Election)
+            .does("makes this node refuse older epochs, and report its positions")
+            .takes(Content::Json)
+            .to(fence),
+        Route::post("/v1/cluster/join", Need::Node, Kind::Election)
+            .does("asks to join, or reports a new address")
+            .takes(Content::Json)
+            .to(join),
+        Route::post("/v1/cluster/invite", Need::Node, Kind::Election)
+            .does("invites this node into the caller's cluster")
+            .takes(Content::Json)
+            .to(invite),
+        Route::post("/v1/cluster/leave", Need::Node, Kind::Change)
+            .does("gives up the caller's vote")
+            .takes(Content::Json)
+            .to(leave),
+        Route::post("/v1/cluster/opened", Need::Node, Kind::Election)
+            .does("reports that the new primary takes writes")
+            .takes(Content::Json)
+            .returns(Content::Empty)
+            .to(opened),
+        Route::post("/v1/cluster/accepted", Need::Node, Kind::Election)
+            .does("reports that the caller has stored all that the epoch began with")
+            .takes(Content::Json)
+            .returns(Content::Empty)
+            .to(accepted),
+        Route::post("/v1/raft", Need::NodeOrRemoved, Kind::Election)
+            .does("carries a message of Raft")
+            .takes(Content::Media("application/octet-stream"))
+            .returns(Content::Media("application/octet-stream"))
+            .to(raft),
+    ];
+    Table::new(node, routes)
+}
+
+fn routes_of_primary(node: Option<Node>) -> Table {
+    let routes = [
+        Route::post("/handoff", Need::ADMIN, Kind::Change)
+            .does("gives the primary's role to another node")
+            .optional("node", "its id; by default the best node")
+            .to(handoff),
+        Route::post("/v1/cluster/add", Need::ADMIN, Kind::Change)
+            .does("adds a node")
+            .required("url", "its `lease.advertise-url`")
+            .to(add),
+        Route::post("/v1/cluster/remove", Need::ADMIN, Kind::Change)
+            .does("removes a node")
+            .required("node", "its id")
+            .to(remove),
+        Route::post("/v1/cluster/durability", Need::ADMIN, Kind::Change)
+            .does("sets the durability of the cluster")
+            .required("value", "`async`, `bounded` or `quorum`")
+            .optional("db", "only of this database; `value` may be `default`")
+            .to(durability),
+        Route::post("/v1/cluster/preferred-region", Need::ADMIN, Kind::Change)
+            .does("sets the primary's region")
+            .required("value", "the region; empty means any")
+            .to(preferred_region),
+    ];
+    let relayed = routes.map(|(route, handler)| (route.relayed(), handler));
+    Table::new(node, relayed)
 }
 
 #[derive(Deserialize)]
@@ -599,6 +644,13 @@ async fn hold(State(node): State<Node>, request: Request) -> Result<Response, No
     })
 }
 
-async fn promote(State(node): State<Node>) -> Result<Json<Peer>, NodeError> {
-    node.promote().await.map(Json)
+async fn promote(State(member): State<Member>) -> Result<Json<Peer>, NodeError> {
+    match member {
+        Member::Elected(node, _) => node.promote().await.map(Json),
+        Member::Static(Some(primary)) => Ok(Json(primary)),
+        Member::Static(None) => Err(NodeError::Conflict {
+            what: "the primary is fixed (lease.type: static)".to_owned(),
+            remedy: "run the program on the primary, or use lease.type: raft".to_owned(),
+        }),
+    }
 }

@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::limits::Limits;
+use super::routes::Route;
 use super::{Forwarded, NodeError, OwnNames, access, browsers};
 use crate::net::trunk::{self, Pipe};
 use crate::net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
@@ -44,6 +45,7 @@ const OUTDATED: Duration = Duration::from_secs(1);
 
 /// What all connections of a node share.
 pub(super) struct Connections {
+    pub(super) routes: Vec<Route>,
     pub(super) router: Router,
     pub(super) forwarded: Option<Arc<dyn Forwarded>>,
     /// Slots of the connections that carry forwarded requests.
@@ -219,7 +221,7 @@ impl Connections {
             ..
         } = client;
         if self.is_guarded()
-            && let Err(refusal) = access::check(origin, &mut request)
+            && let Err(refusal) = access::check(&self.routes, origin, &mut request)
         {
             return as_last(refusal.into_response());
         }
@@ -240,7 +242,8 @@ impl Connections {
                     true => &self.guards.of_nodes,
                     false => &self.guards.of_clients,
                 };
-                let serving = limits.serve(self.router.clone(), request.map(Body::new), cut_off);
+                let request = request.map(Body::new);
+                let serving = limits.serve(&self.routes, self.router.clone(), request, cut_off);
                 serving
                     .await
                     .unwrap_or_else(|refusal| as_last(refusal.into_response()))

@@ -1,23 +1,16 @@
-//! What is kept of histories that lost, over HTTP.
-//!
-//! | route | what |
-//! |---|---|
-//! | `GET /v1/lost` | all entries of this node |
-//! | `GET /v1/lost/ID?pages=true` | one, with its transactions, and with the pages that differ from the database now |
-//! | `GET /v1/lost/ID/export?records=FIRST-LAST` | the whole database, or an LTX file of one record |
-//! | `DELETE /v1/lost/ID` | removes it for good |
+//! The routes for the diverged transactions that a node has kept.
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use axum::routing::get;
-use axum::{Json, Router};
 use ltx::Txid;
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;
-use super::server::{Export, blocking, stream_out};
+use super::routes::{Content, Kind, Need, Route, Table};
+use super::server::{Export, SQLITE, blocking, stream_out};
 use crate::db::diverged::Entry;
 
 /// One entry.
@@ -110,13 +103,30 @@ pub trait DivergedApi: Send + Sync + 'static {
 
 type Node = Arc<dyn DivergedApi>;
 
-/// Makes the routes.
-pub fn router(node: Node) -> Router {
-    Router::new()
-        .route("/v1/lost", get(list))
-        .route("/v1/lost/{id}", get(show).delete(discard))
-        .route("/v1/lost/{id}/export", get(export))
-        .with_state(node)
+/// Declares the routes.
+pub fn routes(node: Option<Node>) -> Table {
+    let routes = [
+        Route::get("/v1/lost", Need::READ, Kind::Report)
+            .does("lists this node's diverged transactions")
+            .see("operate/diverged-transactions.md")
+            .to(list),
+        Route::get("/v1/lost/{id}", Need::READ, Kind::Report)
+            .does("shows one entry")
+            .required("id", "the entry")
+            .optional("pages", "`true` lists the pages that differ now")
+            .to(show),
+        Route::get("/v1/lost/{id}/export", Need::READ, Kind::Copy)
+            .does("sends an entry's whole database")
+            .required("id", "the entry")
+            .optional("records", "`FIRST-LAST` sends that record as an LTX file")
+            .returns(Content::Database)
+            .to(export),
+        Route::delete("/v1/lost/{id}", Need::ADMIN, Kind::Report)
+            .does("removes an entry for good")
+            .required("id", "the entry")
+            .to(discard),
+    ];
+    Table::new(node, routes)
 }
 
 async fn list(State(node): State<Node>) -> Result<Json<Listing>, NodeError> {
@@ -152,7 +162,7 @@ async fn export(
 ) -> Result<Response, NodeError> {
     let Some(records) = query.records.filter(|text| !text.is_empty()) else {
         let database = blocking(move || node.export(&id)).await?;
-        return Ok(stream_out(database, "application/vnd.sqlite3"));
+        return Ok(stream_out(database, SQLITE));
     };
     let range = records
         .split_once('-')

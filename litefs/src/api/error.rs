@@ -204,7 +204,8 @@ impl NodeError {
                 "see `litefs lost list` on the node that diverged (GET /v1/lost)".to_owned()
             }
             NodeError::NoEndpoint(_) => {
-                "there are GET /info, /export, /events, /metrics, /v1/status, /debug/vars, and POST /import"
+                "there are GET /info, /export, /events, /metrics, /v1/status, /debug/vars, and POST /import; \
+                 GET /v1/openapi.json lists all"
                     .to_owned()
             }
             NodeError::NotFound(_) => "`litefs status` lists the databases; a new one takes a while to reach a replica".to_owned(),

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
-use axum::routing::post;
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::parse_id;
 use super::error::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
 use crate::base::illness::Illness;
 
 /// The most characters that are kept of a reason.
@@ -32,11 +32,14 @@ pub trait IllnessApi: Send + Sync + 'static {
     fn hear(&self, node: u64, report: Report);
 }
 
-/// Makes the route.
-pub fn router(node: Arc<dyn IllnessApi>) -> Router {
-    Router::new()
-        .route("/v1/illness", post(hear))
-        .with_state(node)
+/// Declares the route.
+pub fn routes(node: Option<Arc<dyn IllnessApi>>) -> Table {
+    let route = Route::post("/v1/illness", Need::Node, Kind::Query)
+        .does("reports that the caller is ill, or well again")
+        .takes(Content::Json)
+        .returns(Content::Empty)
+        .to(hear);
+    Table::new(node, [route])
 }
 
 async fn hear(

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
 use super::NodeError;
+use super::routes::{self, Content, Route};
 use crate::net::Rate;
 
 /// How long a client may send nothing of a body, or read nothing of an answer.
@@ -38,30 +39,39 @@ pub(super) struct Place {
 
 /// Requests that cost about the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub enum Kind {
+    /// The response comes from memory.
     Query,
+    /// The request waits for events, for any time.
     Subscription,
+    /// The work grows with the number of databases.
     Report,
+    /// A whole database goes in or out.
     Copy,
+    /// An operator or a node changes the cluster.
     Change,
+    /// A node forwards writes.
     Loan,
+    /// Pages are checked or healed.
     Repair,
+    /// The connection becomes a replication stream.
     Stream,
+    /// An election waits for the response.
     Election,
 }
 
 /// The limits of one kind.
-struct Rule {
-    kind: Kind,
-    name: &'static str,
-    at_a_time: usize,
-    per_second: u32,
-    max_body_len: usize,
+pub(super) struct Rule {
+    pub(super) kind: Kind,
+    pub(super) name: &'static str,
+    pub(super) at_a_time: usize,
+    pub(super) per_second: u32,
+    pub(super) max_body_len: usize,
 }
 
 /// Reports, copies, loans and repairs each block a thread; tokio has 512 for that.
 #[rustfmt::skip]
-const RULES: [Rule; 9] = [
+pub(super) const RULES: [Rule; 9] = [
     Rule::new(Kind::Query,        "queries",             1024, 50_000, SMALL_LEN),
     Rule::new(Kind::Subscription, "subscriptions",       2048, 50_000, SMALL_LEN),
     Rule::new(Kind::Report,       "reports",               32,  2_000, SMALL_LEN),
@@ -93,24 +103,9 @@ impl Rule {
 }
 
 impl Kind {
-    fn of(path: &str) -> Kind {
-        let parts: Vec<&str> = path.split('/').skip(1).take(5).collect();
-        match parts[..] {
-            ["events"] | ["v1", "wait"] => Kind::Subscription,
-            ["import" | "export"] | ["v1", "lost", _, "export"] => Kind::Copy,
-            ["metrics"] | ["debug", "vars"] | ["v1", "status" | "lost", ..] => Kind::Report,
-            ["halt" | "tx"] => Kind::Loan,
-            ["v1", "verify" | "pages"] => Kind::Repair,
-            ["stream"] | ["v1", "cluster", "standby"] => Kind::Stream,
-            ["v1", "raft"]
-            | [
-                "v1",
-                "cluster",
-                "fence" | "join" | "invite" | "opened" | "accepted",
-            ] => Kind::Election,
-            ["handoff" | "promote"] | ["v1", "cluster", _] => Kind::Change,
-            _ => Kind::Query,
-        }
+    pub(super) fn rule(self) -> &'static Rule {
+        let rule = RULES.iter().find(|rule| rule.kind == self);
+        rule.expect("every kind has a rule")
     }
 
     /// Says whether the work runs on a thread, and so goes on when its client leaves.
@@ -169,18 +164,20 @@ impl Limits {
     /// reading the answer.
     pub(super) async fn serve(
         &self,
+        routes: &[Route],
         mut router: Router,
         request: Request,
         connection: &CancellationToken,
     ) -> Result<Response, NodeError> {
         let (mut head, body) = request.into_parts();
-        let kind = Kind::of(head.uri.path());
+        let route = routes::find(routes, &head.method, head.uri.path());
+        let kind = route.map_or(Kind::Query, |route| route.kind);
         let quota = self.quotas.iter().find(|quota| quota.rule.kind == kind);
         let quota = quota.expect("every kind has a rule");
         let place = quota.enter()?;
-        let (body, memory) = match head.uri.path() {
+        let (body, memory) = match route.and_then(|route| route.request) {
             // It goes to the disk, whose free space bounds it.
-            "/import" => (body::paced(body), Vec::new()),
+            Some(Content::Database) => (body::paced(body), Vec::new()),
             _ => body::collect(body, quota.rule.max_body_len, &self.buffered).await?,
         };
         head.extensions.insert(place.clone());

@@ -1,25 +1,17 @@
 //! Databases on loan from the primary to another node, with LiteFS's names.
 //!
-//! | route | what |
-//! |---|---|
-//! | `POST /halt?name=DB&id=ID` | programs of the primary pause, those of the node that asks may write |
-//! | `POST /halt?name=DB&id=ID&renew=true` | for longer; 409 if the loan is over |
-//! | `DELETE /halt?name=DB&id=ID` | it is given back |
-//! | `POST /tx?name=DB&lockID=ID` | a transaction committed there, as an LTX file: the answer comes once it is as safe as one committed here |
-//!
-//! `ID` is of the borrower's choosing. 409 is final: the loan is over, or the transaction does not
-//! begin where the database is. After any other failure the same can be asked again, as often as
-//! needed.
+//! The borrower chooses the id of a loan. Status 409 is final: the loan is over, or the transaction
+//! does not begin at the database's position. After any other failure, a request may be repeated.
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Query, State};
-use axum::routing::post;
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
 use super::server::blocking;
 use crate::base::DbName;
 
@@ -78,12 +70,29 @@ pub trait LoansApi: Send + Sync + 'static {
 
 type Node = Arc<dyn LoansApi>;
 
-/// Makes the routes.
-pub fn router(node: Node) -> Router {
-    Router::new()
-        .route("/halt", post(lend).delete(take_back))
-        .route("/tx", post(commit))
-        .with_state(node)
+/// Declares the routes.
+pub fn routes(node: Option<Node>) -> Table {
+    let routes = [
+        Route::post("/halt", Need::Node, Kind::Loan)
+            .does("borrows a database")
+            .see("internals/forwarding.md#loans")
+            .required("name", "the database")
+            .required("id", "the loan")
+            .optional("renew", "`true` extends the loan")
+            .to(lend),
+        Route::delete("/halt", Need::Node, Kind::Loan)
+            .does("returns a borrowed database")
+            .required("name", "the database")
+            .required("id", "the loan")
+            .to(take_back),
+        Route::post("/tx", Need::Node, Kind::Loan)
+            .does("sends a commit on a borrowed database, as an LTX file")
+            .required("name", "the database")
+            .required("lockID", "the loan")
+            .takes(Content::Media("application/octet-stream"))
+            .to(commit),
+    ];
+    Table::new(node, routes)
 }
 
 #[derive(Deserialize)]

@@ -1,10 +1,8 @@
 //! HTTP between nodes and for operators, on the node's own port (20202 unless configured).
 //!
-//! A new route needs:
-//! 1. a handler, here in the file of its subject; `node::phases::serving` merges the routers;
-//! 2. its role in `access::ROUTES`, and its kind of `limits`;
-//! 3. the node's side of its port, in `node`;
-//! 4. its rows in docs/reference/http-api.md.
+//! A route is declared once, in the function `routes` of its subject's file; [`routes`] shows how.
+//! Access rules, limits, `GET /v1/openapi.json` and the manual's tables come from that declaration.
+//! A new subject also needs a line in `node::routes`.
 
 mod access;
 mod browsers;
@@ -21,6 +19,8 @@ pub mod info;
 mod limits;
 pub mod loans;
 pub mod metrics;
+pub mod openapi;
+pub mod routes;
 pub mod server;
 pub mod standby;
 pub mod status;

@@ -1,15 +1,4 @@
-//! The router of the node's port, and the loop that accepts connections for it.
-//!
-//! | route | what |
-//! |---|---|
-//! | `POST /stream` | replication, see `stream` |
-//! | `GET /info` | who this node is |
-//! | `GET /export?name`, `POST /import?name` | a database as SQLite bytes; an import is passed on to the primary |
-//! | `GET /events` | what happens, see `events` |
-//! | `GET /metrics` | Prometheus; `?databases=all` or `recent` chooses the form |
-//! | `GET /debug/vars` | positions, here and on replicas |
-//!
-//! Others are in `cluster`, `status`, `diverged`, `verify`, `loans` and `crate::proxy`.
+//! The loop that accepts connections on the node's port, and the routes that LiteFS 0.5 has too.
 
 use std::future::Future;
 use std::io::{self, Read};
@@ -17,12 +6,12 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::Json;
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{DefaultBodyLimit, Query, Request, State};
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
@@ -41,9 +30,11 @@ use super::connection::{Connections, Guards};
 use super::error::NodeError;
 use super::events::{self, Event};
 use super::metrics::{LISTED_COUNT, MetricKind, MetricsText};
+use super::routes::{Content, Kind, Need, Route, Table};
 use super::stream::{TAKEOVER, accept};
 use crate::base::DbName;
 use crate::net::{Clients, Dialer, Lobby, LocalClients};
+use crate::replication::message::PROTOCOL;
 use crate::replication::send::Sender;
 
 /// Connections at a time; more wait in the kernel's backlog.
@@ -61,6 +52,11 @@ const MAX_DRAINED_LEN: usize = 1 << 20;
 const CHUNK_LEN: usize = 128 << 10;
 /// Chunks between a socket and the thread that reads or writes a database.
 const CHUNKS: usize = 4;
+
+/// The media type of a database file.
+pub(super) const SQLITE: &str = "application/vnd.sqlite3";
+const JSON_LINES: &str = "application/x-ndjson";
+const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 /// The header of an export that has the permission bits of its database, in octal.
 pub const MODE: &str = "litefs-mode";
@@ -198,32 +194,20 @@ impl Server {
         Server { names, ..self }
     }
 
-    /// Makes the router, to which other parts of the node may add theirs.
-    pub fn router(&self) -> Router {
-        let identify = axum::middleware::map_response_with_state(self.clone(), identify);
-        Router::new()
-            .route("/stream", post(stream_route))
-            .route("/info", get(info))
-            .route("/export", get(export))
-            .route("/import", post(import))
-            .route("/events", get(events_route))
-            .route("/metrics", get(metrics))
-            .route("/debug/vars", get(debug_vars))
-            .fallback(async |method: axum::http::Method, uri: axum::http::Uri| {
-                NodeError::NoEndpoint(format!("{method} {}", uri.path()))
-            })
-            .layer(identify)
-            .with_state(self.clone())
-    }
-
     /// Serves connections until `shutdown`, then ends streams and subscriptions, and gives requests
     /// a moment.
     pub async fn serve(
         &self,
         listener: TcpListener,
-        router: Router,
+        table: Table,
         shutdown: impl Future<Output = ()>,
     ) {
+        let (routes, router) = table.into_parts();
+        let server = self.clone();
+        let router = router.fallback(async move |method: Method, uri: Uri| {
+            let error = NodeError::NoEndpoint(format!("{method} {}", uri.path()));
+            with_identity(&server, error.into_response())
+        });
         let mut shutdown = pin!(shutdown);
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut clients = Clients::new(listener, slots);
@@ -231,6 +215,7 @@ impl Server {
             lobby: Lobby::new(MAX_UNPROVED),
             guards: Guards::default(),
             names: self.names.clone(),
+            routes,
             // `limits` has bounded the bodies.
             router: router.layer(DefaultBodyLimit::disable()),
             forwarded: self.forwarded.clone(),
@@ -265,7 +250,51 @@ impl Server {
     }
 }
 
-async fn identify(State(server): State<Server>, mut response: Response) -> Response {
+/// Declares the routes.
+pub fn routes(server: Option<Server>) -> Table {
+    let routes = [
+        Route::get("/info", Need::Observer, Kind::Query)
+            .does("shows this node's role, its primary, and whether it is ready")
+            .to(info),
+        Route::get("/events", Need::Observer, Kind::Subscription)
+            .does("streams events")
+            .see("reference/http-api.md#events")
+            .returns(Content::Media(JSON_LINES))
+            .to(events_route),
+        Route::get("/metrics", Need::Observer, Kind::Report)
+            .does("shows metrics")
+            .see("reference/metrics.md")
+            .optional("databases", "`all` or `recent`")
+            .returns(Content::Media(PROMETHEUS))
+            .to(metrics),
+        Route::get("/debug/vars", Need::Observer, Kind::Report)
+            .does("shows positions, here and on replicas")
+            .to(debug_vars),
+        Route::get("/export", Need::READ, Kind::Copy)
+            .does("sends a consistent copy of a database")
+            .required("name", "the database")
+            .returns(Content::Database)
+            .to(export),
+        Route::post("/import", Need::WRITE, Kind::Copy)
+            .does("replaces a database with the body")
+            .required("name", "the database")
+            .takes(Content::Database)
+            .relayed()
+            .to(import),
+        Route::post("/stream", Need::Node, Kind::Stream)
+            .does("begins replication")
+            .see("internals/formats/stream.md")
+            .returns(Content::Upgrade(PROTOCOL))
+            .to(stream_route),
+    ];
+    Table::new(server.clone(), routes).behind(identify, server)
+}
+
+async fn identify(State(server): State<Server>, request: Request, next: Next) -> Response {
+    with_identity(&server, next.run(request).await)
+}
+
+fn with_identity(server: &Server, mut response: Response) -> Response {
     let headers = response.headers_mut();
     let id = format!("{:016X}", server.node.node_id());
     if let Ok(id) = HeaderValue::try_from(id) {
@@ -314,7 +343,7 @@ async fn export(
     let db = query.db()?;
     let node = Arc::clone(&server.node);
     let export = blocking(move || node.export(&db)).await?;
-    Ok(stream_out(export, "application/vnd.sqlite3"))
+    Ok(stream_out(export, SQLITE))
 }
 
 /// Sends bytes as they are read.
@@ -363,7 +392,7 @@ fn read_chunks(mut from: Box<dyn Read + Send>, to: &mpsc::Sender<io::Result<Byte
 async fn import(
     State(server): State<Server>,
     Query(query): Query<DbQuery>,
-    uri: axum::http::Uri,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, NodeError> {
@@ -479,7 +508,7 @@ async fn events_route(State(server): State<Server>) -> Response {
     let hostname = server.node.primary_hostname();
     let init = events::init(is_primary, hostname.as_deref());
     let body = events::body(&init, events, server.closing.clone());
-    let kind = HeaderValue::from_static("application/x-ndjson");
+    let kind = HeaderValue::from_static(JSON_LINES);
     ([(header::CONTENT_TYPE, kind)], body).into_response()
 }
 
@@ -505,7 +534,7 @@ async fn metrics(
         }
     };
     let text = blocking(move || Ok(metrics_text(&server, lists_all))).await?;
-    let kind = HeaderValue::from_static("text/plain; version=0.0.4");
+    let kind = HeaderValue::from_static(PROMETHEUS);
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::VARY, HeaderValue::from_static("accept")),

@@ -16,14 +16,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use axum::routing::post;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::watch;
 
 use super::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
 use super::stream::{HttpDial, serve};
 use super::upgrade;
 use crate::replication::conn::Conn;
@@ -38,14 +37,20 @@ const BEGINS: u8 = b'B';
 /// How long a `Hello` waits for writes to open. The replica gives up after five seconds.
 const OPENING: Duration = Duration::from_secs(3);
 
-/// Makes the route. `opened` announces the epoch each time that this node opens writes.
-pub fn router(sender: Arc<Sender>, opened: watch::Receiver<u64>) -> Router {
-    let route = Router::new().route("/v1/cluster/standby", post(accept));
-    route.with_state((sender, opened))
+/// A node's sender, and a channel that announces the epoch each time that the node opens writes.
+pub type Voter = (Arc<Sender>, watch::Receiver<u64>);
+
+/// Declares the route.
+pub fn routes(voter: Option<Voter>) -> Table {
+    let route = Route::post("/v1/cluster/standby", Need::Node, Kind::Stream)
+        .does("opens a connection that becomes a stream after an election")
+        .returns(Content::Upgrade(PROTOCOL))
+        .to(accept);
+    Table::new(voter, [route])
 }
 
 async fn accept(
-    State((sender, opened)): State<(Arc<Sender>, watch::Receiver<u64>)>,
+    State((sender, opened)): State<Voter>,
     request: Request,
 ) -> Result<Response, NodeError> {
     upgrade::accept(request, PROTOCOL, async move |upgraded| {

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Answering, Peer};
 use super::error::NodeError;
 use super::findings::{Checkup, Finding};
+use super::routes::{Kind, Need, Route, Table};
 use crate::base::illness::Illness;
 
 /// How the primary is found.
@@ -450,11 +450,17 @@ pub trait StatusApi: Send + Sync + 'static {
     fn status(&self, detail: Detail) -> Answering<'_, Status>;
 }
 
-/// Makes the route.
-pub fn router(node: Arc<dyn StatusApi>) -> Router {
-    Router::new()
-        .route("/v1/status", get(status))
-        .with_state(node)
+/// Declares the route.
+pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
+    let detail = "`databases` leaves the findings out, and `nodes` the databases too. With \
+                  `checked`, the nodes first repeat all checks of `litefs doctor`";
+    let route = Route::get("/v1/status", Need::Observer, Kind::Report)
+        .does("asks all nodes for their state")
+        .see("operate/monitoring.md")
+        .optional("only", "`node` shows only this node's state")
+        .optional("detail", detail)
+        .to(status);
+    Table::new(node, [route])
 }
 
 #[derive(Deserialize)]

@@ -1,19 +1,14 @@
 //! Checks of a node's pages, and the exchange of good copies between nodes.
-//!
-//! | route | what |
-//! |---|---|
-//! | `POST /v1/verify?name` | checks all databases of this node or one, and heals damaged pages |
-//! | `POST /v1/pages` | both nodes name the pages that they need, and send those that they have |
 
 use std::future::Future;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Query, State};
-use axum::routing::post;
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
 use super::server::blocking;
 use crate::base::DbName;
 
@@ -73,12 +68,19 @@ pub trait VerifyApi: Send + Sync + 'static {
     fn exchange(&self, theirs: Exchange) -> Exchange;
 }
 
-/// Makes the routes.
-pub fn router<N: VerifyApi>(node: Arc<N>) -> Router {
-    Router::new()
-        .route("/v1/verify", post(verify))
-        .route("/v1/pages", post(exchange))
-        .with_state(node)
+/// Declares the routes.
+pub fn routes<N: VerifyApi>(node: Option<Arc<N>>) -> Table {
+    let routes = [
+        Route::post("/v1/verify", Need::ADMIN, Kind::Repair)
+            .does("checks and heals the pages of all databases")
+            .optional("name", "only this database")
+            .to(verify),
+        Route::post("/v1/pages", Need::Node, Kind::Repair)
+            .does("exchanges good copies of damaged pages")
+            .takes(Content::Json)
+            .to(exchange),
+    ];
+    Table::new(node, routes)
 }
 
 #[derive(Deserialize)]

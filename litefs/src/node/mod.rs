@@ -21,6 +21,7 @@ mod programs;
 mod proxied;
 mod reports;
 mod room;
+pub(crate) mod routes;
 mod security;
 mod status;
 mod upkeep;

@@ -1,23 +1,15 @@
-//! The proxy's routes on the node's port: forwarded requests, and waits for clients that bypass the
-//! proxy.
-//!
-//! | route | what |
-//! |---|---|
-//! | any, with the header `litefs-forward` | a request of another node's client, for this node's program |
-//! | `GET /v1/wait?db=&pos=&timeout=` | waits until the database is at a position here |
-//! | `GET /v1/wait?db=&consistency=&timeout=` | waits until a read here would be `eventual`, `bounded=DURATION` or `strong` |
-//! | `GET /v1/positions?db=` | the positions of databases, confirmed by the primary |
+//! The proxy's routes on the node's port: positions, and waits for clients that bypass the proxy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
+use super::Front;
 use super::confirm::{self, Confirm, PositionsReply};
 use super::nodes::Nodes;
 use super::port::Primary;
@@ -25,6 +17,7 @@ use super::positions::Positions;
 use super::token::{self, Token};
 use crate::api::NodeError;
 use crate::api::client::path_with_query;
+use crate::api::routes::{Kind, Need, Route, Table};
 use crate::base::{DatabaseFilter, DbName};
 use crate::config::{Consistency, GoDuration};
 
@@ -37,12 +30,28 @@ struct Desk {
     nodes: Arc<Nodes>,
 }
 
-/// Makes the routes.
-pub(super) fn router(positions: Arc<Positions>, nodes: Arc<Nodes>) -> Router {
-    Router::new()
-        .route("/v1/wait", get(wait))
-        .route("/v1/positions", get(positions_route))
-        .with_state(Desk { positions, nodes })
+/// Declares the routes.
+pub fn routes(front: Option<&Front>) -> Table {
+    let desk = front.map(|front| Desk {
+        positions: front.positions.clone(),
+        nodes: front.nodes.clone(),
+    });
+    let routes = [
+        Route::get("/v1/wait", Need::Observer, Kind::Subscription)
+            .does("waits for a position")
+            .see("reference/http-api.md#waiting-for-a-position")
+            .required("db", "the database")
+            .optional("pos", "the position")
+            .optional("consistency", "a level, in place of `pos`")
+            .optional("timeout", "such as `5s`")
+            .to(wait),
+        Route::get("/v1/positions", Need::Observer, Kind::Query)
+            .does("on the primary: shows the positions of databases")
+            .optional("db", "only these databases")
+            .optional("or_all", "`true` shows all if `db` does not exist")
+            .to(positions_route),
+    ];
+    Table::new(desk, routes)
 }
 
 #[derive(Deserialize)]

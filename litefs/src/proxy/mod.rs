@@ -49,7 +49,6 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, Response};
@@ -64,7 +63,7 @@ use nodes::Nodes;
 use positions::Positions;
 use server::Running;
 
-pub use api::{Waited, check_pos, wait_path};
+pub use api::{Waited, check_pos, routes, wait_path};
 pub use handle::Sightings;
 pub use port::{Identity, InFlight, Primary, ProxyNode, Waiting};
 
@@ -99,11 +98,6 @@ impl Front {
             nodes,
             running: Mutex::new(None),
         })
-    }
-
-    /// Routes of the node's port.
-    pub fn router(&self) -> Router {
-        api::router(self.positions.clone(), self.nodes.clone())
     }
 
     /// Takes clients from now on, if there is a proxy.

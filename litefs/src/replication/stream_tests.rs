@@ -123,8 +123,8 @@ impl Primary {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let serve = tokio::spawn(async move {
-            let router = server.router();
-            server.serve(listener, router, std::future::pending()).await;
+            let table = crate::api::server::routes(Some(server.clone()));
+            server.serve(listener, table, std::future::pending()).await;
         });
         Primary {
             source,

@@ -1,8 +1,6 @@
 //! The routes of docs/reference/http-api.md, checked by asking a server over real connections; and
 //! what becomes of open connections when trust changes.
 
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +16,7 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::api::Forwarded;
 use crate::api::connection::{Connections, Guards};
+use crate::api::routes::tests::all;
 use crate::base::clock::wall_ms;
 use crate::net::{Clients, Dialer, Lobby, LocalClients};
 use crate::security::{Identity, Keys, Secrets, Security, Tokens, trusting};
@@ -90,6 +89,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
         lobby: Lobby::new(LOBBY),
         guards: Guards::default(),
         names: crate::api::OwnNames::default(),
+        routes: all(),
         router: axum::Router::new().fallback(async || ()),
         forwarded: Some(Arc::new(Program)),
         forwarding: Arc::new(Semaphore::new(100)),
@@ -146,67 +146,19 @@ impl Open {
     }
 }
 
-/// Collects the calls of `Router::route` outside of tests: axum cannot list a router's routes.
-fn routes_in(dir: &Path, found: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            routes_in(&path, found);
-        } else if !path.to_string_lossy().ends_with("tests.rs") {
-            let text = std::fs::read_to_string(&path).unwrap();
-            let code = text.split("mod tests {").next().unwrap();
-            for call in code.split(".route(").skip(1) {
-                let (route, rest) = call.split_once(',').unwrap();
-                let handlers = rest.trim_start().lines().next().unwrap();
-                for handler in handlers.split(").") {
-                    let method = handler.split('(').next().unwrap().to_uppercase();
-                    found.insert(format!("{method} {}", route.trim().trim_matches('"')));
-                }
-            }
-        }
-    }
-}
-
-#[test]
-fn every_route_of_the_node_has_a_rule_of_access() {
-    let mut found = BTreeSet::new();
-    routes_in(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
-        &mut found,
-    );
-    let listed = ROUTES
-        .iter()
-        .map(|(method, path, _)| format!("{method} {path}"))
-        .collect();
-    let differing: Vec<_> = found.symmetric_difference(&listed).collect();
-    assert!(
-        differing.is_empty(),
-        "correct ROUTES in access.rs: {differing:?}"
-    );
-}
-
 /// Returns the statuses that a cell of the manual's column "needs" promises to these callers: a
 /// local process, the tokens `read`, `write` and `admin`, the owner, a node, and a removed node.
 fn promised(needs: &str) -> [u16; 7] {
     match needs {
         "local" => [200, 200, 200, 200, 200, 200, 403],
         "local, or a removed node" => [200; 7],
-        "`read`" => [401, 200, 200, 200, 200, 200, 403],
-        "`write`" => [401, 403, 200, 200, 200, 200, 403],
-        "`admin`" => [401, 403, 403, 200, 200, 200, 403],
+        "read" => [401, 200, 200, 200, 200, 200, 403],
+        "write" => [401, 403, 200, 200, 200, 200, 403],
+        "admin" => [401, 403, 403, 200, 200, 200, 403],
         "node" => [401, 403, 403, 403, 403, 200, 403],
         "node, or a removed node" => [401, 403, 403, 403, 403, 200, 200],
         other => panic!("docs/reference/http-api.md does not explain the need {other:?}"),
     }
-}
-
-/// Returns the first two cells of each row of the manual that begins with a route.
-fn documented_routes(page: &str) -> Vec<(&str, &str)> {
-    page.lines()
-        .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
-        .filter(|(route, _)| route.contains(" /"))
-        .map(|(route, rest)| (route, rest.split(" |").next().unwrap()))
-        .collect()
 }
 
 #[tokio::test]
@@ -224,19 +176,12 @@ async fn every_route_answers_every_caller_as_the_manual_says() {
         ("node", &far, node(keys("a", 2, 0)), ""),
         ("removed node", &far, node(keys("a", REMOVED, 0)), ""),
     ];
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/http-api.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let documented = documented_routes(&page);
-    let in_manual: BTreeSet<String> = documented.iter().map(|row| row.0.to_owned()).collect();
-    let in_code: BTreeSet<String> = ROUTES
-        .iter()
-        .map(|(method, path, _)| format!("{method} {path}"))
-        .collect();
-    assert_eq!(in_manual, in_code, "correct docs/reference/http-api.md");
-    for (route, needs) in documented {
-        for ((caller, url, dialer, token), want) in columns.iter().zip(promised(needs)) {
+    for route in all() {
+        let needs = route.need.to_string();
+        let route = format!("{} {}", route.method, route.path);
+        for ((caller, url, dialer, token), want) in columns.iter().zip(promised(&needs)) {
             let mut open = Open::to(url, dialer).await;
-            let status = open.ask(route, &[("authorization", *token)]).await;
+            let status = open.ask(&route, &[("authorization", *token)]).await;
             assert_eq!(
                 status,
                 Some(want),
@@ -269,9 +214,8 @@ async fn every_route_refuses_every_stranger() {
         ("not valid yet", node(keys("a", 2, -31)), None, None),
     ] {
         let header = token.map(|token| ("authorization", token));
-        let routes = ROUTES
-            .iter()
-            .map(|(method, path, _)| format!("{method} {path}"));
+        let routes = all().into_iter();
+        let routes = routes.map(|route| format!("{} {}", route.method, route.path));
         for route in routes.chain(["GET /unlisted".to_owned()]) {
             let mut open = Open::to(&url, &dialer).await;
             assert_eq!(

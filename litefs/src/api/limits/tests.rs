@@ -7,7 +7,7 @@ use futures_util::stream;
 use http_body_util::BodyExt as _;
 
 use super::*;
-use crate::api::access::ROUTES;
+use crate::api::routes::tests::all;
 
 /// A body without end, with a pause before each chunk.
 fn endless(chunk_len: usize, pause: Duration) -> Body {
@@ -26,41 +26,16 @@ async fn status(limits: &Limits, path: &str, body: Body) -> u16 {
         Router::new().fallback(async || ()),
         CancellationToken::new(),
     );
-    let answer = limits.serve(router, request(path, body), &connection).await;
+    let answer = limits
+        .serve(&all(), router, request(path, body), &connection)
+        .await;
     answer.into_response().status().as_u16()
-}
-
-#[test]
-fn the_manual_has_the_limits_of_every_route() {
-    let mut table = String::new();
-    for rule in RULES {
-        let paths = ROUTES.iter().map(|route| route.1);
-        let paths = paths.filter(|path| Kind::of(path) == rule.kind);
-        let paths: std::collections::BTreeSet<_> = paths.map(|path| format!("`{path}`")).collect();
-        let len = match rule.max_body_len {
-            SMALL_LEN => format!("{} KiB", SMALL_LEN >> 10),
-            len => format!("{} MiB", len >> 20),
-        };
-        let paths = Vec::from_iter(paths).join(", ");
-        table += &format!(
-            "| {} | {paths} | {} | {} | {len} |\n",
-            rule.name, rule.at_a_time, rule.per_second
-        );
-    }
-    let page = std::fs::read_to_string(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../docs/reference/http-api.md"
-    ));
-    assert!(
-        page.unwrap().contains(&table),
-        "docs/reference/http-api.md must have:\n{table}"
-    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_route_refuses_a_body_without_end_and_one_that_trickles() {
     let limits = Limits::default();
-    for (_, path, _) in ROUTES.iter().filter(|route| route.1 != "/import") {
+    for Route { path, .. } in all().iter().filter(|route| route.path != "/import") {
         assert_eq!(
             status(&limits, path, endless(1 << 20, Duration::ZERO)).await,
             413,
@@ -113,7 +88,12 @@ async fn a_client_that_reads_nothing_loses_its_connection_and_an_idle_subscriber
         let (limits, connection) = (Limits::default(), CancellationToken::new());
         let router = Router::new().fallback(async move || endless(100, pause));
         let _unread = limits
-            .serve(router, request("/events", Body::empty()), &connection)
+            .serve(
+                &all(),
+                router,
+                request("/events", Body::empty()),
+                &connection,
+            )
             .await;
         tokio::time::sleep(2 * STALL).await;
         assert_eq!(connection.is_cancelled(), is_cut_off);
@@ -124,8 +104,10 @@ async fn a_client_that_reads_nothing_loses_its_connection_and_an_idle_subscriber
 async fn work_that_goes_on_without_its_client_keeps_its_place() {
     let (limits, connection) = (Limits::default(), CancellationToken::new());
     let router = Router::new().fallback(async || tokio::time::sleep(STALL).await);
+    let routes = all();
     for _ in 0..64 {
         let serving = limits.serve(
+            &routes,
             router.clone(),
             request("/export", Body::empty()),
             &connection,

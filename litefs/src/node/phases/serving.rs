@@ -7,11 +7,13 @@ use tokio::sync::oneshot;
 
 use super::Joined;
 use crate::api::Server;
+use crate::api::cluster::Member;
 use crate::cluster::fetch::FetchSource;
 use crate::config::{Resolved, Role};
 use crate::net::LocalClients;
 use crate::node::api::Api;
 use crate::node::checkup::Checker;
+use crate::node::routes::{self, Handlers};
 use crate::node::{diverged, proxied, status, verify};
 use crate::replication::replicas::Replicas;
 use crate::replication::send::{SendConfig, Sender};
@@ -97,32 +99,23 @@ impl Serving {
             joined.election(),
             target.subscribe(),
         );
+        let table = routes::table(Some(&Handlers {
+            server: server.clone(),
+            status: Arc::new(desk),
+            front: front.clone(),
+            diverged: Arc::new(diverged::Diverged(ports.clone())),
+            verifier: verifier.clone(),
+            loans: lender.clone(),
+            illness: ports.clone(),
+            member: match elected {
+                Some(elected) => Member::Elected(elected.api(), dialer.clone()),
+                None => Member::Static(fixed_primary),
+            },
+            standby: (joined.election()).map(|it| (sender.clone(), it.opened.subscribe())),
+        }));
         let (stop_http, http_stopped) = oneshot::channel::<()>();
-        let http = {
-            let diverged =
-                crate::api::diverged::router(Arc::new(diverged::Diverged(ports.clone())));
-            let desk = crate::api::status::router(Arc::new(desk));
-            let mut router = server
-                .router()
-                .merge(desk)
-                .merge(diverged)
-                .merge(crate::api::illness::router(ports.clone()))
-                .merge(crate::api::verify::router(verifier.clone()))
-                .merge(crate::api::loans::router(lender.clone()))
-                .merge(front.router());
-            if let Some(elected) = elected {
-                let opened = elected.election().opened.subscribe();
-                router = router.merge(crate::api::standby::router(sender.clone(), opened));
-                router = router.merge(crate::api::cluster::router(elected.api(), dialer.clone()));
-            } else {
-                router = router.merge(crate::api::cluster::static_router(fixed_primary));
-            }
-            tokio::spawn(async move {
-                server
-                    .serve(listeners.port, router, async { drop(http_stopped.await) })
-                    .await
-            })
-        };
+        let stopped = async { drop(http_stopped.await) };
+        let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
         Serving {
             front,
             sender,

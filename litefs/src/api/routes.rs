@@ -1,0 +1,225 @@
+//! The table of routes. Each route is declared once, beside its handler.
+//!
+//! ```text
+//! Route::get("/v1/lost/{id}", Need::READ, Kind::Report)   its callers and its limits
+//!     .does("shows one entry")                            its text in OpenAPI and the manual
+//!     .required("id", "the entry's id")
+//!     .to(show)                                           its handler
+//! ```
+//!
+//! The server takes only a [`Table`], so it cannot serve a route that has no [`Need`] or [`Kind`].
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::http::Method;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter, on};
+
+pub use super::access::Need;
+pub use super::limits::Kind;
+
+/// Everything about a route except its handler.
+#[derive(Debug, Clone)]
+pub struct Route {
+    pub(super) method: Method,
+    /// A segment in braces matches any text.
+    pub(super) path: &'static str,
+    pub(super) need: Need,
+    pub(super) kind: Kind,
+    pub(super) summary: &'static str,
+    /// The page that says more, relative to `docs`.
+    pub(super) page: Option<&'static str>,
+    pub(super) parameters: Vec<Parameter>,
+    pub(super) request: Option<Content>,
+    pub(super) response: Content,
+    pub(super) is_relayed: bool,
+}
+
+/// A parameter of the query, or of the path if the path has its name in braces.
+#[derive(Debug, Clone)]
+pub(super) struct Parameter {
+    pub(super) name: &'static str,
+    pub(super) meaning: &'static str,
+    pub(super) is_required: bool,
+}
+
+/// The body of a request, or of a successful response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Content {
+    /// No body.
+    Empty,
+    /// One JSON object.
+    Json,
+    /// Bytes of this media type.
+    Media(&'static str),
+    /// A SQLite file. In a request, only the free disk space limits its length.
+    Database,
+    /// Status 101: the connection changes to this protocol.
+    Upgrade(&'static str),
+}
+
+impl Route {
+    /// Declares a `GET` route, which also serves `HEAD`.
+    pub fn get(path: &'static str, need: Need, kind: Kind) -> Route {
+        Route {
+            method: Method::GET,
+            path,
+            need,
+            kind,
+            summary: "",
+            page: None,
+            parameters: Vec::new(),
+            request: None,
+            response: Content::Json,
+            is_relayed: false,
+        }
+    }
+
+    /// Declares a `POST` route.
+    pub fn post(path: &'static str, need: Need, kind: Kind) -> Route {
+        let mut route = Route::get(path, need, kind);
+        route.method = Method::POST;
+        route
+    }
+
+    /// Declares a `DELETE` route.
+    pub fn delete(path: &'static str, need: Need, kind: Kind) -> Route {
+        let mut route = Route::get(path, need, kind);
+        route.method = Method::DELETE;
+        route
+    }
+
+    /// Says what the route does.
+    pub fn does(self, summary: &'static str) -> Route {
+        Route { summary, ..self }
+    }
+
+    /// Names the page of the manual that says more, relative to `docs`.
+    pub fn see(mut self, page: &'static str) -> Route {
+        self.page = Some(page);
+        self
+    }
+
+    /// Describes a parameter that a request must have.
+    pub fn required(self, name: &'static str, meaning: &'static str) -> Route {
+        self.parameter(name, meaning, true)
+    }
+
+    /// Describes a parameter that a request may have.
+    pub fn optional(self, name: &'static str, meaning: &'static str) -> Route {
+        self.parameter(name, meaning, false)
+    }
+
+    fn parameter(mut self, name: &'static str, meaning: &'static str, is_required: bool) -> Route {
+        self.parameters.push(Parameter {
+            name,
+            meaning,
+            is_required,
+        });
+        self
+    }
+
+    /// Describes the body of a request. By default there is none.
+    pub fn takes(mut self, request: Content) -> Route {
+        self.request = Some(request);
+        self
+    }
+
+    /// Describes the response. By default it is JSON.
+    pub fn returns(self, response: Content) -> Route {
+        Route { response, ..self }
+    }
+
+    /// States that a replica passes the request on to the primary.
+    pub fn relayed(mut self) -> Route {
+        self.is_relayed = true;
+        self
+    }
+
+    /// Ends the declaration with the handler.
+    pub fn to<S, T>(self, handler: impl Handler<T, S>) -> (Route, MethodRouter<S>)
+    where
+        S: Clone + Send + Sync + 'static,
+        T: 'static,
+    {
+        let method = MethodFilter::try_from(self.method.clone());
+        (self, on(method.expect("a standard method"), handler))
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        let mut given = path.split('/');
+        let fits = |wanted: &str| {
+            (given.next()).is_some_and(|given| wanted == given || wanted.starts_with('{'))
+        };
+        self.path.split('/').all(fits) && given.next().is_none()
+    }
+}
+
+/// Declared routes, and the handlers of those that this node serves.
+#[derive(Default)]
+pub struct Table {
+    pub(super) routes: Vec<Route>,
+    router: Router,
+}
+
+impl Table {
+    /// Declares routes whose handlers share `state`. Without a state, the routes are listed but not
+    /// served.
+    pub fn new<S: Clone + Send + Sync + 'static>(
+        state: Option<S>,
+        declared: impl IntoIterator<Item = (Route, MethodRouter<S>)>,
+    ) -> Table {
+        let mut table = Table::default();
+        for (route, handler) in declared {
+            if let Some(state) = state.clone() {
+                table.router = table.router.route(route.path, handler.with_state(state));
+            }
+            table.routes.push(route);
+        }
+        table
+    }
+
+    /// Adds the routes of another table.
+    #[must_use]
+    pub fn merge(mut self, other: Table) -> Table {
+        self.routes.extend(other.routes);
+        self.router = self.router.merge(other.router);
+        self
+    }
+
+    /// Passes each request for these routes through `middleware`.
+    pub(super) fn behind<S, M, F>(mut self, middleware: M, state: Option<S>) -> Table
+    where
+        S: Clone + Send + Sync + 'static,
+        M: Fn(State<S>, Request, Next) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response> + Send + 'static,
+    {
+        if let Some(state) = state {
+            self.router = (self.router).route_layer(from_fn_with_state(state, middleware));
+        }
+        self
+    }
+
+    /// Separates the declarations from the handlers, for the server.
+    pub(super) fn into_parts(self) -> (Vec<Route>, Router) {
+        (self.routes, self.router)
+    }
+}
+
+/// Finds the route of a request. If the path has no route with that method, returns one with
+/// another method; [`serves`] tells the two cases apart.
+pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Option<&'a Route> {
+    let matching = routes.iter().filter(|route| route.matches(path));
+    // The router also prefers a literal segment to one in braces.
+    matching.min_by_key(|route| (route.path.contains('{'), !serves(route, method)))
+}
+
+/// Says whether a route takes requests with this method.
+pub(super) fn serves(route: &Route, method: &Method) -> bool {
+    route.method == method || (route.method == Method::GET && method == Method::HEAD)
+}
+
+#[cfg(test)]
+pub(super) mod tests;

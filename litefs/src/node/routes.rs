@@ -1,0 +1,37 @@
+//! Collects the routes of all subjects into the node's table.
+
+use std::sync::Arc;
+
+use super::verify::Verifier;
+use crate::api::cluster::{self, Member};
+use crate::api::routes::Table;
+use crate::api::{Server, diverged, illness, loans, openapi, server, standby, status, verify};
+use crate::proxy::{self, Front};
+
+/// The parts of a running node that handle requests.
+pub(crate) struct Handlers {
+    pub(super) server: Server,
+    pub(super) status: Arc<dyn status::StatusApi>,
+    pub(super) front: Arc<Front>,
+    pub(super) diverged: Arc<dyn diverged::DivergedApi>,
+    pub(super) verifier: Arc<Verifier>,
+    pub(super) loans: Arc<dyn loans::LoansApi>,
+    pub(super) illness: Arc<dyn illness::IllnessApi>,
+    pub(super) member: Member,
+    /// A node with a static lease has none.
+    pub(super) standby: Option<standby::Voter>,
+}
+
+/// Returns all routes, in the order of the manual. Without a node, they are listed but not served.
+pub(crate) fn table(node: Option<&Handlers>) -> Table {
+    let table = server::routes(node.map(|node| node.server.clone()))
+        .merge(status::routes(node.map(|node| node.status.clone())))
+        .merge(proxy::routes(node.map(|node| &*node.front)))
+        .merge(diverged::routes(node.map(|node| node.diverged.clone())))
+        .merge(verify::routes(node.map(|node| node.verifier.clone())))
+        .merge(loans::routes(node.map(|node| node.loans.clone())))
+        .merge(illness::routes(node.map(|node| node.illness.clone())))
+        .merge(cluster::routes(node.map(|node| node.member.clone())))
+        .merge(standby::routes(node.and_then(|node| node.standby.clone())));
+    openapi::describe(table)
+}
