@@ -13,6 +13,7 @@ use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, EXPECT, HOST, HeaderValue};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::Notify;
 
 use crate::config::NodeUrl;
@@ -374,28 +375,28 @@ impl Client {
     }
 }
 
+/// The characters that are percent-encoded in the name of a database.
+pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'/');
+
 /// A path with one query parameter, percent-encoded.
 #[must_use]
 pub fn path_with_query(path: &str, name: &str, value: &str) -> String {
-    let mut out = format!("{path}?{name}=");
-    for byte in value.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                out.push(char::from(byte));
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    path_with_queries(path, &[(name, value)])
 }
 
 /// A path with several query parameters, percent-encoded.
 #[must_use]
 pub fn path_with_queries(path: &str, query: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| path_with_query("", name, value).split_off(1);
+    const IN_QUERY: &AsciiSet = &ESCAPED.remove(b'~');
+    let pair =
+        |(name, value): &(&str, &str)| format!("{name}={}", utf8_percent_encode(value, IN_QUERY));
     format!(
         "{path}?{}",
-        query.iter().map(pair).collect::<Vec<_>>().join("&")
+        Vec::from_iter(query.iter().map(pair)).join("&")
     )
 }
 

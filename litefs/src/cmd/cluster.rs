@@ -11,7 +11,7 @@ use serde_json::json;
 use super::NodeArgs;
 use super::output::Output;
 use super::status::{self, label};
-use crate::api::client::{Client, ClientError, path_with_query};
+use crate::api::client::{Client, ClientError, path_with_queries, path_with_query};
 use crate::api::cluster::{Added, Peer};
 use crate::api::status::{NodeRole, NodeRow, Protection, Status};
 use crate::config::NodeUrl;
@@ -249,11 +249,9 @@ struct Held {
 
 async fn durability(args: &DurabilityArgs) -> anyhow::Result<i32> {
     let client = Client::new(args.node.url.clone());
-    let mut path = path_with_query("/v1/cluster/durability", "value", &args.value);
-    if let Some(db) = &args.db {
-        path.push('&');
-        path.push_str(path_with_query("", "db", db).trim_start_matches('?'));
-    }
+    let mut query = vec![("value", args.value.as_str())];
+    query.extend(args.db.as_deref().map(|db| ("db", db)));
+    let path = path_with_queries("/v1/cluster/durability", &query);
     let answer: Held = post(&client, &path).await?;
     let of = args.db.as_deref().unwrap_or("the cluster");
     let json = json!({"durability": args.value, "database": args.db, "unheld": answer.unheld});

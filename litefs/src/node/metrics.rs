@@ -114,13 +114,8 @@ pub(super) fn add_condition(condition: &Condition, text: &mut MetricsText) {
 }
 
 fn cpu_seconds() -> Option<f64> {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: `time` is valid, and lives through the call.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
-    (result == 0).then(|| time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    Some(std::time::Duration::try_from(time).ok()?.as_secs_f64())
 }
 
 fn resident_bytes() -> Option<f64> {

@@ -16,7 +16,7 @@ use super::port::Primary;
 use super::positions::Positions;
 use super::token::{self, Token};
 use crate::api::NodeError;
-use crate::api::client::path_with_query;
+use crate::api::client::path_with_queries;
 use crate::api::routes::{Kind, Need, Route, Table};
 use crate::base::{DatabaseFilter, DbName};
 use crate::config::{Consistency, GoDuration};
@@ -120,15 +120,12 @@ pub fn wait_path(
     consistency: Option<&str>,
     timeout: Duration,
 ) -> String {
-    let mut path = path_with_query("/v1/wait", "db", db);
-    for (name, value) in [("pos", pos), ("consistency", consistency)] {
-        if let Some(value) = value {
-            path.push('&');
-            path.push_str(path_with_query("", name, value).trim_start_matches('?'));
-        }
-    }
-    path.push_str(&format!("&timeout={}ms", timeout.as_millis()));
-    path
+    let timeout = format!("{}ms", timeout.as_millis());
+    let mut query = vec![("db", db)];
+    query.extend(pos.map(|pos| ("pos", pos)));
+    query.extend(consistency.map(|level| ("consistency", level)));
+    query.push(("timeout", &timeout));
+    path_with_queries("/v1/wait", &query)
 }
 
 async fn wait(

@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use ltx::{Checksum, Pos, Txid};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
 use super::moment::Moment;
+use crate::api::client::ESCAPED;
 use crate::base::DbName;
 
 /// Name of the header, both ways.
@@ -313,36 +315,14 @@ impl Token {
 
 /// Writes a name so that a cookie can carry it, and no part of it looks like what stands between.
 pub(super) fn encode(name: &str, text: &mut String) {
-    for byte in name.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'/' => {
-                text.push(char::from(byte));
-            }
-            _ => {
-                let _ = write!(text, "%{byte:02X}");
-            }
-        }
-    }
+    text.extend(utf8_percent_encode(name, ESCAPED));
 }
 
-/// Reads such a name.
+/// Reads such a name. Refuses a `%` without two hex digits, which the library would keep.
 pub(super) fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        if *first != b'%' {
-            bytes.push(*first);
-            rest = tail;
-            continue;
-        }
-        let [high, low, tail @ ..] = tail else {
-            return None;
-        };
-        let digit = |b: &u8| char::from(*b).to_digit(16);
-        bytes.push(u8::try_from(digit(high)? * 16 + digit(low)?).ok()?);
-        rest = tail;
-    }
-    String::from_utf8(bytes).ok()
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let name = percent_decode_str(text).decode_utf8().ok()?;
+    (text.split('%').skip(1).all(is_escape)).then(|| name.into_owned())
 }
 
 #[cfg(test)]
@@ -352,6 +332,17 @@ mod tests {
 
     fn db(name: &str) -> DbName {
         name.parse().unwrap()
+    }
+
+    #[test]
+    fn a_name_is_escaped_and_a_broken_escape_is_refused() {
+        let mut text = String::new();
+        encode("a-b_c/é~%.db", &mut text);
+        assert_eq!(text, "a-b_c/%C3%A9%7E%25.db");
+        assert_eq!(decode(&text).as_deref(), Some("a-b_c/é~%.db"));
+        for broken in ["%", "a%4", "%%41", "%4g", "%ff"] {
+            assert_eq!(decode(broken), None, "{broken}");
+        }
     }
 
     fn seen(txid: u64, checksum: u64, epoch: u64) -> Seen {
