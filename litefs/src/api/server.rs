@@ -1,5 +1,6 @@
 //! The loop that accepts connections on the node's port, and the routes that LiteFS 0.5 has too.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::io::{self, Read};
 use std::pin::{Pin, pin};
@@ -551,95 +552,66 @@ fn is_collector(headers: &HeaderMap) -> bool {
     })
 }
 
+/// Computes a value from the TXIDs of this node, of a replica's readers, and of its disk.
+type OfTxids = fn(u64, u64, u64) -> u64;
+
+const LAG: &str = "litefs_replica_db_lag_transactions";
+const OF_REPLICAS: [(&str, &str, OfTxids); 3] = [
+    (
+        LAG,
+        "Transactions that are not yet visible on a replica.",
+        |own, visible, _| own.saturating_sub(visible),
+    ),
+    (
+        "litefs_replica_db_txid",
+        "Last transaction visible on a replica.",
+        |_, visible, _| visible,
+    ),
+    (
+        "litefs_replica_db_durable_txid",
+        "Last transaction on a replica's disk.",
+        |_, _, durable| durable,
+    ),
+];
+
 fn metrics_text(server: &Server, lists_all: bool) -> String {
     let databases = server.node.databases();
     let mut text = match lists_all || databases.len() <= LISTED_COUNT {
         true => MetricsText::default(),
         false => MetricsText::short(server.node.written_last(LISTED_COUNT)),
     };
-    let is_primary = f64::from(u8::from(server.node.info().is_primary));
     let replicas = server.sender.replicas();
-    let count = |n: usize| u32::try_from(n).map_or(f64::MAX, f64::from);
     let gauge = MetricKind::Gauge;
+    let is_primary = f64::from(server.node.info().is_primary);
     text.single("litefs_is_primary", gauge, "1 on the primary.", is_primary);
-    let db_count = count(databases.len());
-    text.single(
-        "litefs_db_count",
-        gauge,
-        "Databases on this node.",
-        db_count,
-    );
-    let connected = count(replicas.connected_count());
+    let help = "Databases on this node.";
+    text.single("litefs_db_count", gauge, help, databases.len() as f64);
+    let connected = replicas.connected_count() as f64;
     let help = "Replicas that follow this node.";
     text.single("litefs_subscriber_count", gauge, help, connected);
     text.family("litefs_db_txid", gauge, "Last transaction of a database.");
     for (db, pos) in &databases {
         if text.admit(db, false) {
-            text.sample("litefs_db_txid", &[("db", db.as_str())], number(pos));
+            text.sample("litefs_db_txid", &[("db", db.as_str())], pos.txid.0 as f64);
         }
     }
     let listed = replicas.list();
-    let ours: std::collections::HashMap<&DbName, u64> =
-        databases.iter().map(|(db, pos)| (db, pos.txid.0)).collect();
-    let name = "litefs_replica_db_lag_transactions";
-    text.family(
-        name,
-        gauge,
-        "Transactions that are not yet visible on a replica.",
-    );
-    for replica in listed.iter().filter(|r| r.is_connected) {
-        for (db, state) in &replica.dbs {
-            let behind = ours
-                .get(db)
-                .copied()
-                .unwrap_or(0)
-                .saturating_sub(state.acked.pos.txid.0);
-            if !text.admit(db, behind > 0) {
-                continue;
-            }
-            #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
-            let behind = behind as f64;
-            let labels = [("node", replica.hostname.as_str()), ("db", db.as_str())];
-            text.sample(name, &labels, behind);
-        }
-    }
-    for (name, help) in [
-        (
-            "litefs_replica_db_txid",
-            "Last transaction visible on a replica.",
-        ),
-        (
-            "litefs_replica_db_durable_txid",
-            "Last transaction on a replica's disk.",
-        ),
-    ] {
+    let ours: HashMap<&DbName, u64> = databases.iter().map(|(db, pos)| (db, pos.txid.0)).collect();
+    for (name, help, value) in OF_REPLICAS {
         text.family(name, gauge, help);
-        for replica in listed.iter().filter(|r| r.is_connected) {
+        for replica in listed.iter().filter(|replica| replica.is_connected) {
             for (db, state) in &replica.dbs {
-                if !text.admit(db, false) {
-                    continue;
+                let own = ours.get(db).copied().unwrap_or(0);
+                let value = value(own, state.acked.pos.txid.0, state.acked.durable.txid.0);
+                if text.admit(db, name == LAG && value > 0) {
+                    let labels = [("node", replica.hostname.as_str()), ("db", db.as_str())];
+                    text.sample(name, &labels, value as f64);
                 }
-                let is_durable = name.contains("durable");
-                let acked = &state.acked;
-                let pos = if is_durable {
-                    &acked.durable
-                } else {
-                    &acked.pos
-                };
-                let labels = [("node", replica.hostname.as_str()), ("db", db.as_str())];
-                text.sample(name, &labels, number(pos));
             }
         }
     }
     server.node.metrics(&mut text);
     text.into_text()
-}
-
-/// A TXID as Prometheus takes it: exact up to 2^53, as in LiteFS.
-fn number(pos: &Pos) -> f64 {
-    #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
-    let n = pos.txid.0 as f64;
-    n
 }
 
 async fn debug_vars(State(server): State<Server>) -> Result<Json<Value>, NodeError> {
