@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Query, Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use consensus::Durability;
@@ -477,15 +477,17 @@ async fn join(
     node.join(request).await.map(Json)
 }
 
-/// Passes a request on to the primary, unless that is this node or nobody, or it was passed on
-/// already.
+/// Passes a POST on to the primary, unless that is this node or unknown, or the request was passed
+/// on already.
 async fn to_primary(
     State((node, dialer)): State<(Node, Dialer)>,
     request: Request,
     next: Next,
 ) -> Response {
     match node.primary_elsewhere() {
-        Some(url) if !request.headers().contains_key(RELAYED) => {
+        Some(url)
+            if request.method() == Method::POST && !request.headers().contains_key(RELAYED) =>
+        {
             let path = request.uri().path_and_query().map_or("/", |p| p.as_str());
             relay(&dialer, &url, path)
                 .await

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use crate::harness::{Node, PATIENCE, assert_same, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, wait_for};
 
 fn begin(node: &Node, text: &str) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
@@ -76,6 +76,20 @@ fn requests_without_end_are_refused_in_bounded_memory() {
         0
     );
     assert_peak_memory_below(&node, 256);
+}
+
+#[test]
+fn a_replica_passes_only_a_post_on_to_the_primary() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];
+    for (method, path, want) in [
+        ("GET", "/v1/cluster/durability?value=async", " 405 "),
+        ("POST", "/v1/cluster/durability?value=async", " 200 "),
+    ] {
+        let response = replica.ask(method, path).unwrap();
+        assert_eq!(&response[8..13], want, "{method}: {response}");
+    }
 }
 
 #[test]
