@@ -5,7 +5,7 @@
 | `speed`, `peers`, `growth`, `small`, `requests`, `regions`, `instructions` | one part each |
 | `options` | the command line |
 | `directories`, `systems` | the contenders of `speed` and `requests`; those of `peers` |
-| `nodes` | starts litefs nodes and clusters |
+| `nodes` | starts litefs nodes and clusters, also for scripts/ |
 | `distance`, `sites`, `outages` | for `regions`: the network, nodes on it, and their faults |
 | `sqlbench` | runs one workload of benches/sqlbench.c |
 | `processes`, `programs` | starts and ends processes; finds and compiles programs |

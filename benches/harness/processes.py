@@ -59,24 +59,31 @@ def is_mounted(path: Path) -> bool:
 
 def unmount(path: Path) -> None:
     if is_mounted(path):
-        subprocess.run(["fusermount3", "-u", "-z", path])
+        subprocess.run(["umount", "-l", path] if os.getuid() == 0 else ["fusermount3", "-uz", path])
 
 
 class Process:
     """A server with pipes for its input and output, and a file for its errors.
 
     It has a session of its own, so that Ctrl-C reaches only the harness, which ends it in order.
+    A daemon has no pipes: it runs in `daemon_dir`, and adds all its output to the file.
     """
 
     def __init__(
-        self, command: Sequence[object], log: Path, env: Mapping[str, str] | None = None
+        self,
+        command: Sequence[object],
+        log: Path,
+        env: Mapping[str, str] | None = None,
+        daemon_dir: Path | None = None,
     ) -> None:
         self.log = log
-        with log.open("w") as errors:
+        with log.open("a" if daemon_dir else "w") as errors:
+            self.log_offset = errors.tell()
             self.child = subprocess.Popen(
                 [str(word) for word in command],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
+                cwd=daemon_dir,
+                stdin=subprocess.DEVNULL if daemon_dir else subprocess.PIPE,
+                stdout=errors if daemon_dir else subprocess.PIPE,
                 stderr=errors,
                 env={**os.environ, **(env or {})},
                 text=True,
@@ -89,8 +96,11 @@ class Process:
     def __exit__(self, *_: object) -> None:
         stop([self])
 
+    def logged(self) -> str:
+        return self.log.read_bytes()[self.log_offset :].decode(errors="replace")
+
     def failure(self, what: str) -> Failure:
-        last_lines = "\n".join(self.log.read_text().splitlines()[-10:])
+        last_lines = "\n".join(self.logged().splitlines()[-10:])
         return Failure(f"{self.log.parent.name} {what}\n{last_lines}".strip())
 
     def wait_for(self, what: str, is_so: Callable[[], object]) -> None:
@@ -121,14 +131,14 @@ class Process:
         return next(int(line.split()[1]) for line in lines if line.startswith(field)) * 1024 / 1e6
 
 
-def stop(processes: Sequence[Process]) -> None:
+def stop(processes: Sequence[Process], patience: float = PATIENCE) -> None:
     """Ends all at once, so that a primary does not hand its role to the next one to end."""
     for process in processes:
         process.child.terminate()
     for process in processes:
         with process.child as child:
             try:
-                child.wait(PATIENCE)
+                child.wait(patience)
             except subprocess.TimeoutExpired:
-                print(f"bench: killed after {PATIENCE} s: {child.args!r}", file=sys.stderr)
+                print(f"killed after {patience} s: {child.args!r}", file=sys.stderr)
                 child.kill()

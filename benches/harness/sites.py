@@ -15,8 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from .distance import Distance, Network
+from .nodes import Node
 from .options import Options
-from .processes import Failure, Process, scratch, stop, unmount, wait
+from .processes import Failure, Process, scratch, stop, wait
 from .programs import TARGET, need
 
 # Each node has a network of its own, so these ports are free.
@@ -64,7 +65,8 @@ class Site:
         self.network = Network(wan_program(options), hosts, top / "wan.log")
         self.peers = list(layout.voters)
         self.distance = Distance(self.network, layout.voters)
-        self.nodes: dict[str, Process] = {}
+        self.nodes: dict[str, Process] = {}  # those that run
+        self.installed: dict[str, Node] = {}  # those that have a disk
         (top / "secret").touch(0o600)
         (top / "secret").write_text(secrets.token_hex(32))
 
@@ -74,15 +76,14 @@ class Site:
     def config(self, region: str) -> dict[str, Any]:
         """Returns the README's litefs.yml, with a proxy and a program."""
         urls = {name: f"http://{ip}:{API}" for name, ip in self.network.addresses.items()}
-        lease: dict[str, Any] = {"type": "raft", "hostname": region, "advertise-url": urls[region]}
+        lease: dict[str, Any] = {"advertise-url": urls[region]}
         lease["peers"] = [urls[peer] for peer in self.peers]
-        lease |= {"candidate": False} if region in self.layout.followers else {}
+        lease["candidate"] = region not in self.layout.followers
         lease |= {"ttl": self.options.ttl} if self.options.ttl else {}
         values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
         proxy = {"addr": f":{PROXY}", "target": f"127.0.0.1:{PROGRAM}", "db": "app.db"}
         return {
-            "data": {"dir": str(self.top / region / "data")},
-            "fuse": {"dir": str(self.mount(region))},
+            "http": {"addr": f":{API}"},
             "security": {"secret-file": str(self.top / "secret")},
             "lease": lease,
             "durability": "quorum",
@@ -92,13 +93,13 @@ class Site:
         }
 
     def start(self, region: str) -> None:
-        config = self.top / f"{region}.yml"
-        if not config.exists():
-            self.mount(region).mkdir(parents=True)
-            config.write_text(json.dumps(self.config(region)))  # JSON is YAML
-        log = self.top / f"{region}.{len(list(self.top.glob(f'{region}.*.log')))}.log"
+        if not (node := self.installed.get(region)):
+            node = self.installed[region] = Node(self.options.litefs, self.top / region, API)
+            node.log = self.top / f"{region}.node.log"  # It outlives the node's disk.
+            node.configure([], self.config(region))
         with self.network.inside(region):
-            self.nodes[region] = Process([self.options.litefs, "mount", "-config", config], log)
+            node.start()
+        self.nodes[region] = node.process
 
     def kill(self, region: str) -> None:
         with self.nodes.pop(region).child as child:
@@ -108,14 +109,8 @@ class Site:
         """Sends SIGTERM to these nodes at once, and removes their disks once they have ended."""
         stop([self.nodes.pop(region) for region in regions])
         for region in regions:
-            self._release(region)
+            self.installed.pop(region).stop()
             shutil.rmtree(self.top / region)
-            (self.top / f"{region}.yml").unlink()
-
-    def _release(self, region: str) -> None:
-        unmount(self.mount(region))
-        # A node that was killed leaves its mount point immutable.
-        subprocess.run(["chattr", "-i", self.mount(region)], capture_output=True)
 
     def command(self, region: str, name: str, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of litefs on a node's machine."""
@@ -206,8 +201,8 @@ class Site:
     def end(self) -> None:
         for region in list(self.nodes):
             self.kill(region)  # its program ends with it
-        for region in self.network.regions:
-            self._release(region)
+        for node in self.installed.values():
+            node.stop()
         stop([self.network.process])
         if self.options.logs:
             self.options.logs.mkdir(parents=True, exist_ok=True)

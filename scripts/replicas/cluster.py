@@ -5,12 +5,13 @@ import json
 import os
 import random
 import socket
-import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from harness import nodes
 
 from .install import Failed, run
 
@@ -49,47 +50,12 @@ def wait_until(what: str, is_true: Callable[[], object]) -> None:
     raise Failed(f"not within {PATIENCE} s: {what}")
 
 
-class Node:
-    process: subprocess.Popen[bytes] | None = None
-
-    def __init__(self, setup: Setup, directory: Path) -> None:
-        self.setup, self.directory, self.name = setup, directory, directory.name
-        self.mount = directory / "mnt"
-        self.mount.mkdir(parents=True)
-        self.log = setup.logs / f"{directory.parent.name}-{self.name}.log"
+class Node(nodes.Node):
+    def __init__(self, setup: Setup, home: Path) -> None:
+        super().__init__(setup.litefs, home, free_port())
+        self.log = setup.logs / f"{home.parent.name}-{self.name}.log"
         self.log.write_text("")
-        self.port, self.proxy_port, self.program_port = free_port(), free_port(), free_port()
-        self.url = f"http://127.0.0.1:{self.port}"
-
-    def configure(self, peers: list[str], keys: dict[str, Any]) -> None:
-        fuse = {"passthrough": "auto" if self.setup.passthrough else "off", **keys.get("fuse", {})}
-        config = keys | {
-            "data": {"dir": str(self.directory / "data")},
-            "fuse": {"dir": str(self.mount), **fuse},
-            "http": {"addr": f"127.0.0.1:{self.port}"},
-            "log": {"timestamp": True},
-            "lease": {
-                "type": "raft",
-                "hostname": self.name,
-                "advertise-url": self.url,
-                "peers": peers,
-                "ttl": "2s",  # three nodes and their programs share one machine
-            },
-        }
-        (self.directory / "litefs.yml").write_text(json.dumps(config))
-
-    def start(self) -> None:
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(
-                [self.setup.litefs, "mount"],
-                cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
-
-    def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        self.proxy_port, self.program_port = free_port(), free_port()
 
     def is_primary(self) -> bool:
         return self.is_running() and json.loads(get(f"{self.url}/info"))["isPrimary"]
@@ -102,20 +68,6 @@ class Node:
         is_settled = voter_count == 3 and status["primary"] and not status["isChanging"]
         return bool(is_settled) and os.path.ismount(self.mount)
 
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-
-    def stop(self) -> None:
-        if self.process:
-            self.process.terminate()
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                self.process.wait(PATIENCE)
-            self.kill()
-        # A node that was killed leaves its mount.
-        subprocess.run(["umount", "--lazy", self.mount], capture_output=True)
-
 
 class Cluster:
     def __init__(self, setup: Setup, directory: Path) -> None:
@@ -125,10 +77,15 @@ class Cluster:
     @contextlib.contextmanager
     def running(self, keys: Callable[[Node], dict[str, Any]] = lambda _: {}) -> Iterator["Cluster"]:
         """Runs the nodes with more keys in their litefs.yml. Their data stays for the next run."""
+        settings = {
+            "fuse": {"passthrough": "auto" if self.setup.passthrough else "off"},
+            "log": {"timestamp": True},
+            "lease": {"ttl": "2s"},  # three nodes and their programs share one machine
+        }
         with contextlib.ExitStack() as stack:
             for node in self.nodes:
-                node.configure([peer.url for peer in self.nodes], keys(node))
-                stack.callback(node.stop)
+                node.configure(self.nodes, settings, keys(node))
+                stack.callback(node.stop, PATIENCE)
                 node.start()
             self.wait_until_ready()
             yield self

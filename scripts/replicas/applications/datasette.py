@@ -29,7 +29,7 @@ class Datasette(Application):
             "plugins": {"datasette-auth-passwords": logins},
             "databases": {"app": {"allow": {"id": "root"}, "queries": {"add": add}}},
         }
-        (node.directory / "metadata.json").write_text(json.dumps(metadata))
+        (node.home / "metadata.json").write_text(json.dumps(metadata))
 
     def create(self, primary: Node) -> None:
         run(

@@ -19,7 +19,7 @@ class Fossil(Application):
         """Fossil keeps its settings in the database."""
 
     def fossil(self, node: Node) -> list[str | Path]:
-        return ["env", f"FOSSIL_HOME={node.directory}", f"USER={USER}", "fossil"]
+        return ["env", f"FOSSIL_HOME={node.home}", f"USER={USER}", "fossil"]
 
     def create(self, primary: Node) -> None:
         fossil, repository = self.fossil(primary), primary.mount / DATABASE

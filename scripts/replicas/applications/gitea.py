@@ -24,7 +24,7 @@ class Gitea(Application):
         shutil.copy(conda("gitea", "1.25.5") / "gitea", self.shared)  # where all users can read it
 
     def configure(self, node: Node) -> None:
-        home, repositories = node.directory / "gitea", self.shared / "repositories"
+        home, repositories = node.home / "gitea", self.shared / "repositories"
         for directory in (home, repositories):
             directory.mkdir(exist_ok=True)
             shutil.chown(directory, "nobody")
@@ -64,7 +64,7 @@ class Gitea(Application):
         shutil.chown(home / "app.ini", "nobody")
 
     def gitea(self, node: Node) -> list[str | Path]:
-        home = node.directory / "gitea"
+        home = node.home / "gitea"
         options = ("--work-path", home, "--config", home / "app.ini")
         return [*AS_NOBODY, *s3.ISOLATED, f"HOME={home}", self.shared / "gitea", *options]
 

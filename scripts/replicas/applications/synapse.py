@@ -47,7 +47,7 @@ class Synapse(Application):
             "trusted_key_servers": [],
             "federation_domain_whitelist": [],
         }
-        (node.directory / "homeserver.yaml").write_text(json.dumps(config))
+        (node.home / "homeserver.yaml").write_text(json.dumps(config))
 
     def create(self, primary: Node) -> None:
         """Synapse creates its database when it starts."""

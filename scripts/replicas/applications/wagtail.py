@@ -40,9 +40,9 @@ class Wagtail(Application):
         run(self.bin / "python", home / "manage.py", "migrate")
 
     def configure(self, node: Node) -> None:
-        run(self.bin / "wagtail", "start", "cms", node.directory)
+        run(self.bin / "wagtail", "start", "cms", node.home)
         storage = {"bucket_name": s3.BUCKET, "endpoint_url": self.s3.url, "region_name": s3.REGION}
-        (node.directory / "node_settings.py").write_text(
+        (node.home / "node_settings.py").write_text(
             SETTINGS.format(secret=SECRET, database=str(node.mount / DATABASE), storage=storage)
         )
 
@@ -50,8 +50,8 @@ class Wagtail(Application):
         return [*s3.ISOLATED, "DJANGO_SETTINGS_MODULE=node_settings", self.bin / name]
 
     def create(self, primary: Node) -> None:
-        manage = [*self.program("python"), primary.directory / "manage.py"]
-        run(primary.setup.litefs, "import", "-url", primary.url, "-name", DATABASE, self.migrated)
+        manage = [*self.program("python"), primary.home / "manage.py"]
+        run(primary.litefs, "import", "-url", primary.url, "-name", DATABASE, self.migrated)
         user = ("--noinput", "--username", USER, "--email", f"{USER}@example.com")
         run(*manage, "createsuperuser", *user, env={"DJANGO_SUPERUSER_PASSWORD": PASSWORD})
 
