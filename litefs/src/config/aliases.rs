@@ -15,7 +15,7 @@ const MAX_GROWTH: usize = 20_000;
 /// Returns whether a document is far larger than its text.
 pub(super) fn expand_too_far(text: &str) -> bool {
     let left = Cell::new(2 * text.len() + MAX_GROWTH);
-    let _ = Budget(&left).deserialize(serde_yaml_ng::Deserializer::from_str(text));
+    let _ = Budget(&left).deserialize(yaml_serde::Deserializer::from_str(text));
     left.get() == 0
 }
 

@@ -186,7 +186,7 @@ pub(crate) struct ExecLine {
 impl File {
     /// Parses the expanded text of a config file; an empty file has no key set.
     pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
-        match serde_yaml_ng::from_str::<Option<Self>>(text) {
+        match yaml_serde::from_str::<Option<Self>>(text) {
             Ok(file) => Ok(file.unwrap_or_default()),
             Err(error) => Err(explain(text, &error)),
         }
@@ -194,11 +194,11 @@ impl File {
 }
 
 /// Says which key is unknown, where there is one; the parser's own words otherwise.
-fn explain(text: &str, error: &serde_yaml_ng::Error) -> ConfigError {
+fn explain(text: &str, error: &yaml_serde::Error) -> ConfigError {
     if super::aliases::expand_too_far(text) {
         return yaml(error);
     }
-    let document = match serde_yaml_ng::from_str(text) {
+    let document = match yaml_serde::from_str(text) {
         Ok(document) => document,
         // Not even YAML: better than what the typed reader stumbled over first.
         Err(syntax) => return tab(text, &syntax).unwrap_or_else(|| yaml(&syntax)),
@@ -217,7 +217,7 @@ fn explain(text: &str, error: &serde_yaml_ng::Error) -> ConfigError {
 }
 
 /// Blames a tab if the parser stopped at one in the indentation. Tabs elsewhere are valid YAML.
-fn tab(text: &str, error: &serde_yaml_ng::Error) -> Option<ConfigError> {
+fn tab(text: &str, error: &yaml_serde::Error) -> Option<ConfigError> {
     let at = error.location()?;
     let line = text.lines().nth(at.line().checked_sub(1)?)?;
     let mut indentation = line.chars().take_while(|c| matches!(c, ' ' | '\t' | '-'));
@@ -226,7 +226,7 @@ fn tab(text: &str, error: &serde_yaml_ng::Error) -> Option<ConfigError> {
 }
 
 /// Moves the line from the end of the parser's words to the front, where it stands there.
-fn yaml(error: &serde_yaml_ng::Error) -> ConfigError {
+fn yaml(error: &yaml_serde::Error) -> ConfigError {
     let words = error.to_string();
     let place = error.location().map(|at| (at.line(), at.column()));
     let suffix = place.map(|(line, column)| format!(" at line {line} column {column}"));

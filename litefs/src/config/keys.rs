@@ -115,20 +115,20 @@ pub const KEYS: &[Key] = &[
 ];
 
 /// Finds the first key of `document`, in its order, that is not in [`KEYS`]; gives its dotted path.
-pub(crate) fn first_unknown(document: &serde_yaml_ng::Value) -> Option<String> {
+pub(crate) fn first_unknown(document: &yaml_serde::Value) -> Option<String> {
     unknown_under("", document)
 }
 
-fn unknown_under(prefix: &str, value: &serde_yaml_ng::Value) -> Option<String> {
+fn unknown_under(prefix: &str, value: &yaml_serde::Value) -> Option<String> {
     match value {
-        serde_yaml_ng::Value::Mapping(mapping) => mapping.iter().find_map(|(name, value)| {
+        yaml_serde::Value::Mapping(mapping) => mapping.iter().find_map(|(name, value)| {
             let path = join(prefix, &scalar_text(name));
             if is_section(&path) {
                 return unknown_under(&path, value);
             }
             (!is_key(&path)).then_some(path)
         }),
-        serde_yaml_ng::Value::Sequence(items) => {
+        yaml_serde::Value::Sequence(items) => {
             items.iter().find_map(|item| unknown_under(prefix, item))
         }
         _ => None,
@@ -187,10 +187,10 @@ fn join(prefix: &str, name: &str) -> String {
 }
 
 /// A mapping's key as text; keys are nearly always strings.
-fn scalar_text(value: &serde_yaml_ng::Value) -> String {
+fn scalar_text(value: &yaml_serde::Value) -> String {
     match value {
-        serde_yaml_ng::Value::String(text) => text.clone(),
-        other => serde_yaml_ng::to_string(other)
+        yaml_serde::Value::String(text) => text.clone(),
+        other => yaml_serde::to_string(other)
             .unwrap_or_default()
             .trim_end()
             .to_owned(),

@@ -102,7 +102,7 @@ pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, C
 /// Returns the keys of an expanded config file as they stand there. Only their form is checked.
 pub(crate) fn document(text: &str) -> Result<serde_json::Value, ConfigError> {
     pasted::parse_or_blame(text, file::File::parse)?;
-    Ok(serde_yaml_ng::from_str(text).unwrap_or_default())
+    Ok(yaml_serde::from_str(text).unwrap_or_default())
 }
 
 /// Where a config file is looked for, in order.

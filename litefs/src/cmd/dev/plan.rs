@@ -191,7 +191,7 @@ impl Plan {
             "log": {"timestamp": true},
             "doctor": {"ignore": IGNORED_CHECKS},
         });
-        serde_yaml_ng::to_string(&config).expect("JSON is YAML")
+        yaml_serde::to_string(&config).expect("JSON is YAML")
     }
 }
 

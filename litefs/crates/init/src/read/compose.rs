@@ -1,6 +1,6 @@
 //! Reads the service of a Compose file that builds the project. The file itself is never changed.
 
-use serde_yaml_ng::{Mapping, Value};
+use yaml_serde::{Mapping, Value};
 
 use super::words;
 use crate::Error;
@@ -19,7 +19,7 @@ impl Service {
     /// Returns the first service that is built from the top of the project.
     pub(crate) fn parse(path: &str, text: &str) -> Result<Option<Self>, Error> {
         let syntax = |error| Error::syntax(path, error);
-        let mut file: Value = serde_yaml_ng::from_str(text).map_err(syntax)?;
+        let mut file: Value = yaml_serde::from_str(text).map_err(syntax)?;
         file.apply_merge().map_err(syntax)?;
         let services = file["services"].as_mapping().into_iter().flatten();
         let mut services: Vec<_> = services.map(|(name, keys)| (scalar(name), keys)).collect();

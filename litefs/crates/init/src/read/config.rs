@@ -3,7 +3,7 @@
 //! Such a file stays the user's. Whole sections are replaced in its text, so comments elsewhere
 //! and expressions like `${A == B}` stay as they are.
 
-use serde_yaml_ng::Value;
+use yaml_serde::Value;
 
 use super::compose::scalar;
 use crate::Error;
@@ -27,7 +27,7 @@ impl OwnConfig {
         Ok(Self {
             path: path.to_owned(),
             text: text.to_owned(),
-            keys: serde_yaml_ng::from_str(&masked).map_err(|error| Error::syntax(path, error))?,
+            keys: yaml_serde::from_str(&masked).map_err(|error| Error::syntax(path, error))?,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Writes a Compose file with one service for each node, beside the project's own file.
 
-use serde_yaml_ng::Value;
+use yaml_serde::Value;
 
 use super::{Context, Deployment, SECRET};
 use crate::changes::Output;

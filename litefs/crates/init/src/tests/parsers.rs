@@ -89,7 +89,7 @@ proptest! {
 
     #[test]
     fn text_stays_text_in_yaml(text in "(?s).{0,20}") {
-        prop_assert_eq!(serde_yaml_ng::from_str::<String>(&quote::yaml(&text)).unwrap(), text);
+        prop_assert_eq!(yaml_serde::from_str::<String>(&quote::yaml(&text)).unwrap(), text);
     }
 
     #[test]
