@@ -16,7 +16,8 @@
 //! config
 //! base
 //! ```
-//! The crates `ltx` and `sqlite-format` have the file formats.
+//! The crates `ltx` and `sqlite-format` have the file formats. `txlog` is the log of a database, and
+//! `disk` has the file operations that a crash can interrupt.
 
 pub mod api;
 pub mod base;

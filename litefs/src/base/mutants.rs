@@ -2,13 +2,12 @@
 //!
 //! Only a build with the feature `mutants` has the switch: the environment variable
 //! `LITEFS_MUTANTS`, names with commas between them. In every other build [`is_on`] is the constant
-//! `false`. docs/internals/testing.md says what finds each, and how soon.
+//! `false`. docs/internals/testing.md says what finds each, and how soon. The crate `txlog` has one
+//! more, `SyncSkipped`.
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mutant {
-    /// A log is called durable without a sync (INV-QUORUM-1, INV-QUORUM-2).
-    SyncSkipped,
     /// The winner of an election asks no other node what it has (INV-ELECT-1).
     FenceSkipped,
     /// Records of an older epoch are accepted, and an epoch does not end with its lease

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `capture` | turns commits into ranges of the log; start here for what happens at COMMIT |
 //! | `quorum_commit` | commits that wait for a majority |
-//! | `log`, `page_checksums` | the history of ranges, and the checksum of each page |
+//! | `log`, `page_checksums` | the history of ranges (the crate `txlog`), and the checksum of each page |
 //! | `replica` | applies ranges, and serves readers |
 //! | `packed` | ranges in few bytes, for far replicas |
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
@@ -48,7 +48,6 @@ mod drop;
 mod error;
 pub mod files;
 mod history;
-pub mod log;
 pub mod packed;
 pub mod page_checksums;
 mod quorum_commit;
@@ -88,6 +87,7 @@ pub(crate) use files::stamp::COARSE_TICK;
 pub(crate) use quorum_commit::pending::is_same_file;
 pub(crate) use replica::apply::from_log as record_from_log;
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot};
+pub use txlog as log;
 pub use upkeep::{Attention, LogLimit};
 pub use write_access::loan::Loans;
 

@@ -261,3 +261,6 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, Error> {
         .map(|entry| Ok(entry.map_err(failed(dir))?.path()))
         .collect()
 }
+
+#[cfg(test)]
+mod log_tests;

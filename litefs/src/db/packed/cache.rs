@@ -8,8 +8,8 @@ use ltx::{Decoder, Pos};
 use parking_lot::Mutex;
 
 use super::format::{self, LARGE_LEN};
-use crate::base::shared_bytes::SharedBytes;
 use crate::base::{DbName, clock};
+use crate::db::log::SharedBytes;
 use crate::db::range::{LtxRange, RangeMeta};
 
 /// The most memory that the cache takes.

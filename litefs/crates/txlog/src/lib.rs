@@ -32,6 +32,7 @@
 mod apart;
 mod append;
 mod encrypted;
+pub mod encryption;
 mod error;
 mod maintain;
 mod open;
@@ -40,6 +41,7 @@ mod read;
 mod record;
 mod restart;
 mod segment;
+mod shared_bytes;
 mod state;
 mod sync;
 #[cfg(test)]
@@ -60,10 +62,11 @@ pub use open::{Finding, Opened};
 pub use read::{Milestone, NewestFirst, ReadAfter};
 pub use record::{Fault, Record, RecordMeta, WalCursor};
 pub use restart::Older;
+pub use shared_bytes::SharedBytes;
 
-use crate::base::disk::{Disk, OpenMode, Step};
 use crate::encryption::Key;
 use append::Writer;
+use disk::{Disk, OpenMode, Step};
 use ltx::{Pos, Txid};
 use paths::{Paths, quarantine, quarantine_path};
 use state::{Sealed, State};
@@ -74,7 +77,7 @@ pub const SMALL_LEN: u64 = 64 << 10;
 
 /// Names of the disk operations of the log.
 pub mod steps {
-    crate::base::disk::steps! {
+    disk::steps! {
         OPEN_MKDIR = "log.open:mkdir",
         OPEN_LIST = "log.open:list",
         OPEN_FILE = "log.open:file",
@@ -182,7 +185,7 @@ pub struct Log {
     /// Held during a sync. Threads that arrive meanwhile share the next sync.
     syncer: Mutex<Syncer>,
     /// The large records that readers hold. Held while one is read. Before `state`.
-    large: Mutex<crate::base::shared_bytes::SharedBytes<read::LargeRecord>>,
+    large: Mutex<SharedBytes<read::LargeRecord>>,
     /// Each record or two is synced.
     is_synced_often: std::sync::atomic::AtomicBool,
     /// Full segments that upkeep leaves as they are.

@@ -10,7 +10,7 @@ use ltx::Txid;
 use super::read::SegmentPart;
 use super::segment::{Entry, Segment};
 use super::{BoxError, Error, Finding, Log, Record, RecordMeta, Sealed, State, quarantine, steps};
-use crate::base::disk::OpenMode;
+use disk::OpenMode;
 
 /// A merge takes the memory of a page for each of its files.
 const MERGED_AT_ONCE: usize = 128;
@@ -346,7 +346,7 @@ impl Log {
         }
     }
 
-    fn remove(&self, step: crate::base::disk::Step, path: &Path) -> Result<(), Error> {
+    fn remove(&self, step: disk::Step, path: &Path) -> Result<(), Error> {
         match self.disk.remove_file(step, path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(step, path, e)),
             _ => Ok(()),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use ltx::{Pos, Txid};
 
 use super::{Fault, RecordMeta};
-use crate::base::disk::Step;
+use disk::Step;
 
 /// An error of another module that is passed on.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

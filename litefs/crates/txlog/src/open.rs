@@ -10,7 +10,7 @@ use super::{
     Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State, encrypted, quarantine,
     quarantine_path, steps,
 };
-use crate::base::disk::{Disk, OpenMode, Step};
+use disk::{Disk, OpenMode, Step};
 
 /// The state in which a log was found when it was opened.
 #[derive(Debug)]

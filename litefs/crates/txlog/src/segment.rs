@@ -8,8 +8,8 @@ use ltx::{PageSize, Pos, Txid};
 
 use super::record::{self, Kind, Prefix, RECORD_HEADER_LEN, RecordMeta, u32_at, u64_at};
 use super::{Fault, steps};
-use crate::base::disk::Disk;
 use crate::encryption::{Key, KeyId};
+use disk::Disk;
 
 pub(super) const SEGMENT_HEADER_LEN: usize = 48;
 const MAGIC: [u8; 8] = *b"litefslg";

@@ -3,14 +3,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::*;
-use crate::base::disk::Failure;
-use crate::db::log::record::{Kind, RECORD_HEADER_LEN};
-use crate::encryption::Keys;
-use crate::store::rekey::{self, Plan};
+use crate::record::{Kind, RECORD_HEADER_LEN};
 
 /// The directory of one database. A key is given by its name, and "" is no key.
 struct Dir {
-    metas: tempfile::TempDir,
+    _metas: tempfile::TempDir,
     path: PathBuf,
 }
 
@@ -24,7 +21,7 @@ impl Dir {
         let metas = tempdir();
         let dir = Dir {
             path: metas.path().join("00000000000000aa"),
-            metas,
+            _metas: metas,
         };
         let (log, _) = dir.open(key).unwrap();
         let mut parts = fill_synced(&log, 7);
@@ -42,14 +39,6 @@ impl Dir {
                 ..options()
             },
         )
-    }
-
-    fn rekey(&self, disk: &dyn Disk, from: &str, to: &str) -> Result<(), rekey::Error> {
-        let keys = Keys {
-            current: key(to),
-            former: Vec::from_iter(key(from)),
-        };
-        Plan::inspect(self.metas.path(), &keys)?.run(disk)
     }
 
     fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -98,10 +87,6 @@ fn a_missing_or_wrong_key_is_refused_and_changes_no_file() {
     let before = dir.files();
     for key in ["", "b"] {
         assert!(matches!(dir.open(key), Err(Error::OtherKey { .. })));
-        assert!(matches!(
-            dir.rekey(&RealDisk, "c", key),
-            Err(rekey::Error::MissingKey { .. })
-        ));
         assert_eq!(dir.files(), before);
     }
 }
@@ -145,74 +130,4 @@ fn a_changed_header_with_a_good_crc_is_noticed() {
             ..
         })
     ));
-}
-
-#[test]
-fn switching_on_rotating_and_switching_off_restores_every_byte_despite_failures() {
-    let (dir, parts) = Dir::filled("");
-    let plain = dir.files();
-    for step in [
-        steps::READ,
-        steps::REOPEN_OPEN,
-        steps::REOPEN_SYNC,
-        steps::REOPEN_RENAME,
-    ] {
-        for failure in [
-            Failure::Crash,
-            Failure::CrashAfter,
-            Failure::Errno(libc::ENOSPC),
-        ] {
-            for nth in 1..=plain.len() as u64 {
-                for (from, to) in [("", "a"), ("a", "b"), ("b", "")] {
-                    let disk = FailingDisk::new();
-                    disk.fail(step, nth, failure);
-                    dir.rekey(&disk, from, to).unwrap_err();
-                    dir.rekey(&RealDisk, from, to).unwrap();
-                    assert_eq!(follow(&dir.open(to).unwrap().0, Txid::ZERO).unwrap(), parts);
-                    assert_eq!(names(&dir.path), ["log", "ltx"]);
-                }
-                assert_eq!(dir.files(), plain);
-            }
-        }
-    }
-}
-
-#[test]
-fn switching_on_leaves_no_plaintext_in_a_torn_tail_or_in_quarantine() {
-    let (dir, parts) = Dir::filled("");
-    let (path, whole) = dir.last("log");
-    fs::create_dir(dir.path.join("quarantine")).unwrap();
-    fs::write(dir.path.join("quarantine/000000000000000a.seg.1"), &whole).unwrap();
-    fs::write(path, &whole[..whole.len() - 1]).unwrap();
-    dir.rekey(&RealDisk, "", "a").unwrap();
-    assert!(!parts.iter().any(|part| dir.shows(part)));
-    check(&dir.open("a").unwrap().0, &parts[..parts.len() - 1]);
-}
-
-#[test]
-fn a_change_of_key_neither_hides_nor_deletes_damage() {
-    let (dir, _) = Dir::filled("a");
-    let [_, (sealed, bytes)] = ["log", "ltx"].map(|name| {
-        let (path, mut bytes) = dir.last(name);
-        *bytes.last_mut().unwrap() ^= 1;
-        fs::write(&path, &bytes).unwrap();
-        (path, bytes)
-    });
-    let error = dir.rekey(&RealDisk, "a", "b").unwrap_err();
-    assert!(matches!(error, rekey::Error::Damaged { path, .. } if path == sealed));
-    let kept = quarantine(&RealDisk, &Paths::new(&dir.path), &sealed).unwrap();
-    dir.rekey(&RealDisk, "a", "b").unwrap();
-    dir.rekey(&RealDisk, "", "b").unwrap();
-    assert_eq!(fs::read(kept).unwrap(), bytes);
-    let findings = dir.open("b").unwrap().1.findings;
-    assert!(
-        matches!(
-            findings[0],
-            Finding::Damaged {
-                fault: Fault::Crc,
-                ..
-            }
-        ),
-        "{findings:?}"
-    );
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// Finds a buffer again for as long as some thread still uses it. It keeps none alive.
 #[derive(Debug)]
-pub(crate) struct SharedBytes<K>(Vec<(K, Weak<Bytes>)>);
+pub struct SharedBytes<K>(Vec<(K, Weak<Bytes>)>);
 
 struct Owner(Arc<Bytes>);
 
@@ -24,13 +24,13 @@ impl<K> Default for SharedBytes<K> {
 
 impl<K> SharedBytes<K> {
     /// Returns a buffer that is in use, with its key.
-    pub(crate) fn find(&self, is_wanted: impl Fn(&K) -> bool) -> Option<(&K, Bytes)> {
+    pub fn find(&self, is_wanted: impl Fn(&K) -> bool) -> Option<(&K, Bytes)> {
         let mut wanted = self.0.iter().filter(|(key, _)| is_wanted(key));
         wanted.find_map(|(key, bytes)| Some((key, Bytes::from_owner(Owner(bytes.upgrade()?)))))
     }
 
     /// Adds a buffer. It can be found while the result, or a slice of that, is alive.
-    pub(crate) fn add(&mut self, key: K, bytes: Bytes) -> Bytes {
+    pub fn add(&mut self, key: K, bytes: Bytes) -> Bytes {
         self.0.retain(|(_, bytes)| bytes.strong_count() > 0);
         let bytes = Arc::new(bytes);
         self.0.push((key, Arc::downgrade(&bytes)));

@@ -70,35 +70,3 @@ fn chunks_cannot_be_moved_dropped_or_added() {
         );
     }
 }
-
-#[test]
-fn a_key_is_the_same_however_it_is_saved() {
-    let hex = "f0".repeat(32);
-    let windows = format!("\u{feff}# key\r\n\r\n {hex} \r\n");
-    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for file in [
-        hex.clone().into(),
-        format!("{hex}\n").into(),
-        windows.into(),
-        utf16,
-        vec![0xf0; 32],
-    ] {
-        assert_eq!(
-            Keys::parse(&file).unwrap().current.unwrap().id(),
-            Key::of(&hex).id()
-        );
-    }
-}
-
-#[test]
-fn an_empty_file_and_a_password_are_no_keys() {
-    assert_eq!(Keys::parse(b"# later\n").unwrap_err(), KeyFileError::Empty);
-    assert_eq!(
-        Keys::parse(b"none\nhunter2").unwrap_err(),
-        KeyFileError::Line(2)
-    );
-    assert_eq!(
-        Keys::parse(&[0xf0; 64]).unwrap_err(),
-        KeyFileError::Encoding
-    );
-}

@@ -1,5 +1,5 @@
 use super::*;
-use crate::base::disk::Failure;
+use disk::Failure;
 
 #[test]
 fn full_segments_become_ltx_files() {

@@ -13,8 +13,8 @@ use ltx::{Pos, Txid};
 use super::record::{self, Prefix, RECORD_HEADER_LEN, RecordMeta};
 use super::segment::{Entry, Segment};
 use super::{Error, Fault, Log, Record, Sealed, State, encrypted, steps};
-use crate::base::disk::OpenMode;
 use crate::encryption::Key;
+use disk::OpenMode;
 
 /// The result of [`Log::read_after`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,8 +11,7 @@ use ltx::Txid;
 use super::append::Writer;
 use super::segment::Segment;
 use super::{Error, Finding, Log, open, steps};
-use crate::base::disk::OpenMode;
-use crate::base::mutants::{self, Mutant};
+use disk::OpenMode;
 
 /// After so many syncs that follow one another at once, more are expected.
 const OFTEN: u32 = 64;
@@ -74,7 +73,7 @@ impl Log {
                 _ => return Ok(state.durable_txid),
             }
         };
-        if !mutants::is_on(Mutant::SyncSkipped) {
+        if !is_sync_skipped() {
             let file = match file {
                 Some(file) => file,
                 None => Arc::new(self.open_segment(first)?),
@@ -90,7 +89,7 @@ impl Log {
     }
 
     /// Counts all records as durable. The caller has synced their file system since the last append.
-    pub(crate) fn volume_synced(&self) {
+    pub fn volume_synced(&self) {
         let _syncer = self.syncer.lock();
         let mut state = self.state.lock();
         if state.broken.is_none() {
@@ -175,4 +174,14 @@ impl Log {
         segment.file = Some(Arc::new(file));
         Ok(())
     }
+}
+
+/// Returns whether the mutant `SyncSkipped` is on. It breaks INV-QUORUM-1 and INV-QUORUM-2, and the
+/// chaos suite must notice that.
+fn is_sync_skipped() -> bool {
+    static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+        let names = std::env::var("LITEFS_MUTANTS").unwrap_or_default();
+        names.split(',').any(|name| name == "SyncSkipped")
+    });
+    cfg!(feature = "mutants") && *IS_ON
 }

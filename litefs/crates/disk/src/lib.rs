@@ -1,7 +1,7 @@
 //! The `Disk` port: every file operation of the daemon that a crash or a full disk could interrupt.
 //!
 //! Each call names its [`Step`], such as `"log.append"`, so that a test can fail exactly that one.
-//! [`RealDisk`] does the work. [`FailingDisk`] wraps it and fails on cue. [`crate::steps`] lists
+//! [`RealDisk`] does the work. [`FailingDisk`] wraps it and fails on cue. `litefs::steps` lists
 //! all steps.
 //!
 //! Debug builds and the feature `failpoints` also read these variables. In other builds the hook is
@@ -29,18 +29,18 @@ use parking_lot::Mutex;
 pub type Step = &'static str;
 
 /// Declares the steps of a module, `NAME = "label"`, and lists them as `ALL`, which
-/// [`crate::steps`] collects.
+/// `litefs::steps` collects.
+#[macro_export]
 macro_rules! steps {
     ($($name:ident = $label:literal),* $(,)?) => {
         $(
             #[allow(missing_docs, reason = "says what it does by its value")]
-            pub const $name: $crate::base::disk::Step = $label;
+            pub const $name: $crate::Step = $label;
         )*
         /// All steps of this module.
-        pub const ALL: &[$crate::base::disk::Step] = &[$($label),*];
+        pub const ALL: &[$crate::Step] = &[$($label),*];
     };
 }
-pub(crate) use steps;
 
 /// How a file is opened; reading is always possible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -658,7 +658,7 @@ mod tests {
         let status = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "base::disk::tests::crash_at_kills_the_process_just_before_the_step",
+                "tests::crash_at_kills_the_process_just_before_the_step",
             ])
             .env("LITEFS_TEST_CRASH_FILE", &path)
             .env("LITEFS_CRASH_AT", "t:write:3")

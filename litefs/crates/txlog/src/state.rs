@@ -9,7 +9,7 @@ use ltx::{Pos, Txid};
 use super::record::{Kind, MAX_LTX_LEN};
 use super::segment::{Entry, Segment};
 use super::{Error, Finding, Record, RecordMeta, record};
-use crate::base::disk::Step;
+use disk::Step;
 
 #[derive(Debug, Default)]
 pub(super) struct State {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::base::disk::Failure;
+use disk::Failure;
 
 /// The operations that the log acknowledged during a run.
 #[derive(Debug, Default)]

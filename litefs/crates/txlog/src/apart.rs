@@ -10,8 +10,8 @@ use ltx::Txid;
 use super::record::{self, Kind, RECORD_HEADER_LEN};
 use super::segment::{self, SEGMENT_HEADER_LEN};
 use super::{Error, Fault, Log, ReadAfter, Record, RecordMeta, encrypted};
-use crate::base::disk::{Disk, OpenMode, Step};
 use crate::encryption::Key;
+use disk::{Disk, OpenMode, Step};
 
 /// How much of the log is read at once.
 const CHUNK: usize = 4 << 20;

@@ -4,7 +4,6 @@
 //! 192 random bits. No nonce depends on stored state, so none repeats after a crash, a truncation
 //! or a restored disk. Format: docs/internals/formats/encryption.md.
 
-mod key_file;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -15,7 +14,6 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-pub use key_file::{KeyFileError, Keys};
 pub use stream::{HEADER_LEN, Reader, Writer, encrypted_len, file_key, plaintext};
 
 const SALT_LEN: usize = 24;

@@ -1,8 +1,9 @@
 //! The key file: one key a line. The first encrypts, and all decrypt.
+//!
+//! The cipher is in the crate `txlog`, because it is a part of the format of the log.
 
 use data_encoding::HEXLOWER;
-
-use super::{Key, KeyId};
+pub use txlog::encryption::*;
 
 /// Guesses can be tried against any encrypted file, so a password will not do.
 const MIN_LEN: usize = 32;
@@ -67,5 +68,42 @@ impl Keys {
             .chain(&self.former)
             .copied()
             .find(|key| key.id() == id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_the_same_however_it_is_saved() {
+        let hex = "f0".repeat(32);
+        let windows = format!("\u{feff}# key\r\n\r\n {hex} \r\n");
+        let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in [
+            hex.clone().into(),
+            format!("{hex}\n").into(),
+            windows.into(),
+            utf16,
+            vec![0xf0; 32],
+        ] {
+            assert_eq!(
+                Keys::parse(&file).unwrap().current.unwrap().id(),
+                Key::of(&hex).id()
+            );
+        }
+    }
+
+    #[test]
+    fn an_empty_file_and_a_password_are_no_keys() {
+        assert_eq!(Keys::parse(b"# later\n").unwrap_err(), KeyFileError::Empty);
+        assert_eq!(
+            Keys::parse(b"none\nhunter2").unwrap_err(),
+            KeyFileError::Line(2)
+        );
+        assert_eq!(
+            Keys::parse(&[0xf0; 64]).unwrap_err(),
+            KeyFileError::Encoding
+        );
     }
 }

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use ltx::{Checksum, PageSize};
 
 use super::*;
-use crate::base::disk::{FailingDisk, RealDisk};
-use crate::db::log::record::Kind;
+use crate::record::Kind;
+use disk::{FailingDisk, RealDisk};
 
 /// One record as it was appended.
 #[derive(Clone, PartialEq, Eq)]

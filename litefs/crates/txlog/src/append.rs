@@ -12,7 +12,7 @@ use super::record::Kind;
 use super::segment::{Entry, SEGMENT_HEADER_LEN, Segment};
 use super::state::{Active, tail_len};
 use super::{Error, Log, Record, RecordMeta, encrypted, record, segment, steps};
-use crate::base::disk::OpenMode;
+use disk::OpenMode;
 
 /// The zeros that one write puts ahead of the records. More would delay the next sync.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];

@@ -1,5 +1,5 @@
 use super::*;
-use crate::base::disk::Failure;
+use disk::Failure;
 
 #[test]
 fn an_empty_log_begins_at_zero() {
@@ -305,7 +305,7 @@ fn remains_that_could_not_be_cut_are_cut_before_the_next_segment() {
 /// The process dies of SIGKILL in the middle of its work, at each of these steps.
 #[test]
 fn a_killed_process_loses_nothing_that_was_appended() {
-    const NAME: &str = "db::log::tests::basics::a_killed_process_loses_nothing_that_was_appended";
+    const NAME: &str = "tests::basics::a_killed_process_loses_nothing_that_was_appended";
     if let Some(dir) = std::env::var_os("LITEFS_TEST_LOG") {
         let (log, _) = open(Path::new(&dir));
         for i in 0..40 {

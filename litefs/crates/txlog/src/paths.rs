@@ -8,7 +8,7 @@ use ltx::Txid;
 use super::segment::Segment;
 use super::state::Sealed;
 use super::{Error, steps};
-use crate::base::disk::Disk;
+use disk::Disk;
 
 /// Where the files are.
 #[derive(Debug, Clone)]
