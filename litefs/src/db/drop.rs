@@ -103,7 +103,7 @@ impl Db {
                     || !handles.left_behind.is_empty()
                     || handles.orphans.iter().any(|file| file.removed().is_some())
             };
-            if !is_at_rest || is_open || !self.pins.lock().is_empty() {
+            if !is_at_rest || is_open || self.log_readers.slowest().is_some() {
                 return None;
             }
         }

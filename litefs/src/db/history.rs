@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use ltx::PageSize;
 
 use super::log::{Older, RecordMeta};
+use super::retention::Cause;
 use super::{Db, DbError, Inner};
 
 impl Db {
@@ -27,9 +28,7 @@ impl Db {
         let before = self.captured_at_upkeep.load(Ordering::Relaxed);
         let is_burst = self.captured_bytes() - before > full / 2;
         let is_long = || self.log.len_bytes() >= full;
-        // The primary may still lack commits in a borrower's log.
-        let is_pinned = || !self.pins.lock().is_empty() || self.is_borrowed();
-        if !is_burst || self.node.history.is_wanted() || !is_long() || is_pinned() {
+        if !is_burst || self.needed_after(Cause::Burst, None).is_some() || !is_long() {
             return Ok(false);
         }
         // The guard of a killed daemon may fail to save the kernel's cache. Not under `inner`,

@@ -21,6 +21,7 @@
 //! | `diverged` | saves transactions that the new primary lacks |
 //! | `files` | paths, markers, and reads of the files |
 //! | `drop`, `history`, `upkeep` | dropping a database; resetting, syncing and compacting its log |
+//! | `retention` | the readers of the log, and the records that it keeps for them |
 //! | `context`, `activity` | the state that a node's databases share; counters and events |
 //! | `range`, `error`, `steps` | shared types, errors, and labels of disk writes |
 //!
@@ -54,6 +55,7 @@ mod quorum_commit;
 pub mod range;
 mod recovery;
 mod replica;
+mod retention;
 mod snapshot;
 pub mod write_access;
 
@@ -146,8 +148,7 @@ pub struct Db {
     /// The epoch of the lender, or 0. A loan begins before writes are granted, and ends after they
     /// are revoked.
     borrowed_in: AtomicU64,
-    /// Ids of outgoing snapshots, and the TXIDs from which they need the log.
-    pins: Mutex<Vec<(u64, ltx::Txid)>>,
+    log_readers: retention::Readers,
     /// A leaf lock.
     damage: Mutex<damage::Damage>,
     /// After `inner`, and before the locks of the log.
@@ -251,7 +252,7 @@ impl Db {
             cut_off: Mutex::default(),
             unwritten: Mutex::default(),
             borrowed_in: AtomicU64::new(0),
-            pins: Mutex::default(),
+            log_readers: retention::Readers::default(),
             damage: Mutex::default(),
             ancestors: Mutex::default(),
             activity: Activity::default(),

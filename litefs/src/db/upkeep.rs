@@ -2,6 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use ltx::Txid;
+
+use super::retention::{self, Cause, Reader};
 use super::{Db, DbError, Inner, log};
 
 /// More bytes of LTX than this between two upkeeps are a burst.
@@ -72,6 +75,18 @@ impl Db {
         Ok(true)
     }
 
+    /// Returns the TXID after which the log's readers need all records. `in_files` is the last
+    /// transaction that the files have, if they may be behind.
+    pub(super) fn needed_after(&self, cause: Cause, in_files: Option<Txid>) -> Option<Txid> {
+        let readers = [
+            self.node.history.is_wanted().then_some(Reader::Replicas),
+            self.log_readers.slowest().map(Reader::At),
+            self.is_borrowed().then_some(Reader::Lender),
+            in_files.map(Reader::Files),
+        ];
+        retention::needed_after(&Vec::from_iter(readers.into_iter().flatten()), cause)
+    }
+
     /// Compacts the log, and with `retain` removes what its limits allow.
     ///
     /// # Errors
@@ -80,9 +95,9 @@ impl Db {
         self.note_ancestors();
         self.note_if_at_rest();
         let pinned = if retain {
-            self.pinned()
+            self.needed_after(Cause::Expired, None)
         } else {
-            Some(ltx::Txid::ZERO)
+            Some(Txid::ZERO)
         };
         let compact = |files: &[&[u8]]| ltx::compact(files);
         let captured = self.captured_bytes();
@@ -106,11 +121,9 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn shorten_log(&self, limit: LogLimit) -> Result<(), DbError> {
-        if self.log.len_bytes() <= limit.max_len || self.log.file_count() < 2 || self.is_borrowed()
-        {
+        if self.log.len_bytes() <= limit.max_len || self.log.file_count() < 2 {
             return Ok(());
         }
-        // Only the log has the pages of later records.
         let in_files = {
             let inner = self.lock();
             let undecided = inner
@@ -118,15 +131,15 @@ impl Db {
                 .or(inner.pending().map(|commit| commit.before));
             undecided.unwrap_or(inner.pos).txid
         };
-        let pinned = self.pinned().filter(|_| !limit.is_urgent);
+        let cause = match limit.is_urgent {
+            true => Cause::FullVolume,
+            false => Cause::ShortVolume,
+        };
+        let needed = self.needed_after(cause, Some(in_files));
         self.note_ancestors();
         let sync_files = || self.files.sync().map_err(std::io::Error::other);
         let removed_count = (self.log)
-            .shorten(
-                limit.max_len,
-                in_files.min(pinned.unwrap_or(in_files)),
-                &sync_files,
-            )
+            .shorten(limit.max_len, needed.unwrap_or(in_files), &sync_files)
             .map_err(self.log_error())?;
         let reaped = &self.activity.reaped_count;
         reaped.fetch_add(removed_count.into(), Ordering::Relaxed);
@@ -155,8 +168,7 @@ impl Db {
                 && inner.in_doubt().is_none()
                 && inner.pending().is_none()
                 && self.damaged_count() == 0
-                && self.pinned().is_none()
-                && !self.is_borrowed()
+                && self.needed_after(Cause::Idle, None).is_none()
                 // A commit in a rollback mode may be waiting for a quorum, or for another database.
                 && self.files.has_hot_journal().is_ok_and(|is_hot| !is_hot)
         };

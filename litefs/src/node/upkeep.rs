@@ -1,15 +1,16 @@
-//! The periodic maintenance of a running node.
+//! The periodic maintenance of a running node. [`run`] lists all its jobs.
 //!
 //! A round looks after the databases in use, and a few of those that are asleep, in turn. So the
 //! logs of these expire too, and a round costs little more with ten thousand databases.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::bare_dir::Below;
-use super::room::{self, Room};
+use super::room;
 use crate::base::{DbName, chain, files, memory};
 use crate::db::{Attention, Db, LogLimit, NodeContext};
 use crate::replication::replicas::Replicas;
@@ -93,7 +94,7 @@ struct Round {
     limit: Option<LogLimit>,
 }
 
-/// Compacts logs, enforces retention, closes idle databases of a replica, writes checksums down.
+/// Runs the background jobs of a node, until the sender of `stopped` is dropped.
 pub(super) fn run(
     store: &Store,
     pace: Option<Duration>,
@@ -104,60 +105,133 @@ pub(super) fn run(
     // SAFETY: changes the priority of this thread alone, by value. It can wait for programs, they
     // should not for it.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, UPKEEP_NICE) };
-    let [mut last_round, mut last_persist, mut last_trim] = [Instant::now(); 3];
-    let mut noted: HashMap<DbName, Noted> = HashMap::new();
-    note_logs(&store.all(), &mut noted);
     let tick = pace.map_or(MAINTENANCE, |pace| pace.clamp(MIN_MAINTENANCE, MAINTENANCE));
-    let (mut wait, mut was_short, mut round_index) = (tick, false, 0);
-    while stopped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
-        let (due, retains) = (due(store, round_index), pace.is_some());
-        note_logs(&due, &mut noted);
-        let room = make_room(store, &noted, &attendance.node, retains);
-        if room.limit.is_some() && !std::mem::replace(&mut was_short, true) {
+    let node = attendance.node.clone();
+    let dbs = RefCell::new(Databases::new(store, &node, tick, pace.is_some()));
+    // Each job has the least time between two of its runs. The jobs that are due run in this order.
+    let jobs: [(Duration, &mut dyn FnMut()); _] = [
+        (Duration::ZERO, &mut || dbs.borrow_mut().make_room()),
+        (tick, &mut || attendance.note()),
+        (tick, &mut || store.settle_local()),
+        (tick, &mut || below.look()),
+        (tick, &mut || dbs.borrow_mut().run_round()),
+        (TRIM, &mut memory::give_back),
+    ];
+    let mut jobs = jobs.map(|(period, run)| (Instant::now(), period, run));
+    while stopped.recv_timeout(dbs.borrow().pause) == Err(RecvTimeoutError::Timeout) {
+        for (last_run, period, run) in &mut jobs {
+            if last_run.elapsed() >= *period {
+                run();
+                *last_run = Instant::now();
+            }
+        }
+    }
+}
+
+/// The state of the two jobs that look after the databases.
+struct Databases<'a> {
+    store: &'a Store,
+    node: &'a NodeContext,
+    noted: HashMap<DbName, Noted>,
+    /// The databases and the settings of the next round.
+    due: Vec<Arc<Db>>,
+    round: Round,
+    round_index: usize,
+    last_persist: Instant,
+    is_tight: bool,
+    was_short: bool,
+    /// How long the thread sleeps before it measures the logs again.
+    pause: Duration,
+}
+
+impl<'a> Databases<'a> {
+    fn new(store: &'a Store, node: &'a NodeContext, tick: Duration, retains: bool) -> Self {
+        let mut dbs = Databases {
+            store,
+            node,
+            noted: HashMap::new(),
+            due: store.all(),
+            round: Round {
+                tick,
+                retains,
+                persists: false,
+                limit: None,
+            },
+            round_index: 0,
+            last_persist: Instant::now(),
+            is_tight: false,
+            was_short: false,
+            pause: tick,
+        };
+        dbs.measure_logs();
+        dbs
+    }
+
+    fn measure_logs(&mut self) {
+        for db in &self.due {
+            self.noted.entry(db.name().clone()).or_default().log_len = db.log().len_bytes();
+        }
+    }
+
+    /// Chooses the databases of the next round, and shortens the logs that exceed their share of
+    /// the volume.
+    fn make_room(&mut self) {
+        self.due = due(self.store, self.round_index);
+        self.measure_logs();
+        let free_len = files::free_len(&self.node.dirs.metas).unwrap_or(u64::MAX);
+        let room = room::share(self.noted.values().map(|n| n.log_len).collect(), free_len);
+        self.round.limit = (room.limit).filter(|limit| self.round.retains || limit.is_urgent);
+        self.is_tight = room.is_tight;
+        if let Some(limit) = self.round.limit {
+            let too_long = self.noted.iter().filter(|(_, n)| n.log_len > limit.max_len);
+            for db in too_long.filter_map(|(name, _)| self.store.get(name.as_str())) {
+                db.wake(); // a round may reset its log
+                if let Err(error) = db.shorten_log(limit) {
+                    tracing::warn!(db = %db.name(), error = chain(&error), "cannot shorten the log");
+                }
+            }
+        }
+        if room.limit.is_some() && !std::mem::replace(&mut self.was_short, true) {
             tracing::info!("the volume is small: the logs keep less than `data.retention` allows");
         }
-        if last_round.elapsed() < tick {
-            continue;
-        }
-        attendance.note();
-        store.settle_local();
-        below.look();
-        let round = Round {
-            tick,
-            retains,
-            persists: last_persist.elapsed() >= PERSIST,
-            limit: room.limit,
-        };
+    }
+
+    /// Compacts logs, enforces retention, closes idle databases of a replica, and saves checksums.
+    fn run_round(&mut self) {
+        let Databases {
+            store,
+            node,
+            noted,
+            round,
+            ..
+        } = self;
+        let due = std::mem::take(&mut self.due);
+        round.persists = self.last_persist.elapsed() >= PERSIST;
         let (mut is_written, mut is_any_removed) = (false, false);
         for db in &due {
             let noted = noted.entry(db.name().clone()).or_default();
             is_written |= noted.seen != Some(db.pos());
             is_any_removed |= db.published().page_count == 0;
-            look_after(db, noted, round);
+            look_after(db, noted, *round);
         }
-        if is_written && attendance.node.memory.is_short() {
+        if is_written && node.memory.is_short() {
             due.iter().for_each(|db| db.release_buffers());
         }
         drop(due);
-        if retains && is_any_removed {
-            forget_removed(store, &attendance.node);
+        if round.retains && is_any_removed {
+            forget_removed(store, node);
         }
-        (last_round, round_index) = (Instant::now(), round_index + 1);
+        self.round_index += 1;
         if round.persists {
-            last_persist = last_round;
+            self.last_persist = Instant::now();
         }
         if noted.len() > store.count() {
             noted.retain(|name, _| store.get(name.as_str()).is_some());
         }
-        if last_trim.elapsed() >= TRIM {
-            last_trim = last_round;
-            memory::give_back();
-        }
-        wait = tick.min(if is_written && room.is_tight {
-            TIGHT
-        } else {
-            tick
-        });
+        self.pause = match is_written && self.is_tight {
+            true => round.tick.min(TIGHT),
+            false => round.tick,
+        };
     }
 }
 
@@ -181,33 +255,6 @@ fn due(store: &Store, round_index: usize) -> Vec<Arc<Db>> {
 fn has_turn(index: usize, count: usize, round_index: usize) -> bool {
     let round_count = count.div_ceil(ASLEEP_PER_ROUND).max(1);
     index / ASLEEP_PER_ROUND == round_index % round_count
-}
-
-fn note_logs(dbs: &[Arc<Db>], noted: &mut HashMap<DbName, Noted>) {
-    for db in dbs {
-        noted.entry(db.name().clone()).or_default().log_len = db.log().len_bytes();
-    }
-}
-
-/// Shortens the logs if they have more than their share of the volume.
-fn make_room(
-    store: &Store,
-    noted: &HashMap<DbName, Noted>,
-    node: &NodeContext,
-    retains: bool,
-) -> Room {
-    let free_len = files::free_len(&node.dirs.metas).unwrap_or(u64::MAX);
-    let room = room::share(noted.values().map(|n| n.log_len).collect(), free_len);
-    if let Some(limit) = room.limit.filter(|limit| retains || limit.is_urgent) {
-        let too_long = noted.iter().filter(|(_, n)| n.log_len > limit.max_len);
-        for db in too_long.filter_map(|(name, _)| store.get(name.as_str())) {
-            db.wake(); // a round may reset its log
-            if let Err(error) = db.shorten_log(limit) {
-                tracing::warn!(db = %db.name(), error = chain(&error), "cannot shorten the log");
-            }
-        }
-    }
-    room
 }
 
 fn look_after(db: &Db, noted: &mut Noted, round: Round) {
@@ -268,8 +315,7 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
 
 /// Frees the memory, the files and the disk that an idle database does not need.
 fn rest(db: &Db, round: Round) {
-    let limit = (round.limit).filter(|limit| round.retains || limit.is_urgent);
-    if let Err(error) = db.expire_idle_log(round.retains, limit)
+    if let Err(error) = db.expire_idle_log(round.retains, round.limit)
         && error.errno() != libc::ENOSPC
     // `disk_watch` reports that once
     {

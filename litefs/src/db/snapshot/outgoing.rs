@@ -3,9 +3,10 @@
 use crate::db::files::view::View;
 use crate::db::log::Milestone;
 use crate::db::page_checksums::PageChecksums;
+use crate::db::retention::ReadPosition;
 use crate::db::{Db, DbError};
 use bytes::Bytes;
-use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, Txid, page_checksum};
+use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
 use sqlite_format::journal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -32,7 +33,7 @@ pub struct OutgoingSnapshot {
     wal: Option<SeenWal>,
     /// Positions of the local history, newest first.
     history: Vec<Milestone>,
-    pin: u64,
+    _position: ReadPosition,
 }
 
 /// A cached view of the WAL.
@@ -83,7 +84,7 @@ impl OutgoingSnapshot {
             return Err(DbError::PageChanged { pgno, path });
         }
         let sums = inner.checksums.clone();
-        let pin = db.pin(start.txid);
+        let _position = db.log_readers.add(start.txid);
         drop(inner);
         let history = db.history_for(receiver_at);
         Ok(OutgoingSnapshot {
@@ -95,7 +96,7 @@ impl OutgoingSnapshot {
             other: BTreeSet::new(),
             wal: None,
             history,
-            pin,
+            _position,
             db,
         })
     }
@@ -311,30 +312,7 @@ impl OutgoingSnapshot {
     }
 }
 
-impl Drop for OutgoingSnapshot {
-    fn drop(&mut self) {
-        self.db.unpin(self.pin);
-    }
-}
-
 impl Db {
-    fn pin(&self, txid: Txid) -> u64 {
-        let mut pins = self.pins.lock();
-        let id = pins.iter().map(|(id, _)| id + 1).max().unwrap_or(0);
-        pins.push((id, txid));
-        id
-    }
-
-    fn unpin(&self, id: u64) {
-        self.pins.lock().retain(|(i, _)| *i != id);
-    }
-
-    /// Returns the lowest TXID that an outgoing snapshot has pinned.
-    #[must_use]
-    pub fn pinned(&self) -> Option<Txid> {
-        self.pins.lock().iter().map(|(_, txid)| *txid).min()
-    }
-
     /// Returns whether a position is in this history, and the log has all records after it.
     pub(in crate::db) fn leads_on_from(&self, pos: Pos) -> bool {
         self.check_position(pos).is_ok()
