@@ -119,9 +119,9 @@ fn open_primary(root: &Path) -> Result<(Db, Connection)> {
     let db = open(node)?;
     let sqlite = Connection::open(&path)?;
     sqlite.execute_batch("PRAGMA synchronous = off; PRAGMA wal_autocheckpoint = 0")?;
-    db.index_opened();
+    db.programs().index_opened();
     sqlite.execute(INSERT, [])?;
-    db.capture_wal()?;
+    db.primary().capture_wal()?;
     Ok((db, sqlite))
 }
 
@@ -133,7 +133,7 @@ fn capture(db: &Db, sqlite: &Connection, count: usize, commit_count: usize) -> R
         for _ in 0..commit_count {
             insert.execute([])?;
         }
-        counted(&mut || Ok(db.capture_wal()?))?;
+        counted(&mut || Ok(db.primary().capture_wal()?))?;
         ensure!(db.pos().txid == goal, "not all commits were captured");
     }
     Ok(())

@@ -436,7 +436,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "64 MiB for a transaction",
-        "db/capture/full_scan.rs",
+        "db/primary/full_scan.rs",
         "MAX_RANGE_LEN: usize = 64 << 20;",
     ),
     (

@@ -58,7 +58,7 @@ pub fn steps() -> Vec<base::disk::Step> {
         db::steps::ALL,
         db::damage::steps::ALL,
         db::diverged::steps::ALL,
-        db::diverged::ancestors::steps::ALL,
+        db::history::ancestors::steps::ALL,
         db::diverged::discard_steps::ALL,
         store::steps::ALL,
         store::removed_steps::ALL,

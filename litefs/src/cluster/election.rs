@@ -189,7 +189,10 @@ impl Election {
             left,
         );
         let doubtful = self.ports.store.all();
-        let doubtful = doubtful.iter().filter(|db| db.is_in_doubt()).count();
+        let doubtful = doubtful
+            .iter()
+            .filter(|db| db.primary().is_in_doubt())
+            .count();
         let kept = self.roles.doubtful.lock().len();
         text.single(
             "litefs_commits_in_doubt",

@@ -49,7 +49,7 @@ impl Election {
     fn finish_logged(&self) {
         let seen = self.ports.newest_epoch();
         for db in self.ports.store.all() {
-            if let Err(error) = db.finish_logged(seen) {
+            if let Err(error) = db.replica().finish_logged(seen) {
                 tracing::warn!(db = %db.name(), error = crate::base::chain(&error), "the files are behind the log");
             }
         }

@@ -156,7 +156,7 @@ impl Election {
         let revoking = tokio::task::spawn_blocking(move || {
             for db in store.all() {
                 // The lease guard tries again, and logs the error.
-                let _ = db.revoke_writes(GUARD_GRACE);
+                let _ = db.write_access().revoke_writes(GUARD_GRACE);
             }
         });
         let _ = tokio::time::timeout(HANDOFF_PATIENCE, revoking).await;

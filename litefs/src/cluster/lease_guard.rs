@@ -146,10 +146,10 @@ impl Election {
         node.role.has_doubts.store(false, Ordering::Release);
         let mut locked = Vec::new();
         for db in self.ports.store.all() {
-            if !db.is_writable() || !db.is_in_doubt() {
+            if !db.is_writable() || !db.primary().is_in_doubt() {
                 continue;
             }
-            match db.revoke_writes(GUARD_GRACE) {
+            match db.write_access().revoke_writes(GUARD_GRACE) {
                 Ok(()) => {}
                 Err(DbError::Locked { .. }) => {
                     node.role.has_doubts.store(true, Ordering::Release);
@@ -181,7 +181,7 @@ impl Election {
         doubtful.retain(|(db, pos)| self.is_primary_in(epoch) && db.logged_pos() == *pos);
         let confirmed: Vec<_> = doubtful
             .extract_if(.., |(db, pos)| {
-                self.lease().is_some() && self.quorum.has(db, *pos)
+                self.lease().is_some() && self.quorum.has(db.history(), *pos)
             })
             .collect();
         let dbs: Vec<_> = confirmed.iter().map(|(db, _)| db.clone()).collect();

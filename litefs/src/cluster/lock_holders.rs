@@ -95,7 +95,7 @@ impl Holders {
         let mut held = self.held.lock();
         held.retain(|name, _| left.iter().any(|db| db.name() == name));
         for db in left {
-            let hold = match db.hold() {
+            let hold = match db.write_access().hold() {
                 Ok(hold) => hold,
                 Err(error) => {
                     tracing::debug!(db = %db.name(), error = chain(&error), "look at a lock");
@@ -126,13 +126,15 @@ fn cut_off(db: &Db, data_dir: &DataDir) {
             may_write,
         )
     };
-    let is_committed_by_kernel = db.is_committed_by_kernel();
+    let is_committed_by_kernel = db.write_access().is_committed_by_kernel();
     let end_writes = |file: &File| survivors::freeze(file, &db.paths().wal);
-    let done = db.cut_off(end_writes, || match replace(true) {
-        // Its commits come to us, and are refused.
-        Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false),
-        done => done,
-    });
+    let done = db
+        .write_access()
+        .cut_off(end_writes, || match replace(true) {
+            // Its commits come to us, and are refused.
+            Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false),
+            done => done,
+        });
     match done {
         Ok(false) => {}
         Ok(true) => tracing::error!(

@@ -28,7 +28,7 @@ use super::decide::members::is_commit_quorum;
 use super::decide::timing::{COMMIT_PATIENCE, COMMIT_POLL};
 use crate::base::DbName;
 use crate::db::range::Applied;
-use crate::db::{CommitGate, Db, NodeContext};
+use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
 
 /// How fast a replica installs a snapshot at least, in bytes a second. No bytes travel meanwhile.
@@ -168,7 +168,7 @@ impl Quorum {
         backlog.is_within(bound.0, bound.1, now)
     }
 
-    fn is_synced(&self, db: &Db) -> bool {
+    fn is_synced(&self, db: &dyn LoggedDb) -> bool {
         let synced = db.sync_log();
         if let Err(error) = &synced {
             tracing::error!(db = %db.name(), error = crate::base::chain(error), "this node does not count for a commit");
@@ -207,7 +207,7 @@ impl CommitGate for Quorum {
             || !self.knows_settings.load(Ordering::Acquire)
     }
 
-    fn wait(&self, db: &Db, pos: Pos) -> bool {
+    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let (base, snapshot_len) = db.base_and_len();
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
@@ -276,7 +276,7 @@ impl CommitGate for Quorum {
         self.view.borrow().state.durability_of(db.as_str()) == Durability::Quorum
     }
 
-    fn has(&self, db: &Db, pos: Pos) -> bool {
+    fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         // The durability has become `async`: a commit in doubt needs no majority any more.
         if !self.waits(db.name()) {
             return true;

@@ -8,7 +8,7 @@ use ltx::Pos;
 
 use crate::api::MetricsText;
 use crate::base::DbName;
-use crate::db::{CommitGate, Db};
+use crate::db::{CommitGate, LoggedDb};
 
 /// Upper bounds of the buckets, in milliseconds.
 const BOUNDS_MS: [f64; 13] = [
@@ -54,7 +54,7 @@ impl CommitGate for Measured {
         self.gate.waits(db)
     }
 
-    fn wait(&self, db: &Db, pos: Pos) -> bool {
+    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let began = Instant::now();
         let has_answer = self.gate.wait(db, pos);
         self.waits.add(began.elapsed());
@@ -68,7 +68,7 @@ impl CommitGate for Measured {
         self.gate.hides(db)
     }
 
-    fn has(&self, db: &Db, pos: Pos) -> bool {
+    fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         self.gate.has(db, pos)
     }
 }

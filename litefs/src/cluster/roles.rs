@@ -122,7 +122,9 @@ impl Roles {
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
             let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
-            let prepared = for_grant(self.ports.store.all(), |db| db.prepare_for_writers());
+            let prepared = for_grant(self.ports.store.all(), |db| {
+                db.write_access().prepare_for_writers()
+            });
             prepared.into_iter().collect::<Result<(), _>>()?;
             let joined = noting
                 .join()
@@ -172,12 +174,12 @@ impl Roles {
         }
         *self.closed.lock() = None;
         for_grant(self.ports.store.all(), |db| {
-            db.loan_ended();
+            db.write_access().loan_ended();
             if has_unconfirmed(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
                 return node.role.has_doubts.store(true, Ordering::Release);
             }
-            match db.grant_writes() {
+            match db.write_access().grant_writes() {
                 Ok(()) => self.watcher.written_at(&db.paths().relative),
                 Err(error) => self.leave_closed(db, &error),
             }
@@ -334,7 +336,7 @@ impl Roles {
                 node.role.has_doubts.store(true, Ordering::Release);
                 continue;
             }
-            db.grant_writes()?;
+            db.write_access().grant_writes()?;
             self.watcher.written_at(&db.paths().relative);
         }
         Ok(true)
@@ -381,7 +383,7 @@ impl Roles {
             if Instant::now() >= deadline {
                 return Err(error).context("a program does not end its write transaction");
             }
-            if db.removed_wal().is_some() {
+            if db.programs().removed_wal().is_some() {
                 self.holders.look(std::slice::from_ref(&db), &self.data_dir);
             }
             missing = Some(db);
@@ -413,7 +415,7 @@ impl Roles {
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();
         loop {
             failed.clear();
-            left.retain(|db| match db.revoke_writes(REVOKE_TRY) {
+            left.retain(|db| match db.write_access().revoke_writes(REVOKE_TRY) {
                 Ok(()) => false,
                 Err(DbError::Locked { .. }) => true,
                 Err(error) => {
@@ -428,7 +430,7 @@ impl Roles {
                 std::thread::sleep(REVOKE_TRY);
             }
         }
-        left.retain(|db| match db.set_stand_in_aside() {
+        left.retain(|db| match db.write_access().set_stand_in_aside() {
             Ok(is_aside) => !is_aside,
             Err(error) => {
                 failed.push((db.clone(), error));
@@ -493,7 +495,9 @@ impl Roles {
 /// Runs a step of a grant for all databases. Those that may wait do so at the same time. The idle
 /// ones only compute, and share one thread: many would take the processor from Raft's heartbeats.
 fn for_grant<R: Send>(all: Vec<Arc<Db>>, step: impl Fn(&Arc<Db>) -> R + Sync) -> Vec<R> {
-    let (idle, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|db| db.is_quick_to_grant());
+    let (idle, others): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|db| db.write_access().is_quick_to_grant());
     let mut groups: Vec<&[Arc<Db>]> = others.chunks(1).collect();
     groups.extend((!idle.is_empty()).then_some(&idle[..]));
     let done = parallel::map(&groups, |dbs| dbs.iter().map(&step).collect::<Vec<R>>());
@@ -505,7 +509,7 @@ pub(crate) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
     let gate = node.gate_of(db.name());
     db.unconfirmed_pos()
         .zip(gate)
-        .is_some_and(|(unconfirmed, gate)| !gate.has(db, unconfirmed))
+        .is_some_and(|(unconfirmed, gate)| !gate.has(db.history(), unconfirmed))
 }
 
 /// Revokes writes to each database as soon as it is free, while the epoch lasts. Fails with a
@@ -528,7 +532,7 @@ fn revoke_each(
             if !goes_on() {
                 return Ok(());
             }
-            match db.revoke_writes(patience) {
+            match db.write_access().revoke_writes(patience) {
                 Ok(()) => {}
                 Err(error @ DbError::Locked { .. }) => {
                     left.push(db);

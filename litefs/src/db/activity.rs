@@ -2,12 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{Db, Published};
-use crate::base::DbName;
-
-/// Receives each new position of a database, in order, under the database's lock. Must not block.
-pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;
-
 /// Counters of one database since the node started.
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -37,40 +31,5 @@ impl Activity {
     pub(super) fn set_snapshot_progress(&self, offset: u64, len: u64) {
         self.snapshot_len.store(len, Ordering::Relaxed);
         self.snapshot_offset.store(offset, Ordering::Relaxed);
-    }
-}
-
-impl Db {
-    /// Returns the counters.
-    #[must_use]
-    pub fn activity(&self) -> &Activity {
-        &self.activity
-    }
-
-    /// Reports a step from one published state to the next, if it is a transaction.
-    pub(super) fn report(&self, before: &Published, now: &Published) {
-        // The hook is set once the databases are open, so recovered positions are not reported.
-        let Some(on_position) = self.node.hooks.on_position.get() else {
-            return;
-        };
-        if now.pos == before.pos || now.page_count == 0 && before.page_count == 0 {
-            return;
-        }
-        let (commits, lag_ms) = match self.is_writable() {
-            true => (now.pos.txid.0.saturating_sub(before.pos.txid.0), 0),
-            false => (
-                0,
-                crate::base::clock::wall_ms().saturating_sub(now.timestamp_ms),
-            ),
-        };
-        let Activity {
-            commit_count,
-            lag_ms: lag,
-            ..
-        } = &self.activity;
-        commit_count.fetch_add(commits, Ordering::Relaxed);
-        (self.node.role.commit_count).fetch_add(commits, Ordering::AcqRel);
-        lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
-        on_position(&self.name, now);
     }
 }

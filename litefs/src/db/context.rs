@@ -5,15 +5,31 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 use parking_lot::Mutex;
 
-use super::{Db, Loans, OnPosition, diverged, log};
+use super::diverged_entry::Entry;
+use super::{DbError, Published, log};
 use crate::base::disk::{Disk, RealDisk};
 use crate::base::history::History;
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
 use crate::survivors::Survivors;
+
+/// What a [`CommitGate`] needs of a database.
+pub trait LoggedDb {
+    /// Returns the name.
+    fn name(&self) -> &DbName;
+
+    /// Returns the TXID at which the log begins, and the most bytes that a snapshot needs.
+    fn base_and_len(&self) -> (Txid, u64);
+
+    /// Syncs the log, if it has grown since the last sync.
+    ///
+    /// # Errors
+    /// The disk fails. The log then refuses records until the upkeep has repaired it.
+    fn sync_log(&self) -> Result<(), DbError>;
+}
 
 /// Decides when a commit may be acknowledged to its program.
 pub trait CommitGate: Send + Sync {
@@ -21,15 +37,15 @@ pub trait CommitGate: Send + Sync {
     fn waits(&self, db: &DbName) -> bool;
     /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
     /// doubt.
-    fn wait(&self, db: &Db, pos: Pos) -> bool;
+    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
     /// Returns whether a replica hides the last commit of a database until a majority has it.
     fn hides(&self, db: &DbName) -> bool;
     /// Returns whether a majority has `pos`, this primary's last position, on disk.
-    fn has(&self, db: &Db, pos: Pos) -> bool;
+    fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
 }
 
 /// Receives each new entry of diverged transactions.
-pub type OnDiverged = Box<dyn Fn(&diverged::Entry) + Send + Sync>;
+pub type OnDiverged = Box<dyn Fn(&Entry) + Send + Sync>;
 
 /// What all databases of a node share.
 pub struct NodeContext {
@@ -81,7 +97,7 @@ pub struct NodeRole {
     pub forwards_writes: bool,
     /// The current epoch.
     pub epoch: AtomicU64,
-    /// The node is the primary. Each database follows in its own time ([`Db::is_writable`]).
+    /// The node is the primary. Each database follows in its own time (`Db::is_writable`).
     pub is_primary: AtomicBool,
     /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
     /// itself the primary until its readers see them.
@@ -128,8 +144,7 @@ pub struct MountState {
 pub struct Hooks {
     /// Decides when a commit may be acknowledged.
     pub gate: OnceLock<Arc<dyn CommitGate>>,
-    /// Borrows databases from the primary.
-    pub loans: OnceLock<Arc<dyn Loans>>,
+
     /// Receives diverged transactions.
     pub on_diverged: OnceLock<OnDiverged>,
     /// Receives each new position.
@@ -277,3 +292,6 @@ fn thread_id() -> u32 {
         .get()
         .cast_unsigned()
 }
+
+/// Receives each new position of a database, in order, under the database's lock. Must not block.
+pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;

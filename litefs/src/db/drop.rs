@@ -1,4 +1,5 @@
-//! Drops a database. The log records the drop, and TXIDs continue if the database is created again.
+//! What remains of a dropped database. The log records the drop, and TXIDs continue if the database
+//! is created again.
 //!
 //! Once the log is no longer needed, `store::removed` keeps only its position. If the name is used
 //! again, the new log starts after that position.
@@ -7,14 +8,9 @@ use std::path::Path;
 
 use ltx::{Checksum, PageSize, Pos};
 
-use super::capture::commit::Range;
 use super::log::{Log, Older, RecordMeta};
-use super::page_checksums::PageChecksums;
-use super::{Db, DbError, Inner, NodeContext};
+use super::{Db, DbError, Marker, NodeContext, PageChecksums};
 use crate::base::DbName;
-use crate::db::files::markers::Marker;
-use crate::db::state::LastCommit;
-use crate::db::steps;
 
 /// Where a removed database ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,53 +24,6 @@ pub struct Ended {
 }
 
 impl Db {
-    /// Records that the database file is gone.
-    ///
-    /// # Errors
-    /// The log fails.
-    pub fn dropped(&self) -> Result<(), DbError> {
-        let Some(mut inner) = self.lock_if_writable() else {
-            return Ok(());
-        };
-        if inner.page_count > 0 {
-            self.commit_drop(&mut inner)?;
-        }
-        inner.forget_wal();
-        (inner.cursor, inner.stamp) = (None, None);
-        // The drop follows the last commit, whether or not that took place.
-        let last_commit = std::mem::take(&mut inner.writable()?.last_commit);
-        if matches!(last_commit, LastCommit::InDoubt { .. }) {
-            self.files.unmark(Marker::Healing)?;
-        }
-        Ok(())
-    }
-
-    /// Records the drop durably, and closes the files of the log.
-    ///
-    /// # Errors
-    /// The log fails.
-    pub fn dropped_for_good(&self) -> Result<(), DbError> {
-        self.dropped()?;
-        self.sync_log()?;
-        self.log.close_files();
-        Ok(())
-    }
-
-    pub(super) fn commit_drop(&self, inner: &mut Inner) -> Result<(), DbError> {
-        crate::base::disk::crash_point(steps::DROP_RECORD);
-        let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
-        let range = Range {
-            page_size,
-            page_count: 0,
-            tx_count: 1,
-            pages: Vec::new(),
-            cursor: None,
-            is_forwarded: false,
-        };
-        self.commit_range(inner, range)?;
-        self.forget_replaced(inner)
-    }
-
     /// Returns where a dropped database ended, if only its log is left. It must have no files, no
     /// handles, no waiting commit, and nothing that is kept for an operator.
     #[must_use]
@@ -89,21 +38,21 @@ impl Db {
             when_ms: end.map_or(0, |end| end.timestamp_ms),
         };
         {
-            let inner = self.inner.try_lock()?;
+            let inner = self.state.try_lock()?;
             let is_at_rest = inner.page_count == 0
                 && inner.pos == ended.pos
                 && inner.unconfirmed_pos().is_none()
                 && inner.forwarded().is_none()
                 && inner.as_writable().is_none_or(|w| w.oversized.is_none())
                 && inner.in_doubt().is_none()
-                && !self.serves_readers();
+                && !self.replica().serves_readers();
             let is_open = {
-                let handles = self.handles.lock();
+                let handles = self.reader_state.handles.lock();
                 handles.count > 0
                     || !handles.left_behind.is_empty()
                     || handles.orphans.iter().any(|file| file.removed().is_some())
             };
-            if !is_at_rest || is_open || self.log_readers.slowest().is_some() {
+            if !is_at_rest || is_open || self.history.log_readers.slowest().is_some() {
                 return None;
             }
         }
@@ -116,8 +65,7 @@ impl Db {
             let entries = std::fs::read_dir(p.meta.join(dir));
             entries.is_ok_and(|mut entries| entries.next().is_some())
         });
-        let is_used = self.index_users.load(std::sync::atomic::Ordering::Acquire) > 0
-            || self.handles_in_mount() > 0;
+        let is_used = self.programs.is_index_open() || self.replica().handles_in_mount() > 0;
         (!has_files && !is_kept && !is_used && !self.files.is_marked(Marker::Lent)).then_some(ended)
     }
 
@@ -163,15 +111,16 @@ impl Db {
     /// # Errors
     /// The log fails.
     pub fn go_on_after(&self, ended: &Ended) -> Result<(), DbError> {
-        let mut inner = self.lock();
+        let mut inner = self.state.lock();
         if inner.pos != Pos::ZERO || inner.page_count > 0 || self.log.end().is_some() {
             return Ok(());
         }
         self.log
             .restart(&base_after(ended), Older::Remove)
-            .map_err(self.log_error())?;
+            .map_err(self.files.log_error())?;
         inner.pos = ended.pos;
-        self.publish(&inner, ended.when_ms);
+        self.status
+            .publish(&inner, inner.unconfirmed_pos(), ended.when_ms);
         Ok(())
     }
 }

@@ -1,7 +1,14 @@
 //! Ranges of transactions, in the form in which nodes exchange them.
 
 use bytes::Bytes;
-use ltx::{Checksum, Pgno, Pos, Txid};
+use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
+
+use super::DbError;
+use super::log::{Record, RecordMeta};
+
+/// A range ends at the first commit past this many bytes of frames, so that records stay small.
+/// The frames of a longer transaction are scanned in pieces (`primary::oversized`).
+pub(super) const RANGE_LEN: usize = 4 << 20;
 
 /// What the log knows of one replicated range without reading its pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,3 +98,59 @@ pub struct SnapshotStart {
 
 /// The most positions that one `History` holds.
 pub const MAX_MILESTONES: usize = 4096;
+
+/// The state that threads can read without the database's lock.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Published {
+    /// Newest position.
+    pub pos: Pos,
+    /// Time of the newest transaction, milliseconds since 1970.
+    pub timestamp_ms: i64,
+    /// Pages the database has.
+    pub page_count: u32,
+    /// Bytes per page; 0 while there are none.
+    pub page_size: u32,
+    /// The position after the unconfirmed commit, if there is one.
+    pub unconfirmed: Option<Pos>,
+    /// The position whose pages a replica is writing. Readers may see them already.
+    pub arriving: Option<Pos>,
+}
+
+pub(super) fn to_log(meta: &RangeMeta) -> Result<RecordMeta, DbError> {
+    let page_size = PageSize::new(meta.page_size).ok_or_else(|| {
+        DbError::InvalidPages(format!("a range with page size {}", meta.page_size))
+    })?;
+    Ok(RecordMeta {
+        epoch: meta.epoch,
+        min_txid: meta.min_txid,
+        max_txid: meta.max_txid,
+        pre_apply_checksum: meta.pre,
+        post_apply_checksum: meta.post,
+        timestamp_ms: meta.timestamp_ms,
+        commit: meta.commit,
+        page_size,
+        wal: None,
+    })
+}
+
+pub(crate) fn from_log(meta: &RecordMeta) -> RangeMeta {
+    RangeMeta {
+        epoch: meta.epoch,
+        min_txid: meta.min_txid,
+        max_txid: meta.max_txid,
+        pre: meta.pre_apply_checksum,
+        post: meta.post_apply_checksum,
+        timestamp_ms: meta.timestamp_ms,
+        commit: meta.commit,
+        page_size: meta.page_size.get(),
+    }
+}
+
+impl From<Record> for LtxRange {
+    fn from(record: Record) -> LtxRange {
+        LtxRange {
+            meta: from_log(&record.meta),
+            ltx: record.ltx,
+        }
+    }
+}

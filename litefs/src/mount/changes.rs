@@ -30,7 +30,8 @@ impl LiteVolume {
                 {
                     let db = self.become_database(&main)?;
                     if let Some(db) = db {
-                        db.capture_before_journal()
+                        db.primary()
+                            .capture_before_journal()
                             .map_err(|e| refuse(&db, "capture before a journal", &e))?;
                     }
                 }
@@ -84,7 +85,7 @@ impl LiteVolume {
                 // An empty file that SQLite has open is about to be a database.
                 let is_database = |db: Arc<Db>| {
                     db.published().page_count > 0
-                        || db.reader_count() > 0 && may_become_database(&db.paths().main)
+                        || db.replica().reader_count() > 0 && may_become_database(&db.paths().main)
                 };
                 if self.store.at(from).is_some_and(is_database) {
                     return Err(Errno::EPERM);
@@ -111,9 +112,9 @@ impl LiteVolume {
                     self.watcher.wal_opened(&main, true);
                 }
                 if let Some(db) = self.owner(&main) {
-                    db.attach_index();
+                    db.primary().attach_index();
                     if is_first {
-                        db.wait_for_capture();
+                        db.primary().wait_for_capture();
                     }
                 }
             }
@@ -127,12 +128,13 @@ impl LiteVolume {
                 if let Some(db) = self.store.at(path) {
                     // The checkpoint hook.
                     let captured = match size {
-                        0 => db.capture_wal(),
-                        _ => db.capture_at_checkpoint(),
+                        0 => db.primary().capture_wal(),
+                        _ => db.primary().capture_at_checkpoint(),
                     };
                     captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
                     if size == 0 {
-                        db.mark_replaced()
+                        db.primary()
+                            .mark_replaced()
                             .map_err(|e| refuse(&db, "note before it is emptied", &e))?;
                     }
                 }
@@ -140,12 +142,13 @@ impl LiteVolume {
             Role::Wal(main) => {
                 if let Some(db) = self.owner(&main) {
                     let captured = match size {
-                        0 => db.capture_last_of_wal(),
-                        _ => db.capture_for_good(),
+                        0 => db.primary().capture_last_of_wal(),
+                        _ => db.primary().capture_for_good(),
                     };
                     captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
                     if size == 0
                         && db
+                            .primary()
                             .empty_wal_visibly()
                             .map_err(|e| refuse(&db, "empty the wal", &e))?
                     {
@@ -175,22 +178,24 @@ impl LiteVolume {
         match Role::of(path) {
             Role::Main => {
                 if let Some(db) = self.store.at(path) {
-                    db.capture_wal()
+                    db.primary()
+                        .capture_wal()
                         .map_err(|e| refuse(&db, "capture before removal", &e))?;
                 }
             }
             Role::Wal(main) => {
                 if let Some(db) = self.owner(&main) {
-                    db.capture_last_of_wal()
+                    db.primary()
+                        .capture_last_of_wal()
                         .map_err(|e| refuse(&db, "capture before wal removal", &e))?;
-                    db.wal_loses_name();
+                    db.programs().wal_loses_name();
                 }
             }
             Role::Journal(main) => match self.owner(&main) {
                 Some(db) if self.is_own(caller) => self.commit_journal(&db)?,
-                Some(db) if db.admit_journal_writer() => {
+                Some(db) if db.programs().admit_journal_writer() => {
                     let committed = self.commit_journal(&db);
-                    db.journal_writer_left();
+                    db.programs().journal_writer_left();
                     committed?;
                 }
                 // litefs is rolling the transaction back, so its commit must fail.
@@ -209,7 +214,8 @@ impl LiteVolume {
             touched.extend(self.owner(&main));
         }
         for db in touched {
-            db.capture_wal()
+            db.primary()
+                .capture_wal()
                 .map_err(|e| refuse(&db, "capture before rename", &e))?;
         }
         let of_wal = |path| match Role::of(path) {
@@ -224,7 +230,8 @@ impl LiteVolume {
             .chain(of_wal(from))
             .chain(of_wal(to))
         {
-            db.mark_replaced()
+            db.primary()
+                .mark_replaced()
                 .map_err(|e| refuse(&db, "note before another takes its name", &e))?;
         }
         Ok(())
@@ -253,8 +260,8 @@ impl LiteVolume {
                 if let Role::Wal(main) = Role::of(path)
                     && let Some(db) = self.owner(&main)
                 {
-                    db.wal_replaced();
-                    if db.is_replaced() {
+                    db.primary().wal_replaced();
+                    if db.primary().is_replaced() {
                         self.watcher.look_at(&main);
                     }
                 }
@@ -264,7 +271,7 @@ impl LiteVolume {
                     // litefs creates the WAL of a read-only database itself, under `inner`
                     // (INV-ROLE-2).
                     if let Some(db) = self.owner(&main).filter(|db| db.is_writable()) {
-                        db.wal_replaced();
+                        db.primary().wal_replaced();
                     }
                     self.watcher.wal_opened(&main, true);
                 }
@@ -282,20 +289,24 @@ impl LiteVolume {
                 Role::Main => {
                     self.recheck_hard_links(path);
                     if let Some(db) = self.store.at(path) {
-                        report(&db, "record the removal", db.dropped_for_good());
+                        report(&db, "record the removal", db.primary().dropped_for_good());
                     }
                 }
                 Role::Journal(main) => {
                     if let Some(db) = self.owner(&main) {
-                        report(&db, "sync the end of a journal", db.journal_removed());
+                        report(
+                            &db,
+                            "sync the end of a journal",
+                            db.primary().journal_removed(),
+                        );
                     }
                 }
                 Role::Wal(main) => {
                     if let Some(db) = self.owner(&main) {
-                        db.wal_replaced();
+                        db.primary().wal_replaced();
                         // The database may go on in another mode.
                         self.watcher.file_opened(&main, false);
-                        if db.is_replaced() {
+                        if db.primary().is_replaced() {
                             self.watcher.look_at(&main);
                         }
                     }
@@ -305,7 +316,7 @@ impl LiteVolume {
             Op::Rename { from, to, exchange } => {
                 for db in self.store.below(from) {
                     if !exchange {
-                        report(&db, "record the renaming", db.dropped_for_good());
+                        report(&db, "record the renaming", db.primary().dropped_for_good());
                     }
                     self.watcher.look_at(&db.paths().relative);
                 }
@@ -313,7 +324,7 @@ impl LiteVolume {
                     if let Role::Wal(main) = Role::of(path)
                         && let Some(db) = self.owner(&main)
                     {
-                        db.wal_replaced();
+                        db.primary().wal_replaced();
                         self.watcher.wal_opened(&main, true);
                         self.watcher.look_at(&main);
                     }

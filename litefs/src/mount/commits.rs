@@ -1,5 +1,5 @@
-//! Delays a commit until a quorum has it (`db::quorum_commit::pending`), or until the primary
-//! accepts it (`db::write_access::loan`).
+//! Delays a commit until a quorum has it (`db::primary::pending`), or until the primary
+//! accepts it (`db::primary::forwarded`).
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use fuse::{Errno, Op};
 use super::names::Role;
 use super::{LiteVolume, refuse, report};
 use crate::db::Db;
-use crate::db::capture::super_journal::{Mark, is_super_journal};
+use crate::db::files::super_journal::{Mark, is_super_journal};
 
 impl LiteVolume {
     /// Returns whether a path names a WAL whose commits may have to be forwarded.
@@ -45,11 +45,12 @@ impl LiteVolume {
         let Some(db) = self.owner(main) else {
             return Ok(());
         };
-        db.attach_index();
+        db.primary().attach_index();
         if !self.commits_wait(&db) {
             return Ok(());
         }
         let held = db
+            .primary()
             .log_pending_commit(wal, offset, data)
             .map_err(|e| refuse(&db, "hold a commit", &e))?;
         match held {
@@ -62,6 +63,7 @@ impl LiteVolume {
     /// can still fail there.
     pub(super) fn before_wal_sync(&self, db: &Arc<Db>) -> Result<(), Errno> {
         let held = db
+            .primary()
             .hold_synced()
             .map_err(|e| refuse(db, "hold a commit", &e))?;
         let Some((begin, before)) = held else {
@@ -72,7 +74,7 @@ impl LiteVolume {
             report(
                 db,
                 "cut a refused commit off the WAL",
-                db.cut_refused(begin),
+                db.primary().cut_refused(begin),
             );
         })
     }
@@ -83,7 +85,7 @@ impl LiteVolume {
         if self.node.packed.is_wanted()
             && let Some(db) = self.owner(main).filter(|db| !self.commits_wait(db))
         {
-            report(&db, "capture before a sync", db.capture_wal());
+            report(&db, "capture before a sync", db.primary().capture_wal());
         }
     }
 
@@ -91,9 +93,10 @@ impl LiteVolume {
     /// be acknowledged.
     pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {
         let (before, is_borrowed) = (db.pos(), db.is_borrowed());
-        db.capture_journal()
+        db.primary()
+            .capture_journal()
             .map_err(|e| refuse(db, "capture journal", &e))?;
-        match db.pos() == before && db.forwarded_commit().is_none() {
+        match db.pos() == before && db.primary().forwarded_commit().is_none() {
             // A cut-off drops the commit that was to be forwarded.
             true if is_borrowed && !db.is_writable() => Err(Errno::EIO),
             true => Ok(()),
@@ -114,15 +117,18 @@ impl LiteVolume {
             let mut mark = Mark::None;
             for db in &all {
                 let before = db.pos();
-                let captured = db.capture_journal();
-                if db.pos() != before || db.forwarded_commit().is_some() || !db.is_writable() {
+                let captured = db.primary().capture_journal();
+                if db.pos() != before
+                    || db.primary().forwarded_commit().is_some()
+                    || !db.is_writable()
+                {
                     begun.push((db, before));
                 }
                 if let Err(error) = captured {
                     return (Err(refuse(db, "capture journal", &error)), Mark::Undo);
                 }
                 // The part was too large for the log, which begins after it.
-                if db.pos() != before && db.base_and_len().0 == db.pos().txid {
+                if db.pos() != before && db.log().base() == db.pos().txid {
                     mark = Mark::Undo;
                 }
             }
@@ -144,7 +150,7 @@ impl LiteVolume {
         if done.is_err() {
             // The transaction has one outcome, so refuse it in all databases.
             for (db, before) in begun.iter().filter(|(db, _)| self.commits_wait(db)) {
-                db.refuse_forwarded(*before);
+                db.primary().refuse_forwarded(*before);
             }
         }
         done
@@ -175,17 +181,16 @@ impl LiteVolume {
     }
 
     pub(super) fn wait_for_others(&self, db: &Arc<Db>, before: ltx::Pos) -> Result<(), Errno> {
-        if db.is_borrowed() || db.forwarded_commit().is_some() {
+        if db.is_borrowed() || db.primary().forwarded_commit().is_some() {
             if !self
-                .node
-                .hooks
+                .store
                 .loans
                 .get()
                 .is_some_and(|loans| loans.commit(db, before))
             {
                 return Err(Errno::EIO);
             }
-            db.hold_until_written(before);
+            db.primary().hold_until_written(before);
             return Ok(());
         }
         if db.pos() == before {
@@ -195,12 +200,12 @@ impl LiteVolume {
             return Ok(());
         };
         let pos = db.pos();
-        if gate.wait(db, pos) {
+        if gate.wait(db.history(), pos) {
             // The commit stays pending until the files have it too (INV-HELD-2).
-            db.hold_until_written(before);
+            db.primary().hold_until_written(before);
             return Ok(());
         }
-        db.leave_in_doubt(before);
+        db.primary().leave_in_doubt(before);
         tracing::error!(
             db = %db.name(), %pos,
             "no quorum has this commit in time: the program gets an I/O error, and the cluster \

@@ -10,7 +10,7 @@
 //! | module | job |
 //! |---|---|
 //! | this one | closes, virtual files, and refusals on a replica |
-//! | `watcher` | notices a COMMIT in WAL mode, and calls `db::capture` |
+//! | `watcher` | notices a COMMIT in WAL mode, and calls `db::primary` |
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `changes` | the hooks before and after each change to a file |
@@ -110,7 +110,7 @@ impl LiteVolume {
 
     /// Returns the database whose pages are in a file, if programs may not write it. Only programs
     /// without POSIX locks get as far as a write or a sync of such a file
-    /// (`db::write_access::lockless`).
+    /// (`db::replica::foreign_writes`).
     fn replica_at(&self, path: &Path) -> Option<Arc<Db>> {
         let db = match Role::of(path) {
             Role::Main => self.store.at(path),
@@ -176,7 +176,7 @@ impl LiteVolume {
     fn position_at(&self, path: &Path) -> Option<Arc<Db>> {
         let db = self.owner_of_virtual(path, "-pos")?;
         if db.is_writable()
-            && let Err(error) = db.capture_now()
+            && let Err(error) = db.primary().capture_now()
         {
             // The watcher tries again.
             tracing::warn!(db = %db.name(), error = chain(&error), "cannot capture");
@@ -274,10 +274,11 @@ impl fuse::Volume for LiteVolume {
         let (Role::Wal(main) | Role::Shm(main)) = Role::of(path) else {
             return false;
         };
-        self.replica_at(&main).is_some_and(|db| db.serves_readers())
+        self.replica_at(&main)
+            .is_some_and(|db| db.replica().serves_readers())
             || self
                 .owner(&main)
-                .is_some_and(|db| db.has_commits_behind_file())
+                .is_some_and(|db| db.primary().has_commits_behind_file())
     }
 
     fn is_virtual_name(&self, path: &Path) -> bool {
@@ -317,7 +318,7 @@ impl fuse::Volume for LiteVolume {
             return Ok(0);
         }
         // The hook is missing while the node starts.
-        let loans = self.node.hooks.loans.get().ok_or(Errno::EAGAIN)?;
+        let loans = self.store.loans.get().ok_or(Errno::EAGAIN)?;
         loans.lock_opened(&db);
         Ok(MARK_LOCK)
     }
@@ -393,7 +394,7 @@ impl fuse::Volume for LiteVolume {
 
     fn before_lock(&self, path: &Path, _request: &LockRequest) -> Result<(), Errno> {
         if let Role::Shm(main) = Role::of(path)
-            && let (Some(db), Some(loans)) = (self.store.at(&main), self.node.hooks.loans.get())
+            && let (Some(db), Some(loans)) = (self.store.at(&main), self.store.loans.get())
         {
             loans.wanted(&db);
         }
@@ -404,8 +405,8 @@ impl fuse::Volume for LiteVolume {
 
     fn failed(&self, op: &Op<'_>) -> Option<Errno> {
         let db = self.committing_db(op)?;
-        let before = db.written()?;
-        db.leave_in_doubt(before);
+        let before = db.primary().written()?;
+        db.primary().leave_in_doubt(before);
         tracing::error!(
             db = %db.name(),
             "other nodes have this commit, but it cannot be written here: the program gets an I/O \
@@ -426,58 +427,57 @@ impl fuse::Volume for LiteVolume {
         if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
             && let Some(db) = self.owner(&main)
         {
-            db.end_orphans();
+            db.replica().end_orphans();
         }
         let answer = self.open_in_role(request)?;
         if answer.mark != MARK_OWN
             && let Some(db) = self.store.at(request.path)
             && self.bound_files.has(request.caller.pid, request.path)
         {
-            db.opened_as_bound_file(answer.mark == MARK_READER);
+            db.replica()
+                .opened_as_bound_file(answer.mark == MARK_READER);
         }
         if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
-            db.wal_opened();
+            db.programs().wal_opened();
         }
         Ok(answer)
     }
 
     fn released(&self, path: &Path, writable: bool, mark: u8) {
         if let Some(db) = self.wal_user_of(path, writable, mark) {
-            db.wal_closed();
+            db.programs().wal_closed();
         }
         if mark == MARK_READER {
             if let Some(db) = self.store.at(path) {
-                db.closed_by_reader();
+                db.replica().closed_by_reader();
             }
             if writable && self.is_primary_at(path) {
                 self.watcher.look_at(path);
             }
         } else if mark == MARK_LOCK {
-            if let (Some(db), Some(loans)) = (self.halt_lock_at(path), self.node.hooks.loans.get())
-            {
+            if let (Some(db), Some(loans)) = (self.halt_lock_at(path), self.store.loans.get()) {
                 loans.lock_closed(&db);
             }
         } else if mark == MARK_JOURNAL {
             if let Role::Journal(main) = Role::of(path)
                 && let Some(db) = self.owner(&main)
             {
-                db.journal_writer_left();
+                db.programs().journal_writer_left();
             }
         } else if mark == MARK_INDEX {
             if let Role::Shm(main) = Role::of(path)
                 && let Some(db) = self.store.at(&main)
             {
-                db.index_closed();
+                db.programs().index_closed();
             }
         } else if mark == MARK_PLAIN && writable && self.is_primary_at(path) {
             match Role::of(path) {
                 Role::Main => self.watcher.look_at(path),
                 // The WAL may have been copied by a call that causes no inotify event.
                 Role::Wal(main)
-                    if self
-                        .store
-                        .at(&main)
-                        .is_some_and(|db| !db.is_index_open() && db.has_wal()) =>
+                    if self.store.at(&main).is_some_and(|db| {
+                        !db.programs().is_index_open() && db.files().has_wal()
+                    }) =>
                 {
                     self.watcher.wal_grew(main);
                 }
@@ -526,7 +526,7 @@ impl fuse::Volume for LiteVolume {
             Op::Link { from, to } => is_database(from) || is_database(to),
             Op::Write { path, file, .. } => self.may_write_cached(path, file).is_err(),
             Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
-                matches!(Role::of(path), Role::Wal(_)) || db.was_written_by_program()
+                matches!(Role::of(path), Role::Wal(_)) || db.replica().was_written_by_program()
             }),
             _ => false,
         };
@@ -550,7 +550,7 @@ impl fuse::Volume for LiteVolume {
             let _ = std::thread::Builder::new().spawn(move || node.invalidate_name(&to));
         }
         if let Some(db) = self.committing_db(op) {
-            db.was_written();
+            db.primary().was_written();
         }
         if self.is_primary_for(op) {
             self.after_on_primary(op);

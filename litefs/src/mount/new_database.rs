@@ -1,4 +1,4 @@
-//! Handles SQLite's first open of a database: the empty file (`db::write_access::empty_file`), and
+//! Handles SQLite's first open of a database: the empty file (`db::replica::empty_file`), and
 //! a new wal-index.
 
 use std::os::unix::fs::FileExt;
@@ -54,10 +54,10 @@ impl LiteVolume {
                 return Ok(None);
             }
         }
-        let opened = db.open_empty().and_then(|()| {
+        let opened = db.replica().open_empty().and_then(|()| {
             // A promotion in the meantime may have missed this database.
             match self.node.takes_writes() {
-                true => db.grant_writes(),
+                true => db.write_access().grant_writes(),
                 false => Ok(()),
             }
         });

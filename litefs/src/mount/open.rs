@@ -29,7 +29,7 @@ impl LiteVolume {
             return Ok(answer);
         }
         if let Some(db) = self.damaged_at(request) {
-            (db.wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
+            (db.damage().wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
         }
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {
@@ -37,24 +37,28 @@ impl LiteVolume {
                 Role::Main
                     if self
                         .owner(request.path)
-                        .is_some_and(|db| db.is_closed_to_programs()) =>
+                        .is_some_and(|db| db.status().is_closed_to_programs()) =>
                 {
                     return Err(Errno::EIO);
                 }
                 Role::Journal(main) if request.writable => match self.owner(&main) {
-                    Some(db) if db.admit_journal_writer() => MARK_JOURNAL,
+                    Some(db) if db.programs().admit_journal_writer() => MARK_JOURNAL,
                     Some(_) => return Err(Errno::EACCES),
                     None => MARK_PLAIN,
                 },
                 Role::Shm(main) => match self.store.at(&main) {
                     Some(db) => {
-                        if !db.is_index_open() {
+                        if !db.programs().is_index_open() {
                             // From now on only frames are captured, so capture the state before
                             // them first.
-                            report(&db, "compare what took its place", db.capture_replaced());
+                            report(
+                                &db,
+                                "compare what took its place",
+                                db.primary().capture_replaced(),
+                            );
                         }
-                        db.index_opened();
-                        if db.is_provisional() {
+                        db.programs().index_opened();
+                        if db.primary().is_provisional() {
                             // SQLite uses the file, so the copy is finished.
                             self.watcher.look_at(&main);
                         }
@@ -68,7 +72,9 @@ impl LiteVolume {
             if let (MARK_JOURNAL, Role::Journal(main)) = (mark, Role::of(request.path))
                 && let Some(db) = self.owner(&main)
             {
-                let noted = db.journal_opened(serve == Serve::Direct, !request.create);
+                let noted = db
+                    .primary()
+                    .journal_opened(serve == Serve::Direct, !request.create);
                 if noted.is_err() {
                     // The marker may still say that litefs sees each commit.
                     serve = Serve::Direct;
@@ -112,8 +118,8 @@ impl LiteVolume {
                 if !is_sqlite(request)
                     && let Some(db) = self.owner(request.path)
                 {
-                    db.expect_uncounted_writes();
-                    db.wait_for_next_tick();
+                    db.programs().expect_uncounted_writes();
+                    db.files().wait_for_next_tick();
                 }
                 self.watcher.file_opened(request.path, false);
                 changing
@@ -192,8 +198,13 @@ impl LiteVolume {
                         // opens the file that it finds.
                         return Err(Errno::ESTALE);
                     }
-                    report(&db, "remove an unused WAL", db.remove_unused_wal());
-                    db.open_for_readers()
+                    report(
+                        &db,
+                        "remove an unused WAL",
+                        db.replica().remove_unused_wal(),
+                    );
+                    db.replica()
+                        .open_for_readers()
                         .map_err(|e| refuse(&db, "open for readers", &e))?;
                     answer(MARK_READER)
                 }
@@ -205,7 +216,10 @@ impl LiteVolume {
             Role::Wal(main)
                 if request.flags & libc::O_NOFOLLOW != 0
                     && request.flags & libc::O_ACCMODE == libc::O_RDWR
-                    && self.store.at(&main).is_some_and(|db| db.serves_readers()) =>
+                    && self
+                        .store
+                        .at(&main)
+                        .is_some_and(|db| db.replica().serves_readers()) =>
             {
                 answer(MARK_PLAIN)
             }
@@ -222,7 +236,7 @@ impl LiteVolume {
             }
             Role::Shm(main) => match self.store.at(&main) {
                 Some(db) => {
-                    db.index_opened();
+                    db.programs().index_opened();
                     answer(MARK_INDEX)
                 }
                 None => answer(MARK_PLAIN),

@@ -160,7 +160,7 @@ fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {
 /// too, with the counters that SQLite's backup gives it.
 fn begin_reading(from: &Connection, db: &Db) -> rusqlite::Result<Option<Vec<u8>>> {
     const TRIES: usize = 8;
-    let header = || db.header_bytes().ok().flatten();
+    let header = || db.files().header_bytes().ok().flatten();
     let mut before = header();
     for _ in 0..TRIES {
         from.execute_batch("BEGIN")?;
@@ -252,7 +252,10 @@ impl NodeApi for Api {
         self.ports.data_dir.note_export();
         Ok(Export {
             len: Some(len),
-            mode: db.permissions().map(|permissions| permissions.mode),
+            mode: db
+                .files()
+                .permissions(db.published())
+                .map(|permissions| permissions.mode),
             bytes: Box::new(file),
         })
     }
@@ -332,7 +335,7 @@ impl NodeApi for Api {
         }
         drop(to);
         let db = self.find(name)?;
-        db.capture_wal().map_err(|e| NodeError::Io {
+        db.primary().capture_wal().map_err(|e| NodeError::Io {
             what: chain(&e),
             source: std::io::Error::other("capture"),
         })?;

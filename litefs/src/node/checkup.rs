@@ -169,5 +169,5 @@ impl Checker {
 fn has_journal(db: &Db) -> bool {
     let mut version = [0];
     let read = files::open_regular(&db.paths().main).and_then(|f| f.read_at(&mut version, 18));
-    read.is_ok() && version == [1] && !db.has_wal()
+    read.is_ok() && version == [1] && !db.files().has_wal()
 }

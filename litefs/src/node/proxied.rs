@@ -213,7 +213,7 @@ impl ProxyNode for Proxied {
 
     fn is_captured(&self, name: &DbName) -> bool {
         let db = self.ports.store.get(name.as_str());
-        db.is_none_or(|db| !db.is_writable() || db.has_no_news())
+        db.is_none_or(|db| !db.is_writable() || db.primary().has_no_news())
     }
 
     fn capture(&self, name: &DbName) {
@@ -221,8 +221,9 @@ impl ProxyNode for Proxied {
             return;
         };
         if let Err(error) = db
+            .primary()
             .capture_returned_commits()
-            .and_then(|()| db.capture_now())
+            .and_then(|()| db.primary().capture_now())
         {
             // The watcher tries again.
             tracing::warn!(db = %name, error = chain(&error), "cannot capture");

@@ -147,7 +147,7 @@ impl Desk {
                 .map(|db| (db.name().to_string(), db.damaged_count()))
                 .collect(),
             replaced: (self.ports.store.all().iter())
-                .filter(|db| db.is_replaced_by_other())
+                .filter(|db| db.primary().is_replaced_by_other())
                 .map(|db| db.name().to_string())
                 .collect(),
             replicas: self.replicas_seen(detail),

@@ -185,8 +185,8 @@ impl<'a> Databases<'a> {
         if let Some(limit) = self.round.limit {
             let too_long = self.noted.iter().filter(|(_, n)| n.log_len > limit.max_len);
             for db in too_long.filter_map(|(name, _)| self.store.get(name.as_str())) {
-                db.wake(); // a round may reset its log
-                if let Err(error) = db.shorten_log(limit) {
+                db.status().wake(); // a round may reset its log
+                if let Err(error) = db.upkeep().shorten_log(limit) {
                     tracing::warn!(db = %db.name(), error = chain(&error), "cannot shorten the log");
                 }
             }
@@ -215,7 +215,7 @@ impl<'a> Databases<'a> {
             look_after(db, noted, *round);
         }
         if is_written && node.memory.is_short() {
-            due.iter().for_each(|db| db.release_buffers());
+            due.iter().for_each(|db| db.upkeep().release_buffers());
         }
         drop(due);
         if round.retains && is_any_removed {
@@ -240,7 +240,7 @@ fn due(store: &Store, round_index: usize) -> Vec<Arc<Db>> {
     let (count, mut index, mut stirred_count) = (store.count(), 0, 0);
     store.matching(|db| {
         index += 1;
-        match db.attention() {
+        match db.status().attention() {
             Attention::Awake => true,
             Attention::Stirred if stirred_count < STIRRED_PER_ROUND => {
                 stirred_count += 1;
@@ -258,13 +258,13 @@ fn has_turn(index: usize, count: usize, round_index: usize) -> bool {
 }
 
 fn look_after(db: &Db, noted: &mut Noted, round: Round) {
-    db.wake();
-    db.tell_of_removed_wal();
-    db.release_old_file();
-    if let Err(error) = db.check_for_foreign_writes() {
+    db.status().wake();
+    db.programs().tell_of_removed_wal();
+    db.replica().release_old_file();
+    if let Err(error) = db.replica().check_for_foreign_writes() {
         tracing::error!(db = %db.name(), error = chain(&error), "cannot compare a file that a program wrote");
     }
-    match db.repair_log() {
+    match db.upkeep().repair_log() {
         Ok(false) => {}
         Ok(true) => tracing::info!(db = %db.name(), "the log works again"),
         Err(error) => {
@@ -275,7 +275,7 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     if let Err(error) = db.sync_log() {
         tracing::error!(db = %db.name(), error = chain(&error), "cannot sync the log");
     }
-    if let Err(error) = db.maintain_log(round.retains) {
+    if let Err(error) = db.upkeep().maintain_log(round.retains) {
         tracing::warn!(db = %db.name(), error = chain(&error), "log upkeep");
     }
     let pos = db.pos();
@@ -283,24 +283,24 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     if is_idle {
         rest(db, round);
     }
-    if !db.serves_readers() || db.reader_count() > 0 {
+    if !db.replica().serves_readers() || db.replica().reader_count() > 0 {
         noted.unread_since = None;
     } else if noted
         .unread_since
         .get_or_insert_with(Instant::now)
         .elapsed()
         >= IDLE_TICKS * round.tick
-        && let Err(error) = db.release_readers()
+        && let Err(error) = db.replica().release_readers()
     {
         tracing::warn!(db = %db.name(), error = chain(&error), "cannot close an idle database");
     }
     // A start needs checksums from which the log continues, to tell which page is damaged.
     let saved = noted.persisted.unwrap_or_default();
     let is_outrun = db.log().base() > saved.txid && db.sound_pos().is_some();
-    let (now_at, is_read) = (db.pos(), db.serves_readers());
+    let (now_at, is_read) = (db.pos(), db.replica().serves_readers());
     let is_stale = noted.persisted != Some(now_at) || noted.lacks_stamp && !is_read;
     if (round.persists || is_outrun) && is_stale {
-        match db.persist(false) {
+        match db.upkeep().persist(false) {
             Ok(()) => (noted.persisted, noted.lacks_stamp) = (Some(now_at), is_read),
             Err(error) => {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot write checksums");
@@ -309,21 +309,21 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     }
     noted.log_len = db.log().len_bytes();
     if is_idle && noted.persisted == Some(pos) && !noted.lacks_stamp {
-        db.fall_asleep(pos);
+        db.upkeep().fall_asleep(pos);
     }
 }
 
 /// Frees the memory, the files and the disk that an idle database does not need.
 fn rest(db: &Db, round: Round) {
-    if let Err(error) = db.expire_idle_log(round.retains, round.limit)
+    if let Err(error) = db.upkeep().expire_idle_log(round.retains, round.limit)
         && error.errno() != libc::ENOSPC
     // `disk_watch` reports that once
     {
         tracing::warn!(db = %db.name(), error = chain(&error), "cannot remove the log of an idle database");
     }
-    db.release_buffers();
+    db.upkeep().release_buffers();
     db.log().close_files();
-    if let Err(error) = db.checkpoint_idle().and(db.sync_idle()) {
+    if let Err(error) = db.replica().checkpoint_idle().and(db.replica().sync_idle()) {
         tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync an idle database");
     }
 }
@@ -381,16 +381,16 @@ mod tests {
         let (db, mut noted) = (open(dir.path(), true, Trust::PageCache), Noted::default());
         for _ in 0..2 {
             for persists in [false, false, true] {
-                assert_eq!(db.attention(), Attention::Awake);
+                assert_eq!(db.status().attention(), Attention::Awake);
                 look_after(&db, &mut noted, Round { persists, ..SAVING });
             }
-            assert_eq!(db.attention(), Attention::Asleep);
+            assert_eq!(db.status().attention(), Attention::Asleep);
             assert!(db.log().is_synced() && !db.is_in_trouble());
-            assert_eq!(db.attention(), Attention::Stirred);
+            assert_eq!(db.status().attention(), Attention::Stirred);
             let before = db.pos();
             write(dir.path(), "INSERT INTO t VALUES(1)");
             age(&db);
-            db.capture_untraced(Some(&|| true)).unwrap();
+            db.primary().capture_untraced(Some(&|| true)).unwrap();
             assert_ne!(db.pos(), before);
         }
     }

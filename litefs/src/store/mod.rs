@@ -11,6 +11,7 @@ pub mod data_dir;
 pub mod diverged;
 pub(crate) mod identity;
 mod links;
+mod loans;
 mod local;
 pub(crate) mod original;
 pub mod rekey;
@@ -33,6 +34,7 @@ use crate::base::{DbName, chain, parallel};
 use crate::db::{Db, DbError, NodeContext, Trust};
 
 #[doc(hidden)] // for litefs/fuzz
+pub(crate) use loans::Loans;
 pub use original::ltx_v1::read as read_ltx_v1;
 use removed::Removed;
 pub use removed::steps as removed_steps;
@@ -75,6 +77,8 @@ pub struct Store {
     unreplicated: Mutex<unreplicated::Findings>,
     /// The files are found; programs come from now on.
     is_open: AtomicBool,
+    /// Borrows databases from the primary. It is set once, during the start.
+    pub(crate) loans: std::sync::OnceLock<Arc<dyn Loans>>,
 }
 
 #[derive(Debug, Clone)]
@@ -115,6 +119,7 @@ impl Store {
             unsettled: Mutex::default(),
             unreplicated: Mutex::default(),
             is_open: AtomicBool::new(false),
+            loans: Default::default(),
         };
         let metas = &store.node.dirs.metas;
         let entries = fs::read_dir(metas).map_err(DbError::io("read directory", metas))?;
@@ -348,7 +353,7 @@ impl Store {
         );
         let db = open(Trust::Running)?;
         // Before a program can open them, and write what has no name any more.
-        db.keep_aside_strangers()?;
+        db.replica().keep_aside_strangers()?;
         self.dbs.write().insert(name.clone(), Arc::new(db));
         self.broken.write().remove(name);
         Ok(())
@@ -358,7 +363,7 @@ impl Store {
     /// fails is left alone with its error.
     pub fn settle_as_replicas(&self) {
         for db in self.all() {
-            if let Err(error) = db.settle_as_replica() {
+            if let Err(error) = db.write_access().settle_as_replica() {
                 let why = chain(&error);
                 tracing::error!(db = %db.name(), error = why, "cannot finish the previous epoch of this database; the other databases continue without it");
                 self.leave_out(&db, why);
@@ -431,7 +436,7 @@ impl Store {
         let found = self.get_or_create(&name);
         // A handoff may have begun: then it waits for this one too.
         let found = found.and_then(|db| match self.node.is_primary() {
-            true => db.grant_writes().map(|()| db),
+            true => db.write_access().grant_writes().map(|()| db),
             false => Ok(db),
         });
         match found {

@@ -30,7 +30,8 @@ impl Store {
         let mut old: Vec<(DbName, Ended)> = Vec::new();
         for db in self.all() {
             // The pages of an announced database are on their way, and need its permissions.
-            let is_over = |e: &Ended| is_old(e.when_ms) && db.announced_ms().is_none_or(is_old);
+            let is_over =
+                |e: &Ended| is_old(e.when_ms) && db.files().announced_ms().is_none_or(is_old);
             old.extend(db.remains().filter(is_over).map(|e| (db.name().clone(), e)));
         }
         if old.is_empty() {

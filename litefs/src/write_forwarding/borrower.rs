@@ -26,8 +26,9 @@ use crate::api::loans::{Loan, Taken};
 use crate::base::files::with_suffix;
 use crate::base::{DbName, chain};
 use crate::cluster::roles::{Forwarding, Roles};
-use crate::db::{Db, DbError, Loans};
+use crate::db::{Db, DbError};
 use crate::net::{NODE_IDLE, Pool};
+use crate::store::Loans;
 use crate::write_forwarding::terms;
 
 /// How long the primary may take for a request: it may wait for its programs first.
@@ -357,7 +358,7 @@ impl Borrower {
             *seen == borrowed.epoch && !ports.node.is_primary(),
             "the epoch of the loan is over"
         );
-        borrowed.db.borrow_in(borrowed.epoch)?;
+        borrowed.db.write_access().borrow_in(borrowed.epoch)?;
         borrowed.is_open.store(true, Ordering::Release);
         self.roles.watcher.written_at(&borrowed.db.paths().relative);
         Ok(())
@@ -435,7 +436,7 @@ impl Borrower {
                     Err(Answer::Refused(_)) => borrowed.end(),
                     Err(_) => renew_at += RETRY,
                 }
-                if borrowed.db.is_in_doubt() {
+                if borrowed.db.primary().is_in_doubt() {
                     borrowed.end();
                 }
             }
@@ -454,14 +455,14 @@ impl Borrower {
         let db = &borrowed.db;
         // Should this node become the primary, they keep it.
         let _changing = self.roles.changing.lock();
-        if !db.is_borrowed_in(borrowed.epoch) {
+        if !db.status().is_borrowed_in(borrowed.epoch) {
             borrowed.is_closed.store(true, Ordering::Release);
             return true;
         }
-        match db.revoke_writes(REVOKE_TRY) {
+        match db.write_access().revoke_writes(REVOKE_TRY) {
             Ok(()) => {
                 borrowed.is_closed.store(true, Ordering::Release);
-                db.loan_ended();
+                db.write_access().loan_ended();
                 true
             }
             Err(DbError::Locked { .. }) => false,
@@ -531,7 +532,7 @@ impl Borrower {
     fn send(&self, borrowed: &Borrowed) -> Answer {
         let mut sent = borrowed.sent.lock();
         loop {
-            let logged = match borrowed.db.logged_after(*sent) {
+            let logged = match borrowed.db.history().logged_after(*sent) {
                 Ok(logged) => logged,
                 Err(error @ (DbError::Corrupt { .. } | DbError::NotForwardable { .. })) => {
                     return Answer::Refused(error.into());
@@ -541,6 +542,7 @@ impl Borrower {
             let next = match logged.is_empty() {
                 true => borrowed
                     .db
+                    .primary()
                     .forwarded_commit()
                     .filter(|(pos, _)| pos != &*sent)
                     .into_iter()
@@ -600,7 +602,10 @@ impl Borrower {
             let seen = self.roles.ports.seen_epoch.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
-            ensure!(db.accept_forwarded(pos)?, "the database is elsewhere");
+            ensure!(
+                db.primary().accept_forwarded(pos)?,
+                "the database is elsewhere"
+            );
             if !borrowed.has_commit.swap(true, Ordering::AcqRel) {
                 borrowed.changed.notify_one();
             }
@@ -632,11 +637,14 @@ impl Loans for Borrower {
     }
 
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
-        let pos = db.forwarded_commit().map_or(db.pos(), |(pos, _)| pos);
+        let pos = db
+            .primary()
+            .forwarded_commit()
+            .map_or(db.pos(), |(pos, _)| pos);
         let done = self.commit_pending(db, pos);
         if let Err(why) = &done {
             // Whether it took place is for the primary's stream to say.
-            db.refuse_forwarded(before);
+            db.primary().refuse_forwarded(before);
             tracing::error!(
                 db = %db.name(), %pos, why = format!("{why:#}"),
                 "the primary did not confirm this commit: the program gets an I/O error"

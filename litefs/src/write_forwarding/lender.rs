@@ -170,11 +170,11 @@ impl Lender {
             Answer::Lend if !self.locks.lend(db.name()) => {
                 return Ok(None);
             }
-            Answer::Lend => match db.lend(REVOKE_TRY) {
+            Answer::Lend => match db.write_access().lend(REVOKE_TRY) {
                 Ok(()) => {}
                 Err(DbError::Locked { .. }) => return Ok(None),
                 Err(error) => {
-                    if let Err(error) = db.grant_writes() {
+                    if let Err(error) = db.write_access().grant_writes() {
                         self.roles.leave_closed(db, &error);
                     }
                     return Err(NodeError::Io {
@@ -354,7 +354,10 @@ impl LoansApi for Lender {
                 let why = format!("no majority has the last transaction of {name} yet");
                 return Err(NodeError::NotReady(why));
             }
-            match db.apply_forwarded(&LtxRange { meta, ltx }, epoch, wants) {
+            match db
+                .replica()
+                .apply_forwarded(&LtxRange { meta, ltx }, epoch, wants)
+            {
                 Ok(pos) => pos,
                 Err(error @ (DbError::PosMismatch { .. } | DbError::Locked { .. })) => {
                     return Err(refused(chain(&error)));
@@ -368,11 +371,11 @@ impl LoansApi for Lender {
             }
         };
         match ports.node.gate_of(name) {
-            Some(gate) if !gate.wait(&db, pos) => Err(NodeError::NotReady(format!(
+            Some(gate) if !gate.wait(db.history(), pos) => Err(NodeError::NotReady(format!(
                 "no majority has the transaction of {name} yet"
             ))),
             _ => {
-                if let Err(error) = db.decided(pos, true, None) {
+                if let Err(error) = db.replica().decided(pos, true, None) {
                     tracing::warn!(db = %name, error = chain(&error), "readers here do not see the last commit yet");
                 }
                 Ok(Taken {

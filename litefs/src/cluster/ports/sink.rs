@@ -146,7 +146,7 @@ impl Sink for Ports {
         self.store
             .all()
             .iter()
-            .map(|db| (db.name().clone(), db.pos_to_follow_from()))
+            .map(|db| (db.name().clone(), db.replica().pos_to_follow_from()))
             .filter(|(_, pos)| pos.txid.0 > 0)
             .collect()
     }
@@ -173,7 +173,7 @@ impl Sink for Ports {
         let db = self.db(name)?;
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .map_err(|e| sink_error(name, e))?;
-        Ok(db.applied())
+        Ok(db.status().applied())
     }
 
     fn drop_db(&self, name: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
@@ -193,9 +193,10 @@ impl Sink for Ports {
             });
         }
         let db = self.db(name)?;
-        db.apply_drop(at, sender_epoch)
+        db.replica()
+            .apply_drop(at, sender_epoch)
             .map_err(|e| sink_error(name, e))?;
-        Ok(db.applied())
+        Ok(db.status().applied())
     }
 
     fn decided(
@@ -209,9 +210,10 @@ impl Sink for Ports {
         let Some(db) = self.store.get(name.as_str()) else {
             return Ok(Applied::default());
         };
-        db.decided(unconfirmed, took_place, Some(sender_epoch))
+        db.replica()
+            .decided(unconfirmed, took_place, Some(sender_epoch))
             .map_err(|e| sink_error(name, e))?;
-        Ok(db.applied())
+        Ok(db.status().applied())
     }
 
     fn set_permissions(
@@ -224,9 +226,10 @@ impl Sink for Ports {
         if !permissions.is_private() && self.store.get(name.as_str()).is_none() {
             return Ok(());
         }
-        self.db(name)?
-            .set_permissions(permissions)
-            .map_err(|e| sink_error(name, e))
+        let db = self.db(name)?;
+        (db.files()
+            .set_permissions(permissions, db.published().page_count > 0))
+        .map_err(|e| sink_error(name, e))
     }
 
     fn unknown_to_primary(&self, name: &DbName) {
@@ -307,11 +310,11 @@ impl Sink for Ports {
         // settings.
         if self.node.role.is_candidate
             && self.node.gate_of(name).is_some()
-            && let Err(error) = db.sync_applied()
+            && let Err(error) = db.replica().sync_applied()
         {
             tracing::warn!(db = %name, error = chain(&error), "not acknowledged as being on disk");
         }
-        db.applied()
+        db.status().applied()
     }
 
     fn heartbeat(&self, primary_ms: i64, caught_up: bool) {
@@ -394,7 +397,7 @@ impl SnapshotWriter for Writer {
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
             tracing::info!(db = %name, %pos, taken, "snapshot is in place");
         }
-        Ok(self.db.applied())
+        Ok(self.db.status().applied())
     }
 }
 

@@ -94,7 +94,8 @@ impl Source for Ports {
                     return Ok(Fetch::UpToDate);
                 };
                 // The pages of a compacted range could cover all of another history (INV-LOST-3).
-                let is_covered = first.meta.min_txid <= after.txid && db.has_passed_by(after);
+                let is_covered =
+                    first.meta.min_txid <= after.txid && db.history().has_passed_by(after);
                 if is_covered || !history::joins(after, first.meta.pre_apply_pos()) {
                     return snapshot(format!(
                         "replica is at {after}, which is not in this history"
@@ -147,7 +148,7 @@ impl Source for Ports {
             // The replica shows this commit, so a majority has it. The snapshot must not take the
             // replica back behind it (INV-HIDE-4). That also holds for a replica that is further
             // on, because a commit begins only once a majority has the one before it.
-            let shown = db.decided(unconfirmed, true, None);
+            let shown = db.replica().decided(unconfirmed, true, None);
             shown.map_err(|e| source_error(name, e))?;
         }
         let have = request.have.unwrap_or_default();
@@ -180,13 +181,14 @@ impl Source for Ports {
             // While a log that could not be synced is opened again, it may lack its end for a
             // moment.
             _ if unconfirmed != end => (end == db.logged_pos()).then_some(false),
-            Some(gate) => gate.has(&db, end).then_some(true),
+            Some(gate) => gate.has(db.history(), end).then_some(true),
             None => Some(true),
         }
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {
-        self.store.get(name.as_str())?.permissions()
+        let db = self.store.get(name.as_str())?;
+        db.files().permissions(db.published())
     }
 
     fn now_ms(&self) -> i64 {
@@ -255,7 +257,9 @@ impl SnapshotReader for Reader {
             let gate = self.node.gate_of(&self.name);
             let gate = gate.filter(|gate| self.node.is_primary() && gate.hides(&self.name));
             // A later commit confirms this one.
-            gate.is_some_and(|gate| self.db.log().end_pos() == end && !gate.has(&self.db, end))
+            gate.is_some_and(|gate| {
+                self.db.log().end_pos() == end && !gate.has(self.db.history(), end)
+            })
         };
         while is_undecided() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(1));
@@ -360,7 +364,7 @@ mod tests {
             let end = fourth.meta.post_pos();
             apply(std::slice::from_ref(&third)).unwrap();
             apply(&[second, third, fourth]).unwrap();
-            db.decided(end, true, None).unwrap();
+            db.replica().decided(end, true, None).unwrap();
             assert_eq!(std::fs::read(&db.paths().main).unwrap(), pages[3]);
         }
     }

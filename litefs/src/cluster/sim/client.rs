@@ -1,5 +1,5 @@
 //! Programs that commit, and the answers that they get. The steps follow `mount::commits`,
-//! `db::quorum_commit::pending` and `quorum`.
+//! `db::primary::pending` and `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

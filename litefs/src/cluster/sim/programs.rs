@@ -1,6 +1,6 @@
 //! Programs that keep SQLite's lock between transactions, or replace a database in place.
 //!
-//! The steps follow `cluster::lock_holders` and `db::capture::stand_in`.
+//! The steps follow `cluster::lock_holders` and `db::primary::stand_in`.
 
 use super::client::Promise;
 use super::mutants::{Mutant, is_on};

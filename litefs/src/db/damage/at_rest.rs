@@ -11,7 +11,7 @@ use ltx::Pos;
 use super::steps;
 use crate::base::disk::OpenMode;
 use crate::db::files::inspect::has_sound_header;
-use crate::db::{Db, Inner, Stamp};
+use crate::db::{Content, Damage, Stamp};
 
 const COUNTER_LEN: usize = 4;
 
@@ -27,43 +27,30 @@ fn encode(pos: Pos, stamp: Stamp) -> Vec<u8> {
     [numbers.as_flattened(), &stamp.counter].concat()
 }
 
-impl Db {
+impl Damage {
     fn at_rest_path(&self) -> PathBuf {
-        self.paths.meta.join("at-rest")
-    }
-
-    /// Writes the note, if the file alone has the position. Does not wait for a busy database.
-    pub(in crate::db) fn note_if_at_rest(&self) {
-        let Some(inner) = self.inner.try_lock().filter(|_| self.is_writable()) else {
-            return;
-        };
-        let now = inner.stamp.map(|stamp| (inner.pos, stamp));
-        let is_new = now != self.damage.lock().at_rest;
-        if is_new && !self.files.has_wal_bytes() {
-            self.note_at_rest(&inner);
-        }
-        self.damage.lock().at_rest = now;
+        self.files.paths.meta.join("at-rest")
     }
 
     /// Writes the note. The file alone has the position.
-    pub(in crate::db) fn note_at_rest(&self, inner: &Inner) {
+    pub(in crate::db) fn note_at_rest(&self, inner: &Content) {
         let now = inner.stamp.map(|stamp| (inner.pos, stamp));
         let is_sound = inner.page_count > 0 && inner.trouble.is_none();
-        let is_new = std::mem::replace(&mut self.damage.lock().at_rest, now) != now;
+        let is_new = std::mem::replace(&mut self.known.lock().at_rest, now) != now;
         let Some((pos, stamp)) = now.filter(|_| is_sound && is_new) else {
             return;
         };
-        let disk = &self.node.disk;
+        let disk = &self.files.node.disk;
         let written = disk
             .open(steps::NOTE, &self.at_rest_path(), OpenMode::Create)
             .and_then(|file| disk.write_all_at(steps::NOTE, &file, &encode(pos, stamp), 0));
         if let Err(error) = written {
-            tracing::debug!(db = %self.name, %error, "cannot write the file `at-rest`");
+            tracing::debug!(db = %self.files.name, %error, "cannot write the file `at-rest`");
         }
     }
 
     /// Returns whether the database file is as the note says, at the current position.
-    pub(in crate::db) fn is_as_noted(&self, inner: &Inner) -> bool {
+    pub(in crate::db) fn is_as_noted(&self, inner: &Content) -> bool {
         let (Some(stamp), Ok(noted)) = (self.files.stamp(), std::fs::read(self.at_rest_path()))
         else {
             return false;
@@ -71,6 +58,6 @@ impl Db {
         let now = encode(inner.pos, stamp);
         noted == now
             || noted.starts_with(&now[..now.len() - COUNTER_LEN])
-                && !has_sound_header(&self.paths.main)
+                && !has_sound_header(&self.files.paths.main)
     }
 }

@@ -9,30 +9,23 @@
 //! A checksum names the wanted bytes. So any node, in any role and at any position, may supply
 //! them. `node::verify` asks the other nodes.
 //!
-//! | module | job |
-//! |---|---|
-//! | this one | lists the damaged pages, and holds new programs off |
-//! | `check` | finds them while programs run |
-//! | `uncounted` | tells them from commits when all pages are compared |
-//! | `at_rest` | tells a start that no program has written the file |
-//! | `mend` | finds good copies on this node, and writes them into the file |
+//! This module lists the damaged pages, and holds new programs off. `at_rest` tells a start that no
+//! program has written the file. `db::repair` finds and restores pages while programs run, and
+//! `primary::uncounted` tells them from commits.
 
 mod at_rest;
-mod check;
-mod mend;
-mod uncounted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ltx::{Checksum, PageSize, Pgno, Pos};
+use ltx::{Checksum, Pgno, Pos};
+use parking_lot::Mutex;
 
-use super::page_checksums::PageChecksums;
-use super::{Db, DbError, Inner, Stamp};
-
-pub(crate) use check::Checked;
-pub(crate) use mend::BATCH_LEN;
+use crate::db::files::view::cursor_of;
+use crate::db::log::WalCursor;
+use crate::db::{Content, DbError, DbFiles, PageChecksums, Stamp, Status, View};
 
 /// The disk steps of this module.
 pub mod steps {
@@ -49,53 +42,70 @@ const OPEN_WAIT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(5);
 
 /// The damaged pages of one database.
+#[derive(Debug)]
+pub struct Damage {
+    files: DbFiles,
+    status: Arc<Status>,
+    /// A leaf lock.
+    pub(super) known: Mutex<Known>,
+}
+
+/// What is known about damage.
 #[derive(Debug, Default)]
-pub(super) struct Damage {
-    pages: BTreeMap<Pgno, Damaged>,
+pub(super) struct Known {
+    pub(super) pages: BTreeMap<Pgno, Damaged>,
     /// Programs wait until then for these pages.
     awaited_until: Option<Instant>,
     /// This node's log has none of these pages.
-    is_log_searched: bool,
+    pub(super) is_log_searched: bool,
     /// Good copies from a log that was reset since.
-    rescued: mend::Copies,
+    pub(super) rescued: BTreeMap<Pgno, Vec<u8>>,
     /// The position and stamp that `at_rest` has last looked at.
-    at_rest: Option<(Pos, Stamp)>,
+    pub(super) at_rest: Option<(Pos, Stamp)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Damaged {
+pub(super) struct Damaged {
     /// The checksum of the committed page.
-    logged: Checksum,
+    pub(super) logged: Checksum,
     /// The checksum of the bytes in the file.
     found: Checksum,
 }
 
-impl Db {
+impl Damage {
+    pub(super) fn new(files: &DbFiles, status: Arc<Status>) -> Damage {
+        Damage {
+            files: files.clone(),
+            status,
+            known: Mutex::default(),
+        }
+    }
+
     /// Returns how many pages are known to be damaged.
     #[must_use]
     pub fn damaged_count(&self) -> usize {
-        self.damage.lock().pages.len()
+        self.known.lock().pages.len()
     }
 
     /// Returns the first damaged pages, each with the checksum that it must have.
     #[must_use]
     pub fn damaged_pages(&self, max_count: usize) -> Vec<(Pgno, Checksum)> {
-        let damage = self.damage.lock();
+        let damage = self.known.lock();
         let pages = damage.pages.iter().take(max_count);
         pages.map(|(pgno, page)| (*pgno, page.logged)).collect()
     }
 
-    pub(in crate::db) fn is_page_damaged(&self, pgno: Pgno) -> bool {
-        self.damage.lock().pages.contains_key(&pgno)
+    pub(super) fn is_page_damaged(&self, pgno: Pgno) -> bool {
+        self.known.lock().pages.contains_key(&pgno)
     }
 
     /// Lists pages as damaged. Each comes with the checksum of its bytes in the file.
-    pub(in crate::db) fn note_damage(
+    pub(super) fn note_damage(
         &self,
-        inner: &Inner,
+        inner: &Content,
         pages: impl IntoIterator<Item = (Pgno, Checksum)>,
     ) {
-        let mut damage = self.damage.lock();
+        let mut damage = self.known.lock();
         let mut new = Vec::new();
         for (pgno, found) in pages {
             if let Some(logged) = inner.checksums.get(pgno)
@@ -105,48 +115,29 @@ impl Db {
             }
         }
         let Some(first) = new.first() else { return };
-        let has_others = !self.node.is_primary() || self.node.history.seen_ms().is_some();
+        let has_others =
+            !self.files.node.is_primary() || self.files.node.history.seen_ms().is_some();
         damage.awaited_until = has_others.then(|| Instant::now() + OPEN_WAIT);
         damage.is_log_searched = false;
         drop(damage);
-        let count = &self.activity.damaged_count;
+        let count = &self.status.activity.damaged_count;
         count.fetch_add(new.len() as u64, Ordering::Relaxed);
         tracing::error!(
-            db = %self.name, path = %self.paths.main.display(), pages = new.len(), %first,
+            db = %self.files.name, path = %self.files.paths.main.display(), pages = new.len(), %first,
             "pages are damaged on this disk: they are not replicated, and are restored from the \
              log or from another node; check the disk"
         );
-        self.node.hooks.repairs.wake.notify_one();
+        self.files.node.hooks.repairs.wake.notify_one();
     }
 
     /// Gives each damaged page in `actual` its logged checksum, so that it counts as unchanged.
-    pub(in crate::db) fn overlook_damage(&self, inner: &Inner, actual: &mut PageChecksums) {
-        for (pgno, page) in &self.damage.lock().pages {
+    pub(super) fn overlook_damage(&self, inner: &Content, actual: &mut PageChecksums) {
+        for (pgno, page) in &self.known.lock().pages {
             if actual.get(*pgno) == Some(page.found)
                 && inner.checksums.get(*pgno) == Some(page.logged)
             {
                 actual.set(*pgno, page.logged);
             }
-        }
-    }
-
-    /// Forgets the damaged pages that were written since: by a transaction, a snapshot or a copy.
-    pub fn forget_replaced_damage(&self) {
-        let pages: Vec<Pgno> = self.damage.lock().pages.keys().copied().collect();
-        let page_size = PageSize::new(self.published().page_size);
-        let now = page_size.and_then(|size| self.read_checksums(size, pages.into_iter()).ok());
-        let now = now.unwrap_or_default();
-        let inner = self.lock();
-        let mut damage = self.damage.lock();
-        (damage.pages).retain(|pgno, page| now.get(pgno) != Some(&page.logged));
-        let before = damage.pages.len();
-        (damage.pages).retain(|pgno, page| inner.checksums.get(*pgno) == Some(page.logged));
-        if damage.pages.len() < before && self.is_writable() {
-            tracing::warn!(
-                db = %self.name, pages = before - damage.pages.len(),
-                "a program has written over damaged pages; if it read them first, its commit took \
-                 the damage to all nodes: run `PRAGMA integrity_check`"
-            );
         }
     }
 
@@ -158,17 +149,50 @@ impl Db {
     /// such a file.
     pub fn wait_until_mended(&self) -> Result<(), DbError> {
         let is_awaited = || {
-            let damage = self.damage.lock();
+            let damage = self.known.lock();
             let is_early = (damage.awaited_until).is_some_and(|until| Instant::now() < until);
             is_early && !damage.pages.is_empty()
         };
         while is_awaited() {
             std::thread::sleep(POLL);
         }
-        let path = &self.paths.main;
+        let path = &self.files.paths.main;
         match self.is_page_damaged(Pgno::ONE) && !crate::base::files::is_database(path) {
             true => Err(DbError::DamagedHeader { path: path.clone() }),
             false => Ok(()),
         }
+    }
+
+    /// Returns the checksums and the WAL cursor of a file with an unreadable header, if its pages
+    /// match the log. Such a file is encrypted.
+    pub(super) fn is_as_logged(
+        &self,
+        inner: &Content,
+        on_lost_header: impl FnOnce(&mut PageChecksums),
+    ) -> Result<Option<(PageChecksums, Option<WalCursor>)>, DbError> {
+        let Some(view) = View::open_as(&self.files.paths, true, inner.page_size)? else {
+            return Ok(None);
+        };
+        let mut sums = view
+            .checksums()
+            .map_err(DbError::io("read", &self.files.paths.main))?;
+        self.overlook_damage(inner, &mut sums);
+        if !view.has_header_in_file {
+            on_lost_header(&mut sums);
+        }
+        let is_same =
+            sums.total() == inner.pos.post_apply_checksum && sums.page_count() == inner.page_count;
+        Ok(is_same.then(|| (sums, cursor_of(&view))))
+    }
+
+    /// Lists pages of `actual` as damaged.
+    pub(super) fn note_differing(
+        &self,
+        inner: &Content,
+        actual: &PageChecksums,
+        pages: &BTreeSet<Pgno>,
+    ) {
+        let found = pages.iter().filter_map(|p| Some((*p, actual.get(*p)?)));
+        self.note_damage(inner, found);
     }
 }

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use ltx::{PageSize, Pgno, page_checksum};
 
-use crate::db::files::view::View;
-use crate::db::page_checksums::PageChecksums;
+use crate::db::{PageChecksums, View};
 use crate::encryption::{Key, Reader, Writer};
 
 const SCAN_THREADS: usize = 2;

@@ -26,26 +26,24 @@
 //! | module | job |
 //! |---|---|
 //! | this one | compares histories, and writes entries |
-//! | `ancestors` | the positions that a database has passed |
 //! | `copy` | the copy of the database in an entry |
 //! | `lineage` | decides whether to save a history when the comparison cannot |
 
-pub mod ancestors;
 pub(crate) mod copy;
 pub(crate) mod lineage;
 
 use std::collections::BTreeMap;
-use std::fs::{self};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use ltx::{Checksum, Pos, Txid};
-use serde::{Deserialize, Serialize};
 
-use super::files::view::View;
-use super::log::{Apart, Milestone, Older, write_apart};
-use super::{Db, DbError, Inner};
+use crate::base::DbName;
 use crate::base::disk::{OpenMode, crash_point};
-use crate::db::files::markers::Marker;
+use crate::db::log::{Log, Milestone, Older, write_apart};
+use crate::db::{Content, DbError, DbFiles, DbPaths, Marker, NodeContext, View};
+
+pub use super::diverged_entry::{Copied, Entry, Logged, METADATA, Reason, Winner};
 
 /// The disk steps that save diverged transactions and clean up.
 pub mod steps {
@@ -74,17 +72,12 @@ pub mod discard_steps {
 
 /// Directory of the entries, beside the log of a database.
 pub const DIR: &str = "lost";
-/// Describes an entry.
-pub const METADATA: &str = "lost.json";
 /// The whole database.
 pub const DATABASE: &str = "database.db";
 /// Records of the log.
 pub const TRANSACTIONS: &str = "transactions.seg";
 /// The extension of a directory that is being created or deleted.
 pub const UNFINISHED: &str = "tmp";
-
-const CRC_LINE: &str = "crc32 ";
-
 /// Each database keeps this many whole copies, and more while they fit into `KEPT_BYTES`.
 const KEPT_COPIES: usize = 3;
 const KEPT_BYTES: u64 = 256 << 20;
@@ -92,171 +85,6 @@ const KEPT_BYTES: u64 = 256 << 20;
 const MAX_LOG_LEN: u64 = 256 << 20;
 /// The most local positions that are compared with the primary's.
 const MAX_OWN_MILESTONES: usize = 1 << 17;
-
-/// Why another history replaced the local one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Reason {
-    /// Another node was elected, and does not have it.
-    LostElection,
-    /// The primary of the same epoch has another history.
-    Replaced,
-    /// The primary dropped the database.
-    Dropped,
-    /// A former primary has pages that its log lacks.
-    NotInLog,
-    /// There are only files.
-    Unknown,
-}
-
-impl std::fmt::Display for Reason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Reason::LostElection => "lost election",
-            Reason::Replaced => "replaced",
-            Reason::Dropped => "dropped",
-            Reason::NotInLog => "not in log",
-            Reason::Unknown => "unknown",
-        })
-    }
-}
-
-/// The primary whose history replaced the local one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Winner {
-    /// Its epoch.
-    pub epoch: u64,
-    /// Its position at that time.
-    pub pos: String,
-}
-
-/// The part of the log that an entry holds.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Logged {
-    /// The number of records. One record may hold several transactions.
-    pub record_count: u64,
-    /// Transactions in them.
-    pub tx_count: u64,
-    /// First transaction, 16 hex digits; empty if there is none.
-    pub first: String,
-    /// Last transaction.
-    pub last: String,
-    /// Length of the file without encryption.
-    pub bytes: u64,
-    /// The entry has all transactions since the divergence, or the whole log if that point is
-    /// unknown. Otherwise the readable rest is in `quarantine`.
-    pub is_whole: bool,
-}
-
-impl From<Apart> for Logged {
-    fn from(apart: Apart) -> Logged {
-        let show = |txid: Txid| match txid {
-            Txid::ZERO => String::new(),
-            txid => txid.to_string(),
-        };
-        Logged {
-            record_count: apart.record_count,
-            tx_count: apart.tx_count,
-            first: show(apart.first),
-            last: show(apart.last),
-            bytes: apart.len,
-            is_whole: apart.is_all_there_is && apart.is_from_there,
-        }
-    }
-}
-
-/// The copy of the database in an entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Copied {
-    /// Its length without encryption.
-    pub bytes: u64,
-    /// Bytes per page.
-    pub page_size: u32,
-    /// Pages.
-    pub page_count: u32,
-    /// Checksum of all pages, as it was read back.
-    pub checksum: String,
-}
-
-/// One entry of diverged transactions: the contents of `lost.json`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Entry {
-    /// Version of the format, 1.
-    pub version: u32,
-    /// 16 hex digits, derived from the database's name and the last position. The same history
-    /// always gets the same id.
-    pub id: String,
-    /// Name of the database.
-    pub database: String,
-    /// Wall clock, milliseconds since 1970.
-    pub when_ms: i64,
-    /// Why the history was replaced.
-    pub reason: Reason,
-    /// The node, 16 hex digits.
-    pub node_id: String,
-    /// Its host name.
-    pub hostname: String,
-    /// The last position of the diverged history.
-    pub last: String,
-    /// Epoch of its last transaction.
-    pub epoch: u64,
-    /// Newest position that is known to be common to both histories.
-    pub fork: Option<String>,
-    /// The history that replaced it, if known.
-    pub winner: Option<Winner>,
-    /// The most transactions that were lost. `None` if the point of divergence is unknown.
-    pub lost_count: Option<u64>,
-    /// The transactions that the log had.
-    pub transactions: Logged,
-    /// The database; none if there were too many copies already, too little room, or no pages.
-    pub copy: Option<Copied>,
-    /// A remark for the operator.
-    pub note: Option<String>,
-}
-
-impl Entry {
-    /// Encodes the entry for its file.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        let mut text = serde_json::to_string_pretty(self).unwrap_or_default();
-        text.push('\n');
-        let crc = crc32fast::hash(text.as_bytes());
-        text.push_str(&format!("{CRC_LINE}{crc:08x}\n"));
-        text.into_bytes()
-    }
-
-    /// Decodes an entry.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The text says why.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Entry, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "not text")?;
-        let at = text.rfind(CRC_LINE).ok_or("cut short")?;
-        let (json, crc) = text.split_at(at);
-        let crc = crc.trim_start_matches(CRC_LINE).trim_end();
-        if crc != format!("{:08x}", crc32fast::hash(json.as_bytes())) {
-            return Err("crc-32 mismatch".to_owned());
-        }
-        let entry: Entry = serde_json::from_str(json).map_err(|e| e.to_string())?;
-        match entry.version {
-            1 => Ok(entry),
-            other => Err(format!("of format version {other}")),
-        }
-    }
-
-    /// Reads the entry in a directory.
-    ///
-    /// # Errors
-    /// The file is unreadable or invalid. The text says why.
-    pub fn read(dir: &Path) -> Result<Entry, String> {
-        let bytes = fs::read(dir.join(METADATA)).map_err(|e| e.to_string())?;
-        Entry::from_bytes(&bytes)
-    }
-}
 
 /// Derives the id of an entry from its database and its subject.
 #[must_use]
@@ -348,9 +176,18 @@ pub(super) struct Divergence {
     pub(super) note: Option<&'static str>,
 }
 
-impl Db {
+/// Saves the diverged transactions of one database.
+pub(super) struct Diverged<'a> {
+    pub(super) name: &'a DbName,
+    pub(super) paths: &'a DbPaths,
+    pub(super) node: &'a NodeContext,
+    pub(super) files: &'a DbFiles,
+    pub(super) log: &'a Log,
+}
+
+impl Diverged<'_> {
     /// Compares the local history with positions of the primary's.
-    pub(super) fn relation(&self, inner: &Inner, theirs: &[Milestone]) -> Relation {
+    pub(super) fn relation(&self, inner: &Content, theirs: &[Milestone]) -> Relation {
         let ours = self.log.milestones(inner.pos.txid, MAX_OWN_MILESTONES);
         relate(inner.pos, &ours, theirs)
     }
@@ -481,7 +318,7 @@ impl Db {
             .map_err(DbError::io("sync", &self.paths.meta))?;
         let path = tmp.join(TRANSACTIONS);
         let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
-        let apart = write_apart(&self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
+        let apart = write_apart(self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
             .map_err(DbError::io("write", &path))?;
         let has_all = divergence.fork.is_some() && apart.is_all_there_is && apart.is_from_there;
         let need = match divergence.reason {
@@ -550,7 +387,7 @@ impl Db {
         path: &Path,
         need: Need,
     ) -> Result<(Option<Copied>, Option<String>), DbError> {
-        let Some(view) = View::open(&self.paths, true)? else {
+        let Some(view) = View::open(self.paths, true)? else {
             return Ok((None, None));
         };
         let bytes = u64::from(view.page_count) * u64::from(view.page_size.get());

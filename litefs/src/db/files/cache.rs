@@ -11,9 +11,8 @@
 use std::io;
 use std::path::Path;
 
-use super::DbFiles;
 use crate::base::files::with_suffix;
-use crate::db::{DbError, NodeContext};
+use crate::db::{DbError, DbFiles, NodeContext};
 
 impl DbFiles {
     /// Brings the backing files of the database and its WAL up to date. It does not sync.

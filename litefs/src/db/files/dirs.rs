@@ -10,8 +10,7 @@ use std::path::Path;
 
 use rustix::fs::XattrFlags;
 
-use crate::db::files::DbFiles;
-use crate::db::{DbError, steps};
+use crate::db::{DbError, DbFiles, steps};
 
 const MADE: &CStr = c"user.litefs.made";
 

@@ -1,19 +1,26 @@
 //! Copies the committed frames of a WAL into the database file, while no program uses them.
 
-use crate::db::files::view::View;
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::{Content, DbError, DbFiles, View, steps};
 
-impl Db {
+impl DbFiles {
     /// Copies the WAL into the file, and removes the WAL and the wal-index. No program may have the
     /// database open.
-    pub(in crate::db) fn fold_wal_into_file(&self, inner: &Inner) -> Result<(), DbError> {
-        self.fold_into_file(inner)?;
-        self.files.remove_wal(steps::FOLD_REMOVE)
+    pub(in crate::db) fn fold_wal_into_file(
+        &self,
+        inner: &Content,
+        is_header_damaged: bool,
+    ) -> Result<(), DbError> {
+        self.fold_into_file(inner, is_header_damaged)?;
+        self.remove_wal(steps::FOLD_REMOVE)
     }
 
     /// Copies the WAL into the file. No program may be in a transaction.
-    pub(in crate::db) fn fold_into_file(&self, inner: &Inner) -> Result<(), DbError> {
-        let page_size = (inner.page_size).filter(|_| self.is_page_damaged(ltx::Pgno::ONE));
+    pub(in crate::db) fn fold_into_file(
+        &self,
+        inner: &Content,
+        is_header_damaged: bool,
+    ) -> Result<(), DbError> {
+        let page_size = (inner.page_size).filter(|_| is_header_damaged);
         if let Some(view) = View::open_as(&self.paths, true, page_size)? {
             let io = || DbError::io("write", &self.paths.main);
             let main = self.open_to_overwrite(inner)?;

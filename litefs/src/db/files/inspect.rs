@@ -7,9 +7,8 @@ use fuse::{Current, CurrentMetadata};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
 
-use super::DbFiles;
 use crate::base::files::{current_len, read_full, with_suffix};
-use crate::db::{DbError, Stamp};
+use crate::db::{DbError, DbFiles, Stamp};
 
 /// What the rollback journal holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +150,12 @@ impl DbFiles {
 
     pub(in crate::db) fn copy_path(&self) -> std::path::PathBuf {
         self.paths.meta.join("copy.db")
+    }
+
+    /// Returns whether the database has a WAL. Every write then goes through it.
+    #[must_use]
+    pub fn has_wal(&self) -> bool {
+        self.paths.wal.exists()
     }
 }
 

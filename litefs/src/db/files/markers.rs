@@ -6,10 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use super::DbFiles;
 use crate::base::disk::OpenMode;
 use crate::base::parallel;
-use crate::db::{DbError, steps};
+use crate::db::{DbError, DbFiles, steps};
 
 /// A marker. Its file exists while the condition holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

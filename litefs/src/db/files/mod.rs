@@ -9,18 +9,25 @@
 //! | `cache` | keeps them in step with the kernel's cache |
 //! | `overwrite` | keeps uncaptured bytes before litefs overwrites them |
 //! | `fold` | copies a WAL into the database file |
+//! | `rollback`, `super_journal` | undo a transaction; commit one over several databases |
+//! | `locks` | takes SQLite's locks |
+//! | `content` | what litefs knows about the pages in the files |
 //! | `markers` | tell the next start what was under way |
 
 mod cache;
+pub(super) mod content;
 pub(super) mod dirs;
 mod fold;
 pub(super) mod inspect;
+pub(super) mod locks;
 pub(super) mod markers;
 pub(super) mod overwrite;
 pub(crate) mod owner;
 pub mod paths;
 mod permissions;
+pub(super) mod rollback;
 pub(super) mod stamp;
+pub(crate) mod super_journal;
 pub(super) mod view;
 
 use std::fs::File;
@@ -28,14 +35,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{DbError, DbPaths, NodeContext, steps};
 use crate::base::disk::{OpenMode, Step};
 use crate::base::files::with_suffix;
 use crate::base::{DbName, parallel};
+use crate::db::{Busy, DbError, DbPaths, NodeContext, log, steps};
 
 /// Works on the files of one database. It takes no lock of the database.
 #[derive(Debug, Clone)]
-pub(super) struct DbFiles {
+pub struct DbFiles {
     pub(super) name: DbName,
     pub(super) paths: Arc<DbPaths>,
     pub(super) node: Arc<NodeContext>,
@@ -130,5 +137,31 @@ impl DbFiles {
             owner::as_database(&file, &self.paths.main).map(|()| file)
         };
         self.node.in_mount(open).map_err(DbError::io("open", &path))
+    }
+
+    pub(super) fn busy(&self, why: Busy) -> DbError {
+        let path = self.paths.main.clone();
+        DbError::Locked { why, path }
+    }
+
+    pub(super) fn log_error(&self) -> impl Fn(log::Error) -> DbError {
+        |source| DbError::Log {
+            db: self.name.to_string(),
+            source,
+        }
+    }
+
+    pub(super) fn ltx_error(&self) -> impl Fn(ltx::LtxError) -> DbError {
+        |source| DbError::Ltx {
+            db: self.name.to_string(),
+            source,
+        }
+    }
+
+    pub(super) fn not_forwardable(&self, why: &'static str) -> DbError {
+        DbError::NotForwardable {
+            why,
+            path: self.paths.main.clone(),
+        }
     }
 }

@@ -11,12 +11,12 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use ltx::Pgno;
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::base::files::{read_full, with_suffix};
-use crate::db::files::DbFiles;
-use crate::db::files::markers::Marker;
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::log::Log;
+use crate::db::{Content, DbError, DbFiles, Marker, steps};
 
 /// The backing file of a database, open for writing. Programs see the changes when it is dropped.
 #[derive(Debug)]
@@ -46,42 +46,43 @@ impl Drop for Overwrite<'_> {
     }
 }
 
-impl Db {
+impl DbFiles {
     /// Opens or creates the database file in order to overwrite it. Copies an uncaptured file
     /// first.
-    pub(in crate::db) fn open_to_overwrite(&self, inner: &Inner) -> Result<Overwrite<'_>, DbError> {
-        let file = self.files.open_main()?;
+    pub(in crate::db) fn open_to_overwrite(
+        &self,
+        inner: &Content,
+    ) -> Result<Overwrite<'_>, DbError> {
+        let file = self.open_main()?;
         self.restrict_if_empty(&file)?;
         if !may_be_database(&file)
             && !self.has_zeroed_first_page(inner, &file)
             && !self.has_captured_first_page(inner, &file)
         {
-            self.files.keep_copy_of_files()?;
+            self.keep_copy_of_files()?;
         }
         Ok(file)
     }
 
     /// Returns whether the file is as an unfinished snapshot leaves it, also with small pages.
-    fn has_zeroed_first_page(&self, inner: &Inner, file: &File) -> bool {
+    fn has_zeroed_first_page(&self, inner: &Content, file: &File) -> bool {
         let mut head = [1; DB_HEADER_LEN];
-        (inner.trouble.is_some() || self.files.is_marked(Marker::Installing))
+        (inner.trouble.is_some() || self.is_marked(Marker::Installing))
             && read_full(file, &mut head, 0).is_ok()
             && head == [0; DB_HEADER_LEN]
     }
 
     /// Opens the database file for a rollback, which SQLite does whatever the file holds. Copies a
     /// file that replaced a replicated database first.
-    pub(in crate::db) fn open_to_roll_back(&self) -> Result<Overwrite<'_>, DbError> {
-        let file = self.files.open_main()?;
-        let is_replicated = self.log.end().is_some_and(|end| end.commit > 0);
+    pub(super) fn open_to_roll_back(&self, log: &Log) -> Result<Overwrite<'_>, DbError> {
+        let file = self.open_main()?;
+        let is_replicated = log.end().is_some_and(|end| end.commit > 0);
         if is_replicated && !may_be_database(&file) {
-            self.files.keep_copy_of_files()?;
+            self.keep_copy_of_files()?;
         }
         Ok(file)
     }
-}
 
-impl DbFiles {
     /// Opens the file without a copy. Only for pages whose old bytes the caller has kept.
     pub(in crate::db) fn open_main(&self) -> Result<Overwrite<'_>, DbError> {
         self.write_back()?;
@@ -175,6 +176,20 @@ impl DbFiles {
         disk.change(step, &mut || fs::copy(from, to).map(drop))?;
         disk.sync_all(step, &File::open(to)?)?;
         disk.sync_dir(step, to.parent().unwrap_or(to))
+    }
+
+    /// Returns whether the first page in the file is the one that was captured last.
+    pub(in crate::db) fn has_captured_first_page(
+        &self,
+        inner: &Content,
+        file: &std::fs::File,
+    ) -> bool {
+        let Some(page_size) = inner.page_size else {
+            return false;
+        };
+        let mut page = vec![0; page_size.len()];
+        crate::base::files::read_full(file, &mut page, 0).is_ok_and(|n| n == page.len())
+            && inner.checksums.get(Pgno::ONE) == Some(ltx::page_checksum(Pgno::ONE, &page))
     }
 }
 

@@ -163,7 +163,7 @@ fn a_start_keeps_the_file_that_it_writes_over_from_the_log() {
     for is_primary in [false, true] {
         for trust in [Trust::CleanEnd, Trust::PageCache, Trust::Nothing] {
             let mut fixture = Fixture::new();
-            fixture.db().persist(true).unwrap();
+            fixture.db().upkeep().persist(true).unwrap();
             fixture.replace();
             fixture.open(trust, is_primary);
             fixture.check(2);
@@ -176,7 +176,7 @@ fn a_page_copy_that_a_start_puts_in_place_keeps_the_file_that_it_replaces() {
     let mut fixture = Fixture::new();
     let db = fixture.db();
     fs::write(db.files.copy_path(), page(2)).unwrap();
-    db.mark_installing(db.pos(), None).unwrap();
+    db.replica().mark_installing(db.pos(), None).unwrap();
     drop(db);
     fixture.replace();
     fixture.open(Trust::PageCache, false);
@@ -199,7 +199,11 @@ fn a_journal_that_is_rolled_back_keeps_the_file_that_it_writes_over() {
     let journal = fixture.dir.path().join("other.db-journal");
     fs::copy(journal, fixture.file().with_extension("db-journal")).unwrap();
     fixture.replace();
-    fixture.db().roll_back_journal().unwrap();
+    fixture
+        .db()
+        .files()
+        .roll_back_journal(fixture.db().log())
+        .unwrap();
     let kept = fs::read_dir(fixture.meta().join("quarantine")).unwrap();
     let mut kept = kept.map(|entry| fs::read(entry.unwrap().path()).unwrap());
     assert!(kept.any(|bytes| bytes == FOREIGN));
@@ -208,7 +212,7 @@ fn a_journal_that_is_rolled_back_keeps_the_file_that_it_writes_over() {
 #[test]
 fn nothing_is_kept_of_a_file_whose_first_page_a_power_cut_took() {
     let mut fixture = Fixture::new();
-    fixture.db().persist(true).unwrap();
+    fixture.db().upkeep().persist(true).unwrap();
     let len = fs::metadata(fixture.file()).unwrap().len();
     fs::write(fixture.file(), vec![0; usize::try_from(len).unwrap()]).unwrap();
     fixture.open(Trust::Nothing, false);

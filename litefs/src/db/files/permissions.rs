@@ -11,7 +11,7 @@ use std::path::Path;
 use super::owner::{give, ids};
 use crate::base::Permissions;
 use crate::base::files::{open_regular, with_suffix};
-use crate::db::{Db, DbError, steps};
+use crate::db::{DbError, DbFiles, Published, steps};
 
 /// The file with the permissions that the primary sent, in the directory of the log.
 const STORED: &str = "permissions";
@@ -56,11 +56,11 @@ fn apply(file: &File, permissions: Permissions, main: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Db {
+impl DbFiles {
     /// Returns the permissions to send to other nodes; `None` if the file is gone.
     #[must_use]
-    pub fn permissions(&self) -> Option<Permissions> {
-        if self.published().page_count == 0 && self.unconfirmed_pos().is_some() {
+    pub fn permissions(&self, published: Published) -> Option<Permissions> {
+        if published.page_count == 0 && published.unconfirmed.is_some() {
             // The first commit is only in the log so far.
             let stored = stored(&self.paths.meta).ok()?;
             return Some(stored.unwrap_or(Permissions::with_mode(0o644)));
@@ -79,20 +79,20 @@ impl Db {
         Some(permissions)
     }
 
-    /// Takes the permissions that the database has on the primary.
+    /// Takes the permissions that the database has on the primary. `has_file` says that it has
+    /// pages here.
     ///
     /// # Errors
     /// They cannot be stored. A file that cannot be changed is only logged: it must not stop
     /// replication.
-    pub fn set_permissions(&self, permissions: Permissions) -> Result<(), DbError> {
-        let has_file = self.published().page_count > 0;
+    pub fn set_permissions(&self, permissions: Permissions, has_file: bool) -> Result<(), DbError> {
         if !permissions.is_private() && has_file && self.stays_as_it_is() {
             return Ok(());
         }
         self.store_permissions(permissions, has_file)
             .map_err(DbError::io("store permissions in", &self.paths.meta))?;
         if has_file
-            && self.files.refuse_special_files().is_ok()
+            && self.refuse_special_files().is_ok()
             && let Err(error) = self.apply_permissions(permissions)
         {
             tracing::error!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use fuse::{Current, CurrentMetadata};
 
 use crate::base::files::{open_regular, read_full};
+use crate::db::DbFiles;
 
 /// Longer than a tick of any kernel.
 pub(crate) const COARSE_TICK: Duration = Duration::from_millis(20);
@@ -64,14 +65,14 @@ impl Stamp {
     }
 }
 
-impl crate::db::Db {
+impl DbFiles {
     /// Waits until a write to the database file would change its stamp, for one tick at most.
     ///
     /// A program other than SQLite is opening the file. Its writes leave the change counter alone.
     pub fn wait_for_next_tick(&self) {
         let is_settled = |stamp: Stamp| stamp.is_settled(self.node.has_passthrough());
         let began = std::time::Instant::now();
-        while !self.files.stamp().is_none_or(is_settled) && began.elapsed() < COARSE_TICK {
+        while !self.stamp().is_none_or(is_settled) && began.elapsed() < COARSE_TICK {
             std::thread::sleep(COARSE_TICK / 4);
         }
     }

@@ -7,10 +7,12 @@ use fuse::Current;
 use ltx::{PageSize, Pgno, page_checksum};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::page_sum;
-use sqlite_format::wal::{WAL_HEADER_LEN, WalCursor, WalEnd, WalHeader, WalReader, frame_offset};
+use sqlite_format::wal::{
+    WAL_HEADER_LEN, WalCursor, WalEnd, WalFrameHeader, WalHeader, WalReader, frame_offset,
+};
 
 use crate::base::files::read_full;
-use crate::db::{DbError, DbPaths};
+use crate::db::{DbError, DbFiles, DbPaths, PageChecksums, log};
 
 /// Reads pages. The files may change meanwhile, so the caller compares checksums or holds locks.
 #[derive(Debug)]
@@ -141,9 +143,7 @@ impl View {
 
     /// Computes the checksum of every page. A truncated file without a WAL gives fewer than
     /// `page_count`.
-    pub(in crate::db) fn checksums(
-        &self,
-    ) -> std::io::Result<crate::db::page_checksums::PageChecksums> {
+    pub(in crate::db) fn checksums(&self) -> std::io::Result<PageChecksums> {
         let (len, page_len) = (self.main.metadata()?.len(), u64::from(self.page_size.get()));
         let in_file = match self.header.page_count_in_header {
             Some(_) => len / page_len,
@@ -151,12 +151,7 @@ impl View {
             None => len.div_ceil(page_len),
         };
         let in_file = u32::try_from(in_file).map_or(self.page_count, |n| n.min(self.page_count));
-        let mut sums = crate::db::page_checksums::PageChecksums::scan(
-            &self.main,
-            self.page_size,
-            in_file,
-            SCAN_THREADS,
-        )?;
+        let mut sums = PageChecksums::scan(&self.main, self.page_size, in_file, SCAN_THREADS)?;
         let mut buf = vec![0; self.page_size.len()];
         if self.wal_end.is_some_and(|(_, end)| end.frame_no > 0) {
             // The database may have grown since its last checkpoint. New pages without a frame are
@@ -179,7 +174,7 @@ impl View {
     }
 }
 
-impl crate::db::Db {
+impl DbFiles {
     /// Reads the database header as of the last commit in the files. It takes no lock.
     ///
     /// # Errors
@@ -263,4 +258,24 @@ fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
         }
     }
     Ok((Some(wal), frames, Some((header, end)), page_count))
+}
+
+/// Returns where the committed part of the WAL ends.
+pub(in crate::db) fn cursor_of(view: &View) -> Option<log::WalCursor> {
+    view.wal_end.map(|(header, end)| log::WalCursor {
+        salt1: header.salts.0,
+        salt2: header.salts.1,
+        frame_no: end.frame_no,
+        checksum1: end.checksum.0,
+        checksum2: end.checksum.1,
+    })
+}
+
+/// Returns whether a frame has neither salts nor a checksum.
+///
+/// After SQLite has overwritten a frame, it writes the following ones like this until the commit.
+/// Some versions, such as 3.40, leave them so if a savepoint was rolled back in between. Only the
+/// wal-index shows such a commit, and it is lost with the wal-index.
+pub(in crate::db) fn is_unsigned(head: &WalFrameHeader) -> bool {
+    (head.salts.0, head.salts.1) == (0, 0) && (head.checksum.0, head.checksum.1) == (0, 0)
 }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use ltx::{Decoder, Pos};
+use ltx::{Decoder, Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::format::{self, LARGE_LEN};
@@ -21,6 +21,8 @@ const WANTED_MS: i64 = 10 * 60 * 1000;
 /// A range with more bytes of pages is not packed, because the stream waits meanwhile. Only
 /// compaction makes such ranges, and it compresses them.
 const MAX_RAW_LEN: usize = 80 << 20;
+/// A range with more bytes of pages gets no delta, because a program may be waiting.
+const MAX_DELTA_RAW_LEN: usize = 4 << 20;
 
 /// Whether a packed range may refer to old pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +80,22 @@ impl PackedRanges {
         packed.unwrap_or_else(|| range.ltx.clone())
     }
 
+    /// Keeps the delta of a range, if the cluster has a far node. `read_old` reads an old page.
+    pub(in crate::db) fn keep_delta(
+        &self,
+        db: &DbName,
+        meta: &RangeMeta,
+        ltx: &[u8],
+        read_old: &mut dyn FnMut(Pgno, &mut [u8]) -> bool,
+    ) {
+        if self.is_wanted()
+            && raw_len(ltx).is_some_and(|len| len <= MAX_DELTA_RAW_LEN)
+            && let Some(packed) = format::pack(meta, ltx, read_old)
+        {
+            self.put(db, meta, exact(packed));
+        }
+    }
+
     fn pack_alone(&self, db: &DbName, range: &LtxRange) -> Option<Bytes> {
         let pack = || format::pack(&range.meta, &range.ltx, &mut |_, _| false).map(exact);
         let raw_len = raw_len(&range.ltx)?;
@@ -99,7 +117,7 @@ impl PackedRanges {
         self.entries.lock().by_key.get(&key_of(db, meta)).cloned()
     }
 
-    pub(super) fn put(&self, db: &DbName, meta: &RangeMeta, packed: Bytes) {
+    fn put(&self, db: &DbName, meta: &RangeMeta, packed: Bytes) {
         let key = key_of(db, meta);
         let entries = &mut *self.entries.lock();
         if packed.len() + ENTRY_LEN > MAX_LEN || entries.by_key.contains_key(&key) {
@@ -118,13 +136,13 @@ impl PackedRanges {
 }
 
 /// Returns how many bytes the pages of an LTX file have.
-pub(super) fn raw_len(ltx: &[u8]) -> Option<usize> {
+fn raw_len(ltx: &[u8]) -> Option<usize> {
     let decoder = Decoder::new(ltx).ok()?;
     Some(decoder.index().ok()?.entries().len() * decoder.header().page_size.len())
 }
 
 /// Frees the spare capacity, which the cache does not count.
-pub(super) fn exact(packed: Vec<u8>) -> Bytes {
+fn exact(packed: Vec<u8>) -> Bytes {
     packed.into_boxed_slice().into()
 }
 

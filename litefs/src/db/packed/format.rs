@@ -169,7 +169,7 @@ pub fn unpack(
 }
 
 /// Returns the LTX header of a packed range.
-pub(super) fn header(meta: &RangeMeta, packed: &[u8]) -> Option<Header> {
+pub(in crate::db) fn header(meta: &RangeMeta, packed: &[u8]) -> Option<Header> {
     let mut head = packed.get(..HEAD_LEN)?.strip_prefix(MAGIC)?;
     header_of(meta, head.get_u64_le())
 }

@@ -2,54 +2,28 @@
 
 use ltx::{Decoder, PageSize, Pgno};
 
-use crate::db::capture::full_scan::cursor_of;
-use crate::db::files::markers::Marker;
-use crate::db::files::view::View;
-use crate::db::log::WalCursor;
-use crate::db::page_checksums::PageChecksums;
-use crate::db::{Db, DbError, Inner, Stamp, steps};
+use crate::db::{Content, DbError, Marker, PageChecksums, Recovery, Stamp, Writable, steps};
 
-impl Db {
-    /// Returns the checksums and the WAL cursor of a file with an unreadable header, if its pages
-    /// match the log. Such a file is encrypted.
-    pub(in crate::db) fn is_as_logged(
-        &self,
-        inner: &Inner,
-    ) -> Result<Option<(PageChecksums, Option<WalCursor>)>, DbError> {
-        let Some(view) = View::open_as(&self.paths, true, inner.page_size)? else {
-            return Ok(None);
-        };
-        let mut sums = view
-            .checksums()
-            .map_err(DbError::io("read", &self.paths.main))?;
-        self.overlook_damage(inner, &mut sums);
-        if !view.has_header_in_file && inner.as_writable().is_some() {
-            self.note_lost_header(inner, &mut sums);
-        }
-        let is_same =
-            sums.total() == inner.pos.post_apply_checksum && sums.page_count() == inner.page_count;
-        Ok(is_same.then(|| (sums, cursor_of(&view))))
-    }
-
+impl Recovery<'_> {
     /// Rebuilds a missing or unreadable file, if the log has all pages. Otherwise a missing file is
     /// recorded as dropped.
-    pub(in crate::db) fn rebuild_from_log(&self, inner: &mut Inner) -> Result<(), DbError> {
+    pub(super) fn rebuild_from_log(&self, inner: &mut Writable) -> Result<(), DbError> {
         let is_there = std::fs::metadata(&self.paths.main).is_ok_and(|m| m.len() > 0);
-        if is_there && let Some((sums, cursor)) = self.is_as_logged(inner)? {
+        if is_there && let Some((sums, cursor)) = self.primary.read_encrypted(inner)? {
             (inner.checksums, inner.cursor, inner.stamp) = (sums, cursor, self.files.stamp());
-            return self.forget_replaced(inner);
+            return self.primary.forget_replaced(inner);
         }
         if is_there && inner.file.is_replaced() {
             // The marker shows that a program replaced the file, so nothing was lost by accident.
             let pos = inner.pos;
-            self.commit_drop(inner)?;
+            self.primary.commit_drop(inner)?;
             tracing::warn!(
                 db = %self.name, path = %self.paths.main.display(), was = %pos,
                 "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
                  the database: other nodes drop the database; the file stays here and is not \
                  replicated"
             );
-            return self.log.sync().map(drop).map_err(self.log_error());
+            return self.history.sync();
         }
         let nothing = PageChecksums::new(inner.page_size.unwrap_or(PageSize::DEFAULT));
         if self.heal_from_log(inner, &nothing)? {
@@ -61,15 +35,15 @@ impl Db {
             });
         }
         tracing::error!(db = %self.name, pos = %inner.pos, path = %self.paths.main.display(), "database file is gone, recorded as dropped");
-        self.commit_drop(inner)
+        self.primary.commit_drop(inner)
     }
 
     /// Restores a file with fewer pages than its header says, if the log has the missing ones.
     /// Otherwise the file stays, and is not replicated until it is whole. Other nodes keep their
     /// state.
-    pub(in crate::db) fn recover_part(
+    pub(super) fn recover_part(
         &self,
-        inner: &mut Inner,
+        inner: &mut Writable,
         actual: &PageChecksums,
     ) -> Result<(), DbError> {
         if inner.page_count == 0 || self.heal_from_log(inner, actual)? {
@@ -83,46 +57,24 @@ impl Db {
             });
         }
         tracing::error!(db = %self.name, path = %self.paths.main.display(), pos = %inner.pos, "{what}; until then it is not replicated");
-        self.set_file_state(inner, inner.file.replaced())
-    }
-
-    /// Returns the newest version of a page that the log has, if it can be read.
-    pub(in crate::db) fn newest_in_log(
-        &self,
-        inner: &Inner,
-        wanted: Pgno,
-    ) -> Result<Option<Vec<u8>>, DbError> {
-        for record in self.log.newest_first() {
-            let Ok(record) = record else { return Ok(None) };
-            let mut decoder = match Decoder::new(&record.ltx) {
-                Ok(d) if Some(d.header().page_size) == inner.page_size => d,
-                _ => return Ok(None),
-            };
-            let mut page = vec![0; decoder.header().page_size.len()];
-            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
-                if pgno == wanted {
-                    return Ok(Some(page));
-                }
-            }
-        }
-        Ok(None)
+        self.primary.set_file_state(inner, inner.file.replaced())
     }
 
     /// Restores the pages that the files lost from the log. Returns whether the files match the log
     /// now.
-    pub(in crate::db) fn heal_from_log(
+    pub(super) fn heal_from_log(
         &self,
-        inner: &mut Inner,
+        inner: &mut Content,
         actual: &PageChecksums,
     ) -> Result<bool, DbError> {
         self.restore_from_log(inner, actual, false)
     }
 
-    /// Like [`heal_from_log`](Db::heal_from_log). With `allows_gaps` it also writes if the log
+    /// Like [`heal_from_log`](Self::heal_from_log). With `allows_gaps` it also writes if the log
     /// lacks some of the pages. Returns whether it wrote.
     pub(super) fn restore_from_log(
         &self,
-        inner: &mut Inner,
+        inner: &mut Content,
         actual: &PageChecksums,
         allows_gaps: bool,
     ) -> Result<bool, DbError> {
@@ -151,7 +103,10 @@ impl Db {
                 _ => break,
             };
             let mut page = vec![0; page_size.len()];
-            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+            while let Some(pgno) = decoder
+                .next_page(&mut page)
+                .map_err(self.files.ltx_error())?
+            {
                 if let Some(slot @ None) = missing.get_mut(&pgno)
                     && expected.get(pgno) == Some(ltx::page_checksum(pgno, &page))
                 {
@@ -168,9 +123,10 @@ impl Db {
             self.files.keep_copy_of_files()?;
         }
         // Check the file before the WAL is copied into it.
-        let main = self.open_to_overwrite(inner)?;
+        let main = self.files.open_to_overwrite(inner)?;
         self.files.mark(Marker::Healing)?;
-        self.fold_wal_into_file(inner)?;
+        self.files
+            .fold_wal_into_file(inner, self.damage.is_page_damaged(Pgno::ONE))?;
         let io = || DbError::io("write", &self.paths.main);
         for (pgno, page) in missing.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
             self.node
@@ -202,9 +158,9 @@ impl Db {
     ///
     /// The log has the pages that changed since it began, and the files have the rest. A snapshot's
     /// pages are synced before any later record is acknowledged.
-    pub(in crate::db) fn expected_pages(
+    pub(super) fn expected_pages(
         &self,
-        inner: &Inner,
+        inner: &Content,
         page_size: PageSize,
         actual: &PageChecksums,
     ) -> Result<Option<PageChecksums>, DbError> {
@@ -222,7 +178,10 @@ impl Db {
                 _ => return Ok(None),
             };
             let mut page = vec![0; page_size.len()];
-            while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+            while let Some(pgno) = decoder
+                .next_page(&mut page)
+                .map_err(self.files.ltx_error())?
+            {
                 if pgno.get() <= inner.page_count && seen.insert(pgno) {
                     expected.set(pgno, ltx::page_checksum(pgno, &page));
                 }

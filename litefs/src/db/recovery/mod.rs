@@ -26,70 +26,53 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `saved_state` | saves and restores the position and the page checksums |
+//! | `saved_state` | restores the position and the page checksums |
 //! | `plan` | chooses the steps |
-//! | `rollback` | rolls a hot journal back |
+//! | `install` | finishes the installation of a snapshot |
 //! | `primary`, `replica` | compare the files with the log |
 //! | `unexplained` | tells damage from commits that the log lost |
 //! | `heal` | restores pages from the log |
-//! | `adopted` | starts the log of a history that began in another program |
 
-pub(super) mod adopted;
 mod heal;
+mod install;
 mod plan;
 mod primary;
 mod replica;
-pub(super) mod rollback;
 mod saved_state;
 mod unexplained;
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::log::{Finding, Log};
-use super::recovery::rollback::Rollback;
-use super::{Attention, Db, DbError, DbPaths, Inner, NodeContext, Trust, steps};
+use self::plan::{LogHealth, Role, Step};
+use self::saved_state::Restored;
 use crate::base::DbName;
-use crate::db::files::DbFiles;
-use crate::db::files::markers::{Marker, SeenMarkers};
-use crate::db::state::FileState;
-use plan::{LogHealth, Role, Step};
-use saved_state::Restored;
+use crate::db::files::content::FileState;
+use crate::db::files::rollback::Rollback;
+use crate::db::log::{Finding, Log};
+use crate::db::{
+    Busy, Damage, DbError, DbFiles, DbPaths, History, Inner, Marker, NodeContext, Primary, Repair,
+    Replica, State, Status, steps,
+};
 
-impl Db {
-    /// Opens a database, and recovers it.
-    ///
-    /// # Errors
-    /// The disk or the log fails.
-    pub fn open(
-        node: Arc<NodeContext>,
-        name: DbName,
-        meta: PathBuf,
-        trust: Trust,
-    ) -> Result<Db, DbError> {
-        let paths = Arc::new(DbPaths::new(
-            &node.dirs.files,
-            &node.dirs.mount,
-            meta,
-            name.as_str().as_ref(),
-        ));
-        let seen_markers = Arc::new(SeenMarkers::in_dir(&paths.meta));
-        let files = DbFiles {
-            name,
-            paths,
-            node,
-            seen_markers,
-        };
-        files.refuse_special_files()?;
-        let (log, health) = open_log(&files, trust)?;
-        let db = Db::new(files, log);
-        db.recover(trust, health)?;
-        Ok(db)
-    }
+/// Makes the files and the log of one database agree at a start.
+pub(super) struct Recovery<'a> {
+    pub(super) name: &'a DbName,
+    pub(super) paths: &'a DbPaths,
+    pub(super) node: &'a NodeContext,
+    pub(super) files: &'a DbFiles,
+    pub(super) log: &'a Log,
+    pub(super) history: &'a History,
+    pub(super) status: &'a Status,
+    pub(super) damage: &'a Damage,
+    pub(super) state: &'a State,
+    pub(super) primary: Primary<'a>,
+    pub(super) replica: Replica<'a>,
+    pub(super) repair: Repair<'a>,
+}
 
-    fn recover(&self, trust: Trust, log: LogHealth) -> Result<(), DbError> {
-        let mut inner = self.lock();
+impl Recovery<'_> {
+    pub(super) fn recover(&self, trust: Trust, log: LogHealth) -> Result<(), DbError> {
+        let mut inner = self.state.lock();
         let restored = self.restore_state(&mut inner, trust, log)?;
         let found = self.inspect(trust, &restored);
         if found.is_replaced {
@@ -100,41 +83,17 @@ impl Db {
             .into_iter()
             .try_for_each(|step| self.run(&mut inner, step, &restored, &mut journal))?;
         drop(inner);
-        if let Err(error) = self.mend_from_log() {
+        if let Err(error) = self.repair.mend_from_log() {
             let error = crate::base::chain(&error);
             tracing::warn!(db = %self.name, error, "cannot heal damaged pages, will try again");
         }
         Ok(())
     }
 
-    /// Returns whether the start need not sync this database, because it syncs the whole volume.
-    /// Recovery removes a WAL or the marker of a repair earlier, so these need their own syncs.
-    pub(in crate::db) fn leaves_sync_to_volume(&self) -> bool {
-        self.node.role.syncs_volume.load(Ordering::Acquire)
-            && self.log.end().is_some_and(|end| end.commit > 0)
-            && !self.files.is_marked(Marker::Healing)
-            && !self.paths.wal.exists()
-    }
-
-    /// Learns that the start has synced the whole volume. Nothing has written since that began.
-    pub(crate) fn volume_synced(&self) {
-        let mut inner = self.lock();
-        self.log.volume_synced();
-        (self.attention).store(Attention::Stirred as u8, Ordering::Release);
-        if inner.as_read_only().is_some() {
-            inner.read_only().synced = Some(inner.pos);
-        }
-    }
-
-    /// Syncs log and files, in place of a sync of the volume that has failed.
-    pub(crate) fn sync_alone(&self) -> Result<(), DbError> {
-        self.sync_log().and_then(|()| self.files.sync())
-    }
-
     fn inspect(&self, trust: Trust, restored: &Restored) -> plan::Found {
         plan::Found {
             trust,
-            role: match self.is_writable() {
+            role: match self.status.is_writable() {
                 true if self.node.role.was_replica.load(Ordering::Acquire) => Role::NewPrimary,
                 true => Role::Primary,
                 false => Role::Replica,
@@ -146,7 +105,7 @@ impl Db {
             is_lent: self.files.is_marked(Marker::Lent),
             is_replaced: self.files.is_marked(Marker::Replaced),
             is_installing: self.files.is_marked(Marker::Installing),
-            is_diverged_saved: self.is_diverged_saved(),
+            is_diverged_saved: self.history.diverged().is_diverged_saved(),
         }
     }
 
@@ -163,37 +122,49 @@ impl Db {
             Step::SkipTxids => self.skip_txids(inner)?,
             Step::FinishSnapshot => self.finish_installing(inner)?,
             Step::CleanDiverged { keeps_marker } => {
-                self.clean_diverged()?;
+                self.history.diverged().clean_diverged()?;
                 if !keeps_marker {
-                    self.unmark_diverged_saved()?;
+                    self.history.diverged().unmark_diverged_saved()?;
                 }
             }
-            Step::FinishCommit => self.finish_commit()?,
-            Step::RollBack => *journal = self.roll_back_journal()?,
+            Step::FinishCommit => self.files.finish_commit()?,
+            Step::RollBack => *journal = self.files.roll_back_journal(self.log)?,
             Step::LeaveToCapture => inner.stamp = None,
             Step::ComparePrimary {
                 trust,
                 is_log_right,
-            } => self.recover_primary(inner, trust, restored, is_log_right, *journal)?,
+            } => {
+                self.recover_primary(inner.writable()?, trust, restored, is_log_right, *journal)?
+            }
             Step::SyncFiles => self.files.sync()?,
             Step::KeepChangedFile => self.keep_changed_by_hand(inner, restored.end_stamp)?,
-            Step::CompareReplica { is_trusted } => self.recover_replica(inner, is_trusted)?,
+            Step::CompareReplica { is_trusted } => {
+                let inner = inner
+                    .read_only()
+                    .ok_or_else(|| self.files.busy(Busy::Writing))?;
+                self.recover_replica(inner, is_trusted)?;
+            }
             Step::EndHealing => self.files.end_healing()?,
             Step::EndLoan => self.files.sync_and_unmark(Marker::Lent)?,
             Step::Publish => self.publish_recovered(inner),
-            Step::MoveFilesAside => self.keep_aside_strangers()?,
+            Step::MoveFilesAside => self.replica.keep_aside_strangers()?,
         }
         Ok(())
     }
 
     fn publish_recovered(&self, inner: &mut Inner) {
-        let cursor = inner.cursor;
-        if let Ok(writable) = inner.writable() {
-            writable.wal.round_end = cursor;
+        if let Ok(inner) = inner.writable() {
+            inner.end_round_at_cursor();
         }
-        self.publish(inner, self.log.end().map_or(0, |end| end.timestamp_ms));
+        self.status.publish(
+            inner,
+            inner.unconfirmed_pos(),
+            self.log.end().map_or(0, |end| end.timestamp_ms),
+        );
         if let Some(unconfirmed) = inner.unconfirmed_pos() {
             let _ = self
+                .replica
+                .reader_state
                 .unconfirmed_at_start
                 .set((std::time::Instant::now(), unconfirmed));
         }
@@ -201,7 +172,7 @@ impl Db {
 }
 
 /// Opens the log, and reports what is wrong with it.
-fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth), DbError> {
+pub(super) fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth), DbError> {
     let DbFiles {
         name, paths, node, ..
     } = files;
@@ -252,4 +223,28 @@ fn was_at_the_end(path: &std::path::Path, kept: &std::path::Path, end: Option<lt
     let is_tail = name(kept).is_some_and(|name| name.contains(".tail-"));
     let first = name(path).and_then(|name| name.split(['.', '-']).next()?.parse().ok());
     is_tail || first.is_some_and(|first: ltx::Txid| Some(first) > end)
+}
+
+/// How far recovery trusts the files that the last run left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    /// Power may have been lost: files, WAL and log may each be older than the others.
+    Nothing,
+    /// Only the daemon died, but the files may lack writes that were in the kernel's cache of the
+    /// mount. The log and the journals have every write.
+    LogAndJournals,
+    /// Only the daemon died. The files have every write.
+    PageCache,
+    /// The last run synced everything, and no database was open. Any later change was made by hand.
+    CleanEnd,
+    /// The node is running, and a program may be writing the new database. The caller captures it
+    /// between two transactions.
+    Running,
+}
+
+impl Trust {
+    /// Returns whether the database file and its WAL have every write of the last run.
+    fn covers_files(self) -> bool {
+        !matches!(self, Trust::Nothing | Trust::LogAndJournals)
+    }
 }

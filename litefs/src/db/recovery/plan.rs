@@ -13,7 +13,7 @@ pub(super) enum Role {
 
 /// The state of the log. A later value is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum LogHealth {
+pub(in crate::db) enum LogHealth {
     Whole,
     /// Records that were not synced are damaged, as a power cut may leave them.
     DamagedByPowerCut,

@@ -10,16 +10,15 @@
 //! `unexplained` judges the pages that still differ after that.
 
 use ltx::{Pgno, Txid, page_checksum};
-use sqlite_format::header::DbHeader;
 
-use crate::db::capture::full_scan::cursor_of;
-use crate::db::capture::stand_in::{Found, StandIn};
-use crate::db::files::view::View;
+use super::plan::LogHealth;
+use super::saved_state::Restored;
+use crate::db::files::content::StandIn;
+use crate::db::files::rollback::Rollback;
+use crate::db::files::view::cursor_of;
 use crate::db::log::{self, Older, WalCursor};
-use crate::db::recovery::plan::LogHealth;
-use crate::db::recovery::rollback::Rollback;
-use crate::db::recovery::saved_state::Restored;
-use crate::db::{Db, DbError, Inner, Trust};
+use crate::db::primary::stand_in::Found;
+use crate::db::{Content, DbError, Recovery, Trust, View, Writable};
 
 /// How the files compare with the log's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +39,14 @@ enum Age {
 const MAX_RESETS: i32 = 1 << 12;
 /// More transactions than a log ever lost by damage to its end.
 const SKIPPED_TXID_COUNT: u64 = 1 << 20;
-
 /// Why the files of a primary have changes that its log lacks.
 const REPLACED: &str = "database was replaced, or changed while litefs was stopped";
 const LOST: &str = "database has transactions that the log lost";
 
-impl Db {
+impl Recovery<'_> {
     pub(super) fn recover_primary(
         &self,
-        inner: &mut Inner,
+        inner: &mut Writable,
         trust: Trust,
         restored: &Restored,
         is_log_right: bool,
@@ -59,7 +57,7 @@ impl Db {
         // A power cut may keep a checkpoint, and lose the time that it gave the file.
         let is_untouched = !inner.file.is_replaced()
             && (trust != Trust::Nothing || !self.files.has_wal_bytes())
-            && (is_as_left || self.is_as_noted(inner));
+            && (is_as_left || self.damage.is_as_noted(inner));
         let is_replaced = is_clean && !is_as_left;
         let has_unwritten_commit = self.wal_ends_before_log(inner)?;
         if trust.covers_files()
@@ -96,9 +94,9 @@ impl Db {
             || !is_replaced
                 && journal != Rollback::Final
                 && self.has_only_logged_commits(inner, restored.log)?;
-        let view = match self.find(inner, true)? {
+        let view = match self.primary.find(inner, true)? {
             Found::Whole(view) => Some(view),
-            Found::StandIn(StandIn::Part) => View::open(&self.paths, true)?,
+            Found::StandIn(StandIn::Part) => View::open(self.paths, true)?,
             Found::StandIn(StandIn::Foreign) if is_untouched && !self.files.has_wal_bytes() => {
                 return self.settle_differences(inner, true, LOST);
             }
@@ -118,7 +116,7 @@ impl Db {
     /// in frames of the WAL.
     fn compare_with_log(
         &self,
-        inner: &mut Inner,
+        inner: &mut Writable,
         view: View,
         mut age: Age,
         is_log_whole: bool,
@@ -134,12 +132,12 @@ impl Db {
             && let Some(expected) = self.expected_pages(inner, view.page_size, &actual)?
         {
             inner.checksums = expected;
-            self.capture_wal_by_frames(inner)?;
+            self.primary.capture_wal_by_frames(inner)?;
         }
         if actual.total() == inner.pos.post_apply_checksum && view.page_count == inner.page_count {
             inner.checksums = actual;
             (inner.cursor, inner.stamp) = (cursor_of(&view), self.files.stamp());
-            return self.forget_replaced(inner);
+            return self.primary.forget_replaced(inner);
         }
         drop(view);
         if age == Age::OlderIfInLog {
@@ -157,7 +155,7 @@ impl Db {
         }
         if self.log.end().is_none() {
             tracing::info!(db = %self.name, path = %self.paths.main.display(), "database is new here, it is captured as one transaction");
-            return self.capture_view(inner, true).map(drop);
+            return self.primary.capture_view(inner, true).map(drop);
         }
         if age == Age::Older && is_log_whole {
             self.restore_from_log(inner, &actual, true)?;
@@ -169,15 +167,17 @@ impl Db {
     ///
     /// Files that are older than the log's first record do not count. A reset of the log does not
     /// wait for them, so they may be whole and still lack pages that the log never had.
-    fn has_only_logged_commits(&self, inner: &Inner, log: LogHealth) -> Result<bool, DbError> {
-        let Some(view) = View::open(&self.paths, true)? else {
+    fn has_only_logged_commits(&self, inner: &Writable, log: LogHealth) -> Result<bool, DbError> {
+        let Some(view) = View::open(self.paths, true)? else {
             return Ok(false);
         };
         let (Some(cursor), Some((wal, end))) = (inner.cursor, view.wal_end) else {
             // `locking_mode=EXCLUSIVE` commits without the counter, and leaves its journal.
             if view.header.is_wal()
                 || view.wal_end.is_some()
-                || self.may_have_uncounted_commits(log != LogHealth::Whole)
+                || self
+                    .primary
+                    .may_have_uncounted_commits(log != LogHealth::Whole)
             {
                 return Ok(false);
             }
@@ -185,7 +185,11 @@ impl Db {
             view.page(Pgno::ONE, &mut page)
                 .map_err(DbError::io("read", &self.paths.main))?;
             let is_same = inner.checksums.get(Pgno::ONE) == Some(page_checksum(Pgno::ONE, &page));
-            return Ok(is_same || matches!(self.commits_ahead(inner, &view.header)?, Some(-1 | 0)));
+            return Ok(is_same
+                || matches!(
+                    self.history.commits_ahead(inner, &view.header)?,
+                    Some(-1 | 0)
+                ));
         };
         let is_in_files = |logged: WalCursor| {
             (logged.salt1, logged.salt2) == (wal.salts.0, wal.salts.1)
@@ -199,21 +203,21 @@ impl Db {
     }
 
     /// Captures the rest of the WAL. Returns whether the files agree with the log after that.
-    fn capture_tail(&self, inner: &mut Inner, is_untouched: bool) -> Result<bool, DbError> {
+    fn capture_tail(&self, inner: &mut Writable, is_untouched: bool) -> Result<bool, DbError> {
         if inner.cursor.is_none() && self.has_wal_frames()? {
             // litefs wrote frames as a replica, and programs may have added more. The log does not
             // say where those begin.
-            self.capture_view(inner, true)?;
+            self.primary.capture_view(inner, true)?;
         } else {
-            self.capture_wal_locked(inner)?;
+            self.primary.capture_wal_locked(inner)?;
         }
         let stamp = self.files.stamp();
         // Without a WAL, only the file's stamp shows a checkpoint that litefs did not see.
-        let has_all_commits = is_untouched || self.has_wal();
+        let has_all_commits = is_untouched || self.files.has_wal();
         if is_untouched && !self.files.has_wal_bytes() {
             inner.stamp = stamp;
         }
-        let is_wal = match View::open(&self.paths, true)? {
+        let is_wal = match View::open(self.paths, true)? {
             None => return Ok(false),
             Some(view)
                 if view.header.is_wal()
@@ -231,7 +235,7 @@ impl Db {
     }
 
     /// Skips the TXIDs that lost records may have had, so that no TXID names two transactions.
-    pub(super) fn skip_txids(&self, inner: &mut Inner) -> Result<(), DbError> {
+    pub(super) fn skip_txids(&self, inner: &mut Content) -> Result<(), DbError> {
         let Some(end) = self.log.end().filter(|end| end.pos() == inner.pos) else {
             return Ok(());
         };
@@ -243,7 +247,7 @@ impl Db {
         };
         self.log
             .restart(&meta, Older::Quarantine)
-            .map_err(self.log_error())?;
+            .map_err(self.files.log_error())?;
         inner.pos = meta.pos();
         tracing::warn!(db = %self.name, was = %end.pos(), now = %inner.pos, "the end of the log is lost; its TXIDs are not reused");
         Ok(())
@@ -251,11 +255,11 @@ impl Db {
 
     /// Returns whether the log has a pending commit that never reached the WAL. The log is right
     /// then (adr/0010). Frames that were captured from a WAL stay in it until it is reset.
-    fn wal_ends_before_log(&self, inner: &Inner) -> Result<bool, DbError> {
+    fn wal_ends_before_log(&self, inner: &Writable) -> Result<bool, DbError> {
         let Some(cursor) = inner.cursor.filter(|c| c.frame_no > 0) else {
             return Ok(false);
         };
-        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
+        let end = View::open(self.paths, true)?.and_then(|view| view.wal_end);
         Ok(end.is_some_and(|(header, end)| {
             (header.salts.0, header.salts.1) == (cursor.salt1, cursor.salt2)
                 && end.frame_no < cursor.frame_no
@@ -264,23 +268,23 @@ impl Db {
 
     /// Returns whether the last commit of the log was rolled back in the file. Its journal is gone
     /// if the daemon died right after that rollback.
-    fn lacks_last_commit(&self, inner: &Inner) -> Result<bool, DbError> {
-        match View::open(&self.paths, true)? {
+    fn lacks_last_commit(&self, inner: &Writable) -> Result<bool, DbError> {
+        match View::open(self.paths, true)? {
             Some(view) if !view.header.is_wal() => {
-                Ok(self.commits_ahead(inner, &view.header)? == Some(-1))
+                Ok(self.history.commits_ahead(inner, &view.header)? == Some(-1))
             }
             _ => Ok(false),
         }
     }
 
     fn has_wal_frames(&self) -> Result<bool, DbError> {
-        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
+        let end = View::open(self.paths, true)?.and_then(|view| view.wal_end);
         Ok(end.is_some_and(|(_, end)| end.frame_no > 0))
     }
 
     /// Compares the age of the files with the log's end. A WAL that continues from there is `Same`.
-    fn age_of_files(&self, inner: &Inner) -> Result<Age, DbError> {
-        let Some(view) = View::open(&self.paths, true)? else {
+    fn age_of_files(&self, inner: &Writable) -> Result<Age, DbError> {
+        let Some(view) = View::open(self.paths, true)? else {
             return Ok(Age::Same);
         };
         let age = match (inner.cursor, &view.wal_end) {
@@ -299,7 +303,7 @@ impl Db {
             // The change counter tells nothing: few transactions of a WAL touch it.
             _ if view.header.is_wal() => Age::OlderIfInLog,
             (None, Some((_, end))) if end.frame_no > 0 => Age::Newer,
-            _ => match self.commits_ahead(inner, &view.header)? {
+            _ => match self.history.commits_ahead(inner, &view.header)? {
                 None => Age::Same,
                 Some(0) => Age::OlderIfInLog,
                 Some(1..) => Age::Newer,
@@ -315,19 +319,5 @@ impl Db {
             .newest_first()
             .map_while(Result::ok)
             .any(|record| record.meta.pre_apply_checksum == checksum)
-    }
-
-    /// Returns by how much the file's change counter is ahead of that of the log's newest page 1.
-    pub(in crate::db) fn commits_ahead(
-        &self,
-        inner: &Inner,
-        header: &DbHeader,
-    ) -> Result<Option<i32>, DbError> {
-        let page = self.newest_in_log(inner, Pgno::ONE)?;
-        let in_log = page.and_then(|page| DbHeader::parse(&page));
-        Ok(in_log.map(|in_log| {
-            let distance = header.change_counter.wrapping_sub(in_log.change_counter);
-            distance.cast_signed()
-        }))
     }
 }

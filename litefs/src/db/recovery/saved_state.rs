@@ -1,30 +1,13 @@
-//! Saves the position and page checksums now and then, and brings them to the log's end at a start.
+//! Reads the saved position and page checksums at a start, and brings them to the log's end.
 
 use ltx::{Decoder, PageSize, Pos};
-use serde::{Deserialize, Serialize};
 
 use super::plan::LogHealth;
-use crate::base::DbName;
-use crate::db::capture::wal::RANGE_LEN;
-use crate::db::files::markers::Marker;
-use crate::db::log::{self, Older, ReadAfter, WalCursor};
-use crate::db::page_checksums::{Loaded, PageChecksums, Unusable};
-use crate::db::{Db, DbError, Inner, Stamp, Trust};
-
-/// The state that is saved with the page checksums.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct SavedState {
-    cursor: Option<[u32; 5]>,
-    stamp: Option<(u64, i64, i64, u64)>,
-    page_count: u32,
-    page_size: u32,
-    /// The name of the database, in case the file that holds the name is damaged.
-    #[serde(default)]
-    name: String,
-    /// The database file as a clean end left it.
-    #[serde(default)]
-    end: Option<(u64, i64, i64, u64)>,
-}
+use crate::db::log::{self, Older, ReadAfter};
+use crate::db::page_checksums::{Loaded, Unusable};
+use crate::db::range::RANGE_LEN;
+use crate::db::upkeep::saved_state::{SavedState, cursor_from, stamp_from};
+use crate::db::{Content, DbError, Inner, PageChecksums, Recovery, Stamp, Trust};
 
 /// What a start knows after it has read the saved state and the log.
 #[derive(Debug)]
@@ -38,7 +21,7 @@ pub(super) struct Restored {
     pub(super) log: LogHealth,
 }
 
-impl Db {
+impl Recovery<'_> {
     /// Reads the saved state, and replays the newer ranges of the log over it.
     pub(super) fn restore_state(
         &self,
@@ -86,17 +69,6 @@ impl Db {
         })
     }
 
-    /// Reads the name of a directory's database from its page checksums.
-    #[must_use]
-    pub fn recorded_name(
-        disk: &dyn crate::base::disk::Disk,
-        meta: &std::path::Path,
-    ) -> Option<DbName> {
-        let loaded = PageChecksums::load(disk, meta).ok()?;
-        let extra: SavedState = serde_json::from_slice(&loaded.extra).ok()?;
-        extra.name.parse().ok()
-    }
-
     /// Resets the log to the position of the page checksums, if damage made it end before that.
     /// Returns whether it did.
     fn continue_from_checksums(&self, table: &Loaded, extra: &SavedState) -> Result<bool, DbError> {
@@ -118,7 +90,7 @@ impl Db {
         tracing::warn!(db = %self.name, was = %end.pos(), now = %table.at, "the log continues from the position of the page checksums");
         self.log
             .restart(&meta, Older::Quarantine)
-            .map_err(self.log_error())?;
+            .map_err(self.files.log_error())?;
         Ok(true)
     }
 
@@ -144,7 +116,7 @@ impl Db {
         if inner.pos == end {
             return Ok(true);
         }
-        if self.check_position(inner.pos).is_err() {
+        if self.history.check_position(inner.pos).is_err() {
             self.take_log_end(inner);
             return Ok(false);
         }
@@ -152,22 +124,28 @@ impl Db {
             let read = self
                 .log
                 .read_after(inner.pos.txid, RANGE_LEN)
-                .map_err(self.log_error())?;
+                .map_err(self.files.log_error())?;
             let ReadAfter::Records(records) = read else {
                 break;
             };
             for record in records {
-                if record.meta.pos() == end && self.hide_again(inner, &record)? {
+                if record.meta.pos() == end
+                    && let Some(inner) = inner.read_only()
+                    && self.replica.hide_again(inner, &record)?
+                {
                     return Ok(inner.checksums.total() == inner.pos.post_apply_checksum);
                 }
-                let mut decoder = Decoder::new(&record.ltx).map_err(self.ltx_error())?;
+                let mut decoder = Decoder::new(&record.ltx).map_err(self.files.ltx_error())?;
                 let header = decoder.header().clone();
                 if inner.page_size != Some(header.page_size) {
                     inner.checksums = PageChecksums::new(header.page_size);
                 }
                 inner.checksums.truncate(header.commit);
                 let mut page = vec![0; header.page_size.len()];
-                while let Some(pgno) = decoder.next_page(&mut page).map_err(self.ltx_error())? {
+                while let Some(pgno) = decoder
+                    .next_page(&mut page)
+                    .map_err(self.files.ltx_error())?
+                {
                     inner.checksums.set(pgno, ltx::page_checksum(pgno, &page));
                 }
                 inner.page_size = (header.commit > 0).then_some(header.page_size);
@@ -180,7 +158,7 @@ impl Db {
         Ok(inner.pos == end && inner.checksums.total() == end.post_apply_checksum)
     }
 
-    fn take_log_end(&self, inner: &mut Inner) {
+    fn take_log_end(&self, inner: &mut Content) {
         if let Some(end) = self.log.end() {
             inner.pos = end.pos();
             inner.cursor = end.wal;
@@ -190,99 +168,4 @@ impl Db {
         inner.checksums = PageChecksums::new(inner.page_size.unwrap_or(PageSize::DEFAULT));
         inner.stamp = None;
     }
-
-    /// Saves the state that the next start needs. `durable` also syncs log and files, as for a
-    /// clean stop.
-    ///
-    /// # Errors
-    /// The disk or the log fails.
-    pub fn persist(&self, durable: bool) -> Result<(), DbError> {
-        self.persist_locked(&mut self.lock(), durable)
-    }
-
-    pub(in crate::db) fn persist_locked(
-        &self,
-        inner: &mut Inner,
-        durable: bool,
-    ) -> Result<(), DbError> {
-        if durable && inner.in_doubt().is_some() {
-            self.files.mark(Marker::Healing)?; // INV-HELD-1
-        } else if durable && self.is_writable() {
-            self.capture_wal_locked(inner)?;
-        }
-        if durable {
-            self.log.sync().map_err(self.log_error())?;
-            self.files.sync_contents()?;
-            if !self.is_writable() && !inner.has_readers() {
-                inner.stamp = self.files.stamp();
-            }
-        }
-        let end = durable.then(|| self.files.stamp()).flatten();
-        let extra = SavedState {
-            name: self.name.to_string(),
-            end: end.map(stamp_into),
-            cursor: inner.cursor.map(cursor_into),
-            stamp: self
-                .stamp_of_idle_replica(inner)
-                .or(inner.stamp)
-                .map(stamp_into),
-            page_count: inner.page_count,
-            page_size: inner.page_size.map_or(0, PageSize::get),
-        };
-        let extra = serde_json::to_vec(&extra).unwrap_or_default();
-        inner
-            .checksums
-            .persist(
-                &*self.node.disk,
-                &self.paths.meta,
-                inner.pos,
-                &extra,
-                durable,
-            )
-            .map_err(|e| DbError::io("write", &self.paths.meta)(std::io::Error::other(e)))
-    }
-
-    /// Returns the stamp of a replica's file that alone has the position, if any later write
-    /// changes the stamp. A start after a kill that finds it unchanged reads no page.
-    fn stamp_of_idle_replica(&self, inner: &Inner) -> Option<Stamp> {
-        let is_idle = !self.is_writable()
-            && !inner.has_readers()
-            && inner.trouble.is_none()
-            && inner.pos == self.log.end_pos()
-            && self.damaged_count() == 0
-            && !self
-                .has_lockless_writer
-                .load(std::sync::atomic::Ordering::Acquire)
-            && !self.has_wal();
-        let stamp = is_idle.then(|| self.files.stamp())?;
-        stamp.filter(|stamp| stamp.is_settled(false))
-    }
-}
-
-/// The change counter is not saved, so it is taken from the file as it is `now`.
-fn stamp_from((size, s, ns, ino): (u64, i64, i64, u64), now: Option<Stamp>) -> Stamp {
-    Stamp {
-        size,
-        mtime: (s, ns),
-        ino,
-        counter: now.map(|now| now.counter).unwrap_or_default(),
-    }
-}
-
-fn stamp_into(s: Stamp) -> (u64, i64, i64, u64) {
-    (s.size, s.mtime.0, s.mtime.1, s.ino)
-}
-
-fn cursor_from(c: [u32; 5]) -> WalCursor {
-    WalCursor {
-        salt1: c[0],
-        salt2: c[1],
-        frame_no: c[2],
-        checksum1: c[3],
-        checksum2: c[4],
-    }
-}
-
-fn cursor_into(c: WalCursor) -> [u32; 5] {
-    [c.salt1, c.salt2, c.frame_no, c.checksum1, c.checksum2]
 }

@@ -17,22 +17,20 @@ use ltx::{Pgno, Pos, page_checksum};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use crate::db::capture::full_scan::cursor_of;
-use crate::db::files::view::View;
+use crate::db::files::view::cursor_of;
 use crate::db::log::{Older, RecordMeta};
-use crate::db::page_checksums::PageChecksums;
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::{DbError, PageChecksums, Recovery, View, Writable, steps};
 
-impl Db {
+impl Recovery<'_> {
     /// Lists the damaged pages, and captures the other changes as one transaction. `is_log_whole`
     /// says that the files have no commit beyond the log.
     pub(super) fn settle_differences(
         &self,
-        inner: &mut Inner,
+        inner: &mut Writable,
         is_log_whole: bool,
         why: &str,
     ) -> Result<(), DbError> {
-        let Some(view) = View::open_as(&self.paths, true, inner.page_size)? else {
+        let Some(view) = View::open_as(self.paths, true, inner.page_size)? else {
             return Ok(());
         };
         let mut actual = view
@@ -41,7 +39,7 @@ impl Db {
         let is_comparable = inner.page_size == Some(view.page_size) && !inner.is_damaged();
         let mut is_explained = inner.file.is_replaced() || inner.page_count == 0;
         if is_comparable && !is_explained {
-            let mut pages = self.differing_pages_in_use(inner, &view, &actual)?;
+            let mut pages = self.primary.differing_pages_in_use(inner, &view, &actual)?;
             for pgno in view.wal_pages() {
                 pages.remove(&pgno);
             }
@@ -50,8 +48,8 @@ impl Db {
                 false => self.malformed_pages(inner, &view, &actual, &pages),
             };
             is_explained = damaged == pages;
-            self.note_differing(inner, &actual, &damaged);
-            self.overlook_damage(inner, &mut actual);
+            self.damage.note_differing(inner, &actual, &damaged);
+            self.damage.overlook_damage(inner, &mut actual);
         }
         if actual.total() == inner.pos.post_apply_checksum && view.page_count == inner.page_count {
             (inner.cursor, inner.stamp) = (cursor_of(&view), self.files.stamp());
@@ -62,10 +60,10 @@ impl Db {
                 db = %self.name, path = %self.paths.main.display(), pos = %inner.pos,
                 "{why}, it is captured as one transaction"
             );
-            self.capture_view(inner, true)?;
+            self.primary.capture_view(inner, true)?;
             // Otherwise the next start could find the log's old end, whose cursor points into
             // frames of another history.
-            return self.log.sync().map(drop).map_err(self.log_error());
+            return self.history.sync();
         }
         tracing::warn!(
             db = %self.name, path = %self.paths.main.display(), pos = %inner.pos,
@@ -79,7 +77,7 @@ impl Db {
     /// malformed: pages of zeros, or the only page that differs.
     fn malformed_pages(
         &self,
-        inner: &Inner,
+        inner: &Writable,
         view: &View,
         actual: &PageChecksums,
         pages: &BTreeSet<Pgno>,
@@ -96,7 +94,7 @@ impl Db {
 
     /// Asks SQLite, which changes no file. An error other than corruption counts as no.
     fn is_malformed(&self) -> bool {
-        let had_wal = self.has_wal();
+        let had_wal = self.files.has_wal();
         let check = || -> rusqlite::Result<String> {
             let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
             let db = Connection::open_with_flags_and_vfs(&self.paths.main, flags, "unix-none")?;
@@ -121,15 +119,15 @@ impl Db {
     /// Resets the log to the state of the files, as the next transaction (INV-ROT-3).
     fn begin_history_at(
         &self,
-        inner: &mut Inner,
+        inner: &mut Writable,
         view: &View,
         actual: PageChecksums,
     ) -> Result<(), DbError> {
         crate::base::disk::crash_point(steps::CAPTURE_SCAN);
         self.files.sync()?; // the log will have none of these pages
-        self.rescue_copies();
+        self.repair.rescue_copies();
         // In WAL mode the files may be the older side, and then only the log has some commits.
-        let older = match self.damaged_count() > 0 || view.header.is_wal() {
+        let older = match self.damage.damaged_count() > 0 || view.header.is_wal() {
             true => Older::Quarantine,
             false => Older::Remove,
         };
@@ -142,8 +140,10 @@ impl Db {
         inner.checksums = actual;
         let meta = RecordMeta {
             timestamp_ms: crate::base::clock::wall_ms(),
-            ..self.meta_here(inner)
+            ..self.history.meta_here(inner)
         };
-        self.log.restart(&meta, older).map_err(self.log_error())
+        self.log
+            .restart(&meta, older)
+            .map_err(self.files.log_error())
     }
 }

@@ -4,63 +4,52 @@
 //! the database open, `wal_writer` or `file_writer` writes them (adr/0002). Otherwise the pages go
 //! straight into the file, and opens wait meanwhile.
 
-use std::fs::File;
-
 use ltx::{Checksum, PageSize, Pgno, Pos};
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
 
-use super::merged::Merged;
-use super::pages::Pages;
-use crate::base::disk::{Disk, OpenMode, crash_point};
-use crate::db::diverged::{Divergence, Reason};
+use super::pages::{Pages, write_file};
+use crate::base::disk::{OpenMode, crash_point};
+use crate::db::diverged::Divergence;
+use crate::db::diverged_entry::Reason;
 use crate::db::files::overwrite::is_blank;
-use crate::db::files::view::View;
+use crate::db::history::merged::Merged;
 use crate::db::log::{Older, ReadAfter, RecordMeta};
-use crate::db::range::{Applied, LtxRange, Wants};
-use crate::db::{Busy, Db, DbError, Inner, steps};
+use crate::db::old_pages::{OldPages, WalFrames};
+use crate::db::range::{LtxRange, RANGE_LEN, Wants, to_log};
+use crate::db::role_lock::Locked;
+use crate::db::{Busy, DbError, ReadOnly, Replica, Stamp, View, steps};
 
-impl Db {
-    /// Applies consecutive records. The first may begin before the current position. Returns the
-    /// position that readers see.
-    ///
-    /// # Errors
-    /// `PosMismatch`, `Ltx` and `Log` leave the database as it was.
-    pub fn apply(
+impl Replica<'_> {
+    /// Applies consecutive records, as `Db::apply` describes.
+    pub(in crate::db) fn apply_ranges(
         &self,
+        inner: &mut ReadOnly,
         records: &[LtxRange],
         sender_epoch: u64,
         wants: Wants,
     ) -> Result<Pos, DbError> {
-        let mut inner = self.lock();
-        if self.is_writable() && self.is_borrowed() {
-            return self.receive_own_commits(&mut inner, records, wants.sync);
-        }
-        self.check_is_replica()?;
-        self.decide_by_next_ranges(&mut inner, records, sender_epoch, wants.hides_last)?;
+        self.decide_by_next_ranges(inner, records, sender_epoch, wants.hides_last)?;
         match records.split_last() {
             Some((last, before)) if wants.hides_last => {
                 if !before.is_empty() {
                     // Synced together with the last.
-                    self.apply_locked(&mut inner, before, sender_epoch, false)?;
+                    self.apply_locked(inner, before, sender_epoch, false)?;
                 }
-                self.hide(&mut inner, last, sender_epoch, wants.sync)
+                self.hide(inner, last, sender_epoch, wants.sync)
             }
             _ => {
                 self.note_hiding(false)?;
-                self.apply_locked(&mut inner, records, sender_epoch, wants.sync)
+                self.apply_locked(inner, records, sender_epoch, wants.sync)
             }
         }
     }
 
-    pub(in crate::db) fn apply_locked(
+    pub(super) fn apply_locked(
         &self,
-        inner: &mut Inner,
+        inner: &mut ReadOnly,
         records: &[LtxRange],
         sender_epoch: u64,
         sync: bool,
     ) -> Result<Pos, DbError> {
-        self.check_is_replica()?;
         let end = self.log.end_pos();
         if inner.trouble.is_some() && !records.iter().any(|r| r.meta.post_pos() == end) {
             // These records do not repeat the half-written range. They come from another primary,
@@ -101,7 +90,7 @@ impl Db {
                 want: first.meta.pre_pos(),
             });
         }
-        let Some(merged) = Merged::of(self, records)? else {
+        let Some(merged) = Merged::of(self.files, records)? else {
             return Ok(known);
         };
         if merged.page_count > 0
@@ -127,14 +116,14 @@ impl Db {
         }
         let is_log_reset = self.log_records(inner, records, overlaps, &merged)?;
         if sync {
-            self.log.sync().map_err(self.log_error())?;
+            self.history.sync()?;
         }
         self.install(inner, &merged, sums, target, last.meta.timestamp_ms)?;
         if is_log_reset {
             self.files.sync()?; // the log has none of these pages
         }
         if sync {
-            *self.durable.lock() = target;
+            *self.status.durable.lock() = target;
         }
         Ok(target)
     }
@@ -150,56 +139,21 @@ impl Db {
         is_one_epoch && !self.node.role.was_primary.load(Ordering::Acquire)
     }
 
-    /// Fails if the database is writable or closed. Pages from other nodes are refused then.
-    pub(in crate::db) fn check_is_replica(&self) -> Result<(), DbError> {
-        self.check_is_open()?;
-        match self.is_writable() {
-            true => Err(self.busy(Busy::Writing)),
-            false => Ok(()),
-        }
-    }
-
-    /// Fails after [`close_for_unmount`](Db::close_for_unmount). Call it under `inner`.
-    pub(in crate::db) fn check_is_open(&self) -> Result<(), DbError> {
-        use std::sync::atomic::Ordering;
-        match self.is_closed.load(Ordering::Acquire) {
-            true => Err(self.busy(Busy::Stopping)),
-            false => Ok(()),
-        }
-    }
-
-    /// Fails if a write of pages was interrupted, so that the file has half of a transaction.
-    pub(in crate::db) fn check_is_finished(&self, inner: &Inner) -> Result<(), DbError> {
-        match &inner.trouble {
-            Some(why) => Err(DbError::BehindLog {
-                why: why.clone(),
-                path: self.paths.main.clone(),
-            }),
-            None => Ok(()),
-        }
-    }
-
     /// Makes the applied records durable, so that they can be acknowledged as durable.
     ///
     /// # Errors
     /// The disk or the log fails.
     pub fn sync_applied(&self) -> Result<(), DbError> {
-        let inner = self.lock();
-        let is_replica = !self.is_writable() || self.is_borrowed();
-        let end = inner.unconfirmed_pos().unwrap_or(inner.pos);
+        let mut locked = self.state.lock();
+        let unconfirmed = locked.role().and_then(|inner| inner.unconfirmed_pos());
+        let inner = locked.content();
+        let is_replica = !self.status.is_writable() || self.status.is_borrowed();
+        let end = unconfirmed.unwrap_or(inner.pos);
         if is_replica && self.log.end_pos() == end && inner.trouble.is_none() {
-            self.sync_log()?;
-            *self.durable.lock() = end;
+            self.history.sync()?;
+            *self.status.durable.lock() = end;
         }
         Ok(())
-    }
-
-    /// Returns the visible and the durable position.
-    pub fn applied(&self) -> Applied {
-        Applied {
-            pos: self.pos(),
-            durable: *self.durable.lock(),
-        }
     }
 
     /// Removes the database because the primary dropped it at `at`.
@@ -207,8 +161,7 @@ impl Db {
     /// # Errors
     /// The disk or the log fails.
     pub fn apply_drop(&self, at: Pos, sender_epoch: u64) -> Result<(), DbError> {
-        let mut inner = self.lock();
-        self.check_is_replica()?;
+        let mut inner = self.lock_for_pages()?;
         if inner.pos == at {
             return Ok(());
         }
@@ -229,35 +182,37 @@ impl Db {
         let was_primary = &self.node.role.was_primary;
         let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
         let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
-            let older = self.save_diverged(&Divergence {
+            let older = self.history.diverged().save_diverged(&Divergence {
                 reason: Reason::Dropped,
                 last: inner.pos,
                 fork: None,
                 winner: Some((sender_epoch, at)),
                 note: None,
             })?;
-            self.mark_diverged_saved(at)?;
+            self.history.diverged().mark_diverged_saved(at)?;
             older
         } else {
             Older::Remove
         };
-        self.log.restart(&meta, older).map_err(self.log_error())?;
-        inner.take_unconfirmed();
-        *self.durable.lock() = Pos::ZERO;
+        self.log
+            .restart(&meta, older)
+            .map_err(self.files.log_error())?;
+        inner.unconfirmed = None;
+        *self.status.durable.lock() = Pos::ZERO;
         let merged = Merged::empty(page_size);
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
         // The reset of the log is durable. The removal must be too, or a power cut restores the
         // file.
         self.files.sync()?;
         self.log.close_files();
-        *self.durable.lock() = at;
+        *self.status.durable.lock() = at;
         Ok(())
     }
 
     /// Logs the records. Returns `true` if the log had to be reset to their end instead.
     fn log_records(
         &self,
-        inner: &mut Inner,
+        inner: &mut ReadOnly,
         records: &[LtxRange],
         overlaps: bool,
         merged: &Merged,
@@ -286,7 +241,9 @@ impl Db {
                 page_size: merged.page_size,
                 wal: None,
             };
-            let ltx = self.encode(std::mem::take(&mut inner.encoded), &meta, merged.iter())?;
+            let ltx =
+                self.history
+                    .encode(std::mem::take(&mut inner.encoded), &meta, merged.iter())?;
             let appended = if is_continued {
                 self.log.append(&meta, &ltx)
             } else {
@@ -294,16 +251,18 @@ impl Db {
                     min_txid: meta.max_txid,
                     ..meta
                 };
-                *self.durable.lock() = Pos::ZERO;
+                *self.status.durable.lock() = Pos::ZERO;
                 self.log.restart(&base, Older::Quarantine)
             };
             inner.encoded = ltx;
-            return appended.map_err(self.log_error()).map(|()| !is_continued);
+            return appended
+                .map_err(self.files.log_error())
+                .map(|()| !is_continued);
         }
         self.append_records(records).map(|()| false)
     }
 
-    pub(in crate::db) fn append_records(&self, records: &[LtxRange]) -> Result<(), DbError> {
+    pub(super) fn append_records(&self, records: &[LtxRange]) -> Result<(), DbError> {
         for record in records {
             let mut meta = to_log(&record.meta)?;
             // A snapshot has its sender's epoch, which may be later than that of the records after
@@ -312,7 +271,7 @@ impl Db {
             meta.epoch = self.epoch_of(meta.epoch).max(end);
             self.log
                 .append(&meta, &record.ltx)
-                .map_err(self.log_error())?;
+                .map_err(self.files.log_error())?;
         }
         Ok(())
     }
@@ -329,7 +288,7 @@ impl Db {
     /// Writes pages where readers find them, and moves the position.
     pub(in crate::db) fn install(
         &self,
-        inner: &mut Inner,
+        inner: &mut ReadOnly,
         merged: &Merged,
         sums: Vec<(Pgno, Checksum)>,
         target: Pos,
@@ -351,35 +310,30 @@ impl Db {
     /// must send a delta snapshot.
     pub fn finish_logged(&self, seen: u64) -> Result<(), DbError> {
         self.check_for_foreign_writes()?;
-        let mut inner = self.lock();
+        let Some(mut inner) = self.state.lock().into_role() else {
+            return Ok(());
+        };
         let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
-        if !self.is_writable() && inner.unconfirmed_pos().is_none() && is_current {
+        if inner.unconfirmed_pos().is_none() && is_current {
             self.finish_delta(&mut inner)?;
         }
         self.finish_locked(&mut inner)
     }
 
-    pub(in crate::db) fn finish_locked(&self, inner: &mut Inner) -> Result<(), DbError> {
+    pub(in crate::db) fn finish_locked(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
         if inner.unconfirmed_pos().is_some() {
             return Ok(()); // the files have all earlier commits
         }
-        while !self.is_writable() && inner.pos.txid < self.log.end_pos().txid {
-            let read = self
-                .log
-                .read_after(inner.pos.txid, crate::db::capture::wal::RANGE_LEN);
-            let ReadAfter::Records(records) = read.map_err(self.log_error())? else {
+        while inner.pos.txid < self.log.end_pos().txid {
+            let read = self.log.read_after(inner.pos.txid, RANGE_LEN);
+            let ReadAfter::Records(records) = read.map_err(self.files.log_error())? else {
                 break;
             };
             let Some(last) = records.last().map(|r| r.meta) else {
                 break;
             };
-            let records: Vec<LtxRange> = (records.into_iter())
-                .map(|r| LtxRange {
-                    meta: crate::db::record_from_log(&r.meta),
-                    ltx: r.ltx,
-                })
-                .collect();
-            let Some(merged) = Merged::of(self, &records)? else {
+            let records: Vec<LtxRange> = (records.into_iter()).map(LtxRange::from).collect();
+            let Some(merged) = Merged::of(self.files, &records)? else {
                 break;
             };
             let sums = merged.sums();
@@ -392,7 +346,6 @@ impl Db {
         }
         let end = self.log.end_pos();
         match &inner.trouble {
-            _ if self.is_writable() => Ok(()),
             None if inner.pos.txid >= end.txid => Ok(()),
             why => Err(DbError::BehindLog {
                 why: format!(
@@ -409,16 +362,16 @@ impl Db {
     /// the position is published, so `target` is announced first.
     pub(in crate::db) fn show_pages(
         &self,
-        inner: &mut Inner,
+        inner: &mut ReadOnly,
         pages: &dyn Pages,
         target: Pos,
     ) -> Result<(), DbError> {
-        self.published.lock().arriving = Some(target);
+        self.status.published.lock().arriving = Some(target);
         self.write_pages(inner, pages)
-            .inspect_err(|_| self.published.lock().arriving = None)
+            .inspect_err(|_| self.status.published.lock().arriving = None)
     }
 
-    fn write_pages(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+    fn write_pages(&self, inner: &mut ReadOnly, pages: &dyn Pages) -> Result<(), DbError> {
         if pages.page_count() > 0 && self.write_for_file_readers(inner, pages)? {
             return Ok(());
         }
@@ -437,24 +390,24 @@ impl Db {
         written
     }
 
-    fn install_in_wal(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+    fn install_in_wal(&self, inner: &mut ReadOnly, pages: &dyn Pages) -> Result<(), DbError> {
         let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
         if pages.pgnos().next().is_none() {
             return Ok(());
         }
-        wal.append(&self.paths, pages)?;
+        wal.append(self.paths, pages)?;
         if wal.wants_checkpoint() {
             // A failure is harmless: the pages are in the WAL, and readers see them.
-            if let Err(error) = wal.checkpoint(&self.paths) {
+            if let Err(error) = wal.checkpoint(self.paths) {
                 tracing::warn!(db = %self.name, error = crate::base::chain(&error), "cannot checkpoint, will try again");
             }
         }
         Ok(())
     }
 
-    fn install_in_file(&self, inner: &mut Inner, pages: &dyn Pages) -> Result<(), DbError> {
+    fn install_in_file(&self, inner: &mut ReadOnly, pages: &dyn Pages) -> Result<(), DbError> {
         // No program can open the file meanwhile. While no readers are served, an open waits for
         // `inner`.
         if inner.page_count == 0 {
@@ -463,18 +416,18 @@ impl Db {
                 false => self.create_file(pages),
             };
         }
-        let file = self.open_to_overwrite(inner)?;
+        let file = self.files.open_to_overwrite(inner)?;
         write_file(&*self.node.disk, &file, pages).map_err(DbError::io("write", &self.paths.main))
     }
 
     /// Recomputes the checksums of a half-written file. A delta snapshot must start from its real
     /// pages, of which the first may be zeroed.
-    pub(in crate::db) fn look_at_half_written(&self, inner: &mut Inner) {
-        if inner.trouble.is_none() || self.is_writable() || inner.has_readers() {
+    pub(in crate::db) fn look_at_half_written(&self, inner: &mut ReadOnly) {
+        if inner.trouble.is_none() || inner.has_readers() {
             return;
         }
         let if_blank = inner.page_size.filter(|_| is_blank(&self.paths.main));
-        if let Ok(Some(view)) = View::open_as(&self.paths, false, if_blank)
+        if let Ok(Some(view)) = View::open_as(self.paths, false, if_blank)
             && (view.page_count > 0 || if_blank.is_none())
             && inner.page_size == Some(view.page_size)
             && let Ok(actual) = view.checksums()
@@ -482,8 +435,7 @@ impl Db {
             inner.page_count = actual.page_count();
             inner.pos.post_apply_checksum = actual.total();
             inner.checksums = actual;
-            let timestamp_ms = self.published.lock().timestamp_ms;
-            self.publish(inner, timestamp_ms);
+            self.status.publish_again(inner, inner.unconfirmed_pos());
         }
     }
 
@@ -526,86 +478,104 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn keep_aside_strangers(&self) -> Result<(), DbError> {
-        if self.published().page_count > 0 {
+        if self.status.published().page_count > 0 {
             return Ok(()); // the files belong to this database
         }
         self.files.move_files_aside()
     }
 
     /// Removes all files of a dropped database.
-    pub(in crate::db) fn remove_files(&self, inner: &mut Inner) -> Result<(), DbError> {
+    fn remove_files(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
         self.abandon_readers(inner)?;
         self.files.remove(steps::APPLY_REMOVE, "-journal")?;
         self.files.remove(steps::APPLY_REMOVE, "")?;
         self.files.remove_made_dirs();
         Ok(())
     }
-}
 
-pub(in crate::db) fn write_file(
-    disk: &dyn Disk,
-    file: &File,
-    pages: &dyn Pages,
-) -> std::io::Result<()> {
-    // Neighbours go in one write.
-    let mut run: Vec<u8> = Vec::new();
-    let mut run_start = 0;
-    for pgno in pages.pgnos() {
-        let at = pages.page_size().offset(pgno);
-        if run_start + run.len() as u64 != at || run.len() > 1 << 20 {
-            disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
-            run.clear();
-            run_start = at;
+    /// Applies a borrower's commit (INV-LOAN-1), unless it is already the last one here. Returns
+    /// the position after it. It confirms an unconfirmed commit that it follows.
+    ///
+    /// # Errors
+    /// `PosMismatch` if it begins elsewhere. As `Db::apply`.
+    pub fn apply_forwarded(
+        &self,
+        record: &LtxRange,
+        epoch: u64,
+        wants: Wants,
+    ) -> Result<Pos, DbError> {
+        let mut locked = self.state.lock();
+        match self.apply_forwarded_locked(&mut locked, record, epoch, wants) {
+            // The commit is logged, so it takes place once readers let it into the file.
+            Err(DbError::Locked { why, path }) if self.log.end_pos() == record.meta.post_pos() => {
+                Err(DbError::BehindLog {
+                    why: why.to_string(),
+                    path,
+                })
+            }
+            applied => applied,
         }
-        pages.read(pgno, &mut run)?;
     }
-    disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
-    disk.set_len(
-        steps::APPLY_FILE_CUT,
-        file,
-        u64::from(pages.page_count()) * u64::from(pages.page_size().get()),
-    )
-}
 
-/// Makes a full disk show before the first page of a file is overwritten.
-pub(super) fn reserve_room(disk: &dyn Disk, file: &File, new_len: u64) -> std::io::Result<()> {
-    let len = file.metadata()?.len();
-    if new_len <= len {
-        return Ok(());
+    fn apply_forwarded_locked(
+        &self,
+        locked: &mut Locked<'_, ReadOnly>,
+        record: &LtxRange,
+        epoch: u64,
+        wants: Wants,
+    ) -> Result<Pos, DbError> {
+        locked
+            .role()
+            .map_or(Ok(()), |inner| self.finish_locked(inner))?;
+        let unconfirmed = locked.role().and_then(|inner| inner.unconfirmed_pos());
+        let have = unconfirmed.unwrap_or(locked.content().pos);
+        let (want, end) = (record.meta.pre_pos(), record.meta.post_pos());
+        if end == have {
+            if wants.sync {
+                self.history.sync()?;
+            }
+            return Ok(have);
+        }
+        if want != have {
+            return Err(DbError::PosMismatch { have, want });
+        }
+        self.files.check_is_open(locked.content())?;
+        let inner = locked
+            .role()
+            .ok_or_else(|| self.files.busy(Busy::Writing))?;
+        self.show_unconfirmed(inner)?;
+        let frames = WalFrames::Written(&|pgno| inner.frame_of(pgno));
+        OldPages::new(self.files, inner, frames).keep_delta(&record.meta, &record.ltx);
+        match wants.hides_last {
+            true => self.hide(inner, record, epoch, wants.sync)?,
+            false => self.apply_locked(inner, std::slice::from_ref(record), epoch, wants.sync)?,
+        };
+        Ok(end)
     }
-    let reserve = || rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, len, new_len - len);
-    disk.change(steps::APPLY_FILE, &mut || match reserve() {
-        Err(Errno::OPNOTSUPP) => Ok(()),
-        reserved => Ok(reserved?),
-    })
-}
 
-pub(in crate::db) fn to_log(meta: &crate::db::range::RangeMeta) -> Result<RecordMeta, DbError> {
-    let page_size = PageSize::new(meta.page_size).ok_or_else(|| {
-        DbError::InvalidPages(format!("a range with page size {}", meta.page_size))
-    })?;
-    Ok(RecordMeta {
-        epoch: meta.epoch,
-        min_txid: meta.min_txid,
-        max_txid: meta.max_txid,
-        pre_apply_checksum: meta.pre,
-        post_apply_checksum: meta.post,
-        timestamp_ms: meta.timestamp_ms,
-        commit: meta.commit,
-        page_size,
-        wal: None,
-    })
-}
-
-pub(crate) fn from_log(meta: &RecordMeta) -> crate::db::range::RangeMeta {
-    crate::db::range::RangeMeta {
-        epoch: meta.epoch,
-        min_txid: meta.min_txid,
-        max_txid: meta.max_txid,
-        pre: meta.pre_apply_checksum,
-        post: meta.post_apply_checksum,
-        timestamp_ms: meta.timestamp_ms,
-        commit: meta.commit,
-        page_size: meta.page_size.get(),
+    /// Syncs the files of an idle replica early, so that a takeover need not wait for that.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn sync_idle(&self) -> Result<(), DbError> {
+        let unsynced = |inner: &ReadOnly| {
+            let is_due = inner.is_unsynced();
+            is_due.then(|| (inner.pos, self.files.stamp(), Stamp::at(&self.paths.wal)))
+        };
+        let Some(before) = self
+            .state
+            .try_lock()
+            .and_then(|mut locked| unsynced(locked.role()?))
+        else {
+            return Ok(());
+        };
+        // Without the lock: databases become idle when their primary dies, and a takeover follows.
+        self.files.sync()?;
+        if let Some(inner) = self.state.lock().role()
+            && unsynced(inner) == Some(before)
+        {
+            inner.synced = Some(inner.pos);
+        }
+        Ok(())
     }
 }

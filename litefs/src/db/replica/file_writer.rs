@@ -27,13 +27,12 @@ use ltx::{PageSize, Pgno};
 use sqlite_format::header::DbHeader;
 use sqlite_format::locks::{LockKind, OfdLocks, db};
 
-use super::apply::{reserve_room, write_file};
 use super::pages::Pages;
+use super::pages::{reserve_room, write_file};
+use super::seal::Seal;
 use super::wal_writer::{lock, open_backing};
 use crate::base::files::with_suffix;
-use crate::db::DbError;
-use crate::db::files::DbFiles;
-use crate::db::write_access::lockless::Seal;
+use crate::db::{DbError, DbFiles};
 
 /// How long new pages wait for a moment without readers.
 pub(in crate::db) const READERS_PATIENCE: Duration = Duration::from_millis(500);

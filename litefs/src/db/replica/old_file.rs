@@ -22,8 +22,7 @@ use std::time::{Duration, Instant};
 use sqlite_format::locks::{OfdLocks, db, shm};
 
 use super::wal_writer::lock;
-use crate::db::files::DbFiles;
-use crate::db::{Db, DbError};
+use crate::db::{DbError, DbFiles, Replica};
 
 /// A connection that has not opened the WAL after this long is idle, if others of its process have.
 const IDLE_AFTER: Duration = Duration::from_secs(600);
@@ -123,29 +122,21 @@ fn holders(locks: &str, dev: u64, ino: u64) -> BTreeSet<&str> {
     locks.lines().filter_map(holder).collect()
 }
 
-impl Db {
-    /// Counts a program that opens the WAL for writing, as each connection of SQLite does.
-    pub fn wal_opened(&self) {
-        self.wal_users.fetch_add(1, Ordering::AcqRel);
-    }
-
-    /// Counts such a program that closes the WAL.
-    pub fn wal_closed(&self) {
-        let _ = self
-            .wal_users
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
-    }
-
+impl Replica<'_> {
     /// Returns whether [`OldFile`] has a handle on the database file that the WAL does not share.
     pub(super) fn has_old_file_handle(&self) -> bool {
-        self.old_file.lock().as_ref().is_some_and(|old| {
-            Arc::strong_count(&old.main) == 1 && old.backing_ino == self.files.main_ino()
-        })
+        self.reader_state
+            .old_file
+            .lock()
+            .as_ref()
+            .is_some_and(|old| {
+                Arc::strong_count(&old.main) == 1 && old.backing_ino == self.files.main_ino()
+            })
     }
 
     /// Returns whether a transaction may be reading the database file without the WAL.
     pub(in crate::db) fn must_keep_file_unchanged(&self) -> bool {
-        (self.old_file.lock().as_ref()).is_some_and(|old| old.index.is_some())
+        (self.reader_state.old_file.lock().as_ref()).is_some_and(|old| old.index.is_some())
     }
 
     /// Releases the locks that connections without the WAL no longer need. Call it from time to
@@ -154,7 +145,7 @@ impl Db {
         let Some((since, seen)) = self.look_at_connections() else {
             return;
         };
-        let mut slot = self.old_file.lock();
+        let mut slot = self.reader_state.old_file.lock();
         let Some(old) = slot.as_mut().filter(|old| old.since == since) else {
             return;
         };
@@ -181,7 +172,7 @@ impl Db {
 
     fn look_at_connections(&self) -> Option<(Instant, Seen)> {
         let (since, locked) = {
-            let old = self.old_file.lock();
+            let old = self.reader_state.old_file.lock();
             let old = old.as_ref()?;
             (
                 old.since,
@@ -193,6 +184,7 @@ impl Db {
                 self.files.is_dotfile_locked() || has_reader_without_wal(&main, &index)
             }),
             wal_connection_count: self
+                .programs
                 .wal_users
                 .load(Ordering::Acquire)
                 .min(self.files.handle_count("-wal")),

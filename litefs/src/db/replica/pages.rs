@@ -5,9 +5,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use ltx::{PageSize, Pgno};
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
 
-use super::merged::Merged;
-use crate::db::page_checksums::PageChecksums;
+use crate::base::disk::Disk;
+use crate::db::PageChecksums;
+use crate::db::history::merged::Merged;
+use crate::db::steps;
 
 /// New pages of a database, and how long it is with them.
 pub(in crate::db) trait Pages {
@@ -70,4 +74,39 @@ impl Pages for InFile<'_> {
         self.file
             .read_exact_at(&mut to[at..], self.page_size.offset(pgno))
     }
+}
+
+/// Writes pages into a database file, and sets its length.
+pub(super) fn write_file(disk: &dyn Disk, file: &File, pages: &dyn Pages) -> std::io::Result<()> {
+    // Neighbours go in one write.
+    let mut run: Vec<u8> = Vec::new();
+    let mut run_start = 0;
+    for pgno in pages.pgnos() {
+        let at = pages.page_size().offset(pgno);
+        if run_start + run.len() as u64 != at || run.len() > 1 << 20 {
+            disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
+            run.clear();
+            run_start = at;
+        }
+        pages.read(pgno, &mut run)?;
+    }
+    disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
+    disk.set_len(
+        steps::APPLY_FILE_CUT,
+        file,
+        u64::from(pages.page_count()) * u64::from(pages.page_size().get()),
+    )
+}
+
+/// Makes a full disk show before the first page of a file is overwritten.
+pub(super) fn reserve_room(disk: &dyn Disk, file: &File, new_len: u64) -> std::io::Result<()> {
+    let len = file.metadata()?.len();
+    if new_len <= len {
+        return Ok(());
+    }
+    let reserve = || rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, len, new_len - len);
+    disk.change(steps::APPLY_FILE, &mut || match reserve() {
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        reserved => Ok(reserved?),
+    })
 }

@@ -2,13 +2,21 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::file_writer::ReplicaFile;
+use super::seal::Seal;
 use super::wal_writer::ReplicaWal;
-use crate::db::files::DbFiles;
-use crate::db::write_access::lockless::Seal;
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::files::content::Lifecycle;
+use crate::db::role_lock::Locked;
+use crate::db::{DbError, DbFiles, ReadOnly, Replica, steps};
+
+/// How long after a start programs wait for an unconfirmed commit. Then they read the state before
+/// it.
+const PATIENCE_AT_START: Duration = Duration::from_secs(15);
+/// How long after the start an open waits for pages from the primary.
+const RESTORE_WAIT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(2);
 
 /// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
 /// them from writing.
@@ -81,15 +89,15 @@ impl Readers {
     }
 }
 
-impl Db {
+impl Replica<'_> {
     /// Changes how readers are served, and returns the old way.
-    pub(in crate::db) fn set_readers(&self, inner: &mut Inner, readers: Readers) -> Readers {
-        self.handles.lock().serving = readers.serving();
-        std::mem::replace(&mut inner.read_only().readers, readers)
+    pub(super) fn set_readers(&self, inner: &mut ReadOnly, readers: Readers) -> Readers {
+        self.reader_state.handles.lock().serving = readers.serving();
+        std::mem::replace(&mut inner.readers, readers)
     }
 
     pub(in crate::db) fn serving(&self) -> Serving {
-        self.handles.lock().serving
+        self.reader_state.handles.lock().serving
     }
 
     /// Returns whether litefs holds SQLite's locks on this database for its readers.
@@ -110,7 +118,7 @@ impl Db {
     #[must_use]
     pub fn reader_count(&self) -> u32 {
         // Only the mount knows those that were opened while the database was writable.
-        let counted = self.handles.lock().count;
+        let counted = self.reader_state.handles.lock().count;
         counted.max(self.handles_in_mount())
     }
 
@@ -126,29 +134,29 @@ impl Db {
         }
         self.wait_for_confirmation();
         self.wait_until_restored()?;
-        let mut inner = self.lock();
+        let mut locked = self.state.lock();
         // Writes may have been granted while this open was on its way.
-        if !self.is_writable() && !inner.has_readers() {
-            self.check_is_open()?;
-            self.check_is_finished(&inner)?;
-            self.begin_serving(&mut inner)?;
+        if let Some(inner) = locked.role().filter(|inner| !inner.has_readers()) {
+            self.files.check_is_open(inner)?;
+            self.files.check_is_finished(inner)?;
+            self.begin_serving(inner)?;
         }
-        self.handles.lock().count += 1;
+        self.reader_state.handles.lock().count += 1;
         Ok(())
     }
 
-    fn begin_serving(&self, inner: &mut Inner) -> Result<(), DbError> {
+    fn begin_serving(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
         let Some(page_size) = inner.page_size else {
             return Ok(());
         };
-        self.open_to_overwrite(inner)?; // INV-FILE-1: litefs writes into it from now on
+        self.files.open_to_overwrite(inner)?; // INV-FILE-1: litefs writes into it from now on
         let locked = self.files.open_for_locks()?;
         let readers = if self.begins_without_wal() {
-            Readers::of_file(&self.files, locked)?
+            Readers::of_file(self.files, locked)?
         } else {
             let wal =
-                ReplicaWal::prepare(&self.files, Arc::new(locked), page_size, inner.page_count)?;
-            wal.show(&self.paths)?;
+                ReplicaWal::prepare(self.files, Arc::new(locked), page_size, inner.page_count)?;
+            wal.show(self.paths)?;
             Readers::Wal(Box::new(wal))
         };
         self.set_readers(inner, readers);
@@ -157,7 +165,7 @@ impl Db {
 
     /// Counts a reader, if the database is served already.
     fn open_if_ready(&self) -> bool {
-        let mut handles = self.handles.lock();
+        let mut handles = self.reader_state.handles.lock();
         let is_ready = handles.serving == Serving::Pages;
         handles.count += u32::from(is_ready);
         is_ready
@@ -165,7 +173,7 @@ impl Db {
 
     /// Counts a program that closes the database.
     pub fn closed_by_reader(&self) {
-        let mut handles = self.handles.lock();
+        let mut handles = self.reader_state.handles.lock();
         handles.count = handles.count.saturating_sub(1);
     }
 
@@ -175,17 +183,17 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn checkpoint_idle(&self) -> Result<(), DbError> {
-        let Some(mut inner) = self.inner.try_lock() else {
+        let Some(mut inner) = self.state.try_lock().and_then(Locked::into_role) else {
             return Ok(());
         };
         let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
         if wal.is_in_file() {
-            return wal.shrink(&self.files);
+            return wal.shrink(self.files);
         }
-        let copied = wal.checkpoint(&self.paths);
-        inner.read_only().synced = None;
+        let copied = wal.checkpoint(self.paths);
+        inner.synced = None;
         copied.map(drop)
     }
 
@@ -194,47 +202,44 @@ impl Db {
     /// # Errors
     /// The disk fails.
     pub fn release_readers(&self) -> Result<bool, DbError> {
-        self.release_readers_locked(&mut self.lock())
+        (self.state.lock().role()).map_or(Ok(false), |inner| self.release_readers_locked(inner))
     }
 
-    pub(in crate::db) fn release_readers_locked(&self, inner: &mut Inner) -> Result<bool, DbError> {
-        let is_compared = inner
-            .as_read_only()
-            .is_some_and(|state| state.readers.is_sealed());
-        if !is_compared || self.handles_in_mount() > 0 {
+    pub(super) fn release_readers_locked(&self, inner: &mut ReadOnly) -> Result<bool, DbError> {
+        if !inner.readers.is_sealed() || self.handles_in_mount() > 0 {
             return Ok(false);
         }
         {
-            let mut handles = self.handles.lock();
+            let mut handles = self.reader_state.handles.lock();
             if handles.count > 0 {
                 return Ok(false);
             }
             handles.has_bound_reader = false;
             handles.serving = Serving::Nothing; // opens wait for `inner` from here on
         }
-        let old_file = self.old_file.lock().take();
+        let old_file = self.reader_state.old_file.lock().take();
         drop(old_file);
         if let Some(wal) = inner.replica_wal() {
-            let is_in_file = wal.checkpoint(&self.paths);
+            let is_in_file = wal.checkpoint(self.paths);
             if !matches!(is_in_file, Ok(true)) {
-                self.handles.lock().serving = Serving::Pages;
+                self.reader_state.handles.lock().serving = Serving::Pages;
                 return is_in_file;
             }
         }
         if matches!(self.set_readers(inner, Readers::None), Readers::Wal(_)) {
-            inner.read_only().synced = None;
+            inner.synced = None;
             self.files.remove_wal(steps::RELEASE_REMOVE)?;
         }
         Ok(true)
     }
 
     /// Leaves the programs that have the database open with the files as they are.
-    pub(in crate::db) fn abandon_readers(&self, inner: &mut Inner) -> Result<(), DbError> {
-        let old_file = self.old_file.lock().take();
-        if old_file.is_some() || matches!(inner.read_only().readers, Readers::File(_)) {
+    pub(in crate::db) fn abandon_readers(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
+        let old_file = self.reader_state.old_file.lock().take();
+        if old_file.is_some() || matches!(inner.readers, Readers::File(_)) {
             self.node.invalidate(|inv| {
                 let file = inv.file(&self.paths.relative);
-                let orphans = &mut self.handles.lock().orphans;
+                let orphans = &mut self.reader_state.handles.lock().orphans;
                 orphans.retain(|file| file.removed().is_some());
                 orphans.extend(file);
             });
@@ -248,7 +253,7 @@ impl Db {
     /// Ends the connections to removed databases of this name. A WAL or journal is being opened, and
     /// they would take it for their own.
     pub fn end_orphans(&self) {
-        let orphans = std::mem::take(&mut self.handles.lock().orphans);
+        let orphans = std::mem::take(&mut self.reader_state.handles.lock().orphans);
         for file in orphans.iter().filter(|file| file.removed().is_some()) {
             self.node.invalidate(|inv| inv.cut_off(file));
         }
@@ -265,18 +270,52 @@ impl Db {
     pub fn close_for_unmount(&self) -> Result<(), DbError> {
         let is_in_use = self.handles_in_mount() > 0;
         let checked = self.check_for_foreign_writes();
-        let mut inner = self.lock();
-        self.is_closed.store(true, Ordering::Release);
-        let copied = inner
-            .replica_wal()
-            .map_or(Ok(true), |wal| wal.checkpoint(&self.paths));
-        let readers = (!self.is_writable()).then(|| std::mem::take(&mut inner.read_only().readers));
-        let left_behind = std::mem::take(&mut self.handles.lock().left_behind);
-        let old_file = self.old_file.lock().take();
+        let mut locked = self.state.lock();
+        locked.content().lifecycle = Lifecycle::Closed;
+        let copied = (locked.role().and_then(ReadOnly::replica_wal))
+            .map_or(Ok(true), |wal| wal.checkpoint(self.paths));
+        let readers = locked
+            .role()
+            .map(|inner| std::mem::take(&mut inner.readers));
+        let left_behind = std::mem::take(&mut self.reader_state.handles.lock().left_behind);
+        let old_file = self.reader_state.old_file.lock().take();
         match is_in_use {
             true => std::mem::forget((readers, left_behind, old_file)),
-            false => self.handles.lock().serving = Serving::Nothing,
+            false => self.reader_state.handles.lock().serving = Serving::Nothing,
         }
         copied.and(checked)
+    }
+
+    /// Waits, shortly after a start, for the primary to decide about the unconfirmed commit.
+    /// Programs may have seen that commit before a power cut.
+    fn wait_for_confirmation(&self) {
+        let Some((since, unconfirmed)) = self.reader_state.unconfirmed_at_start.get() else {
+            return;
+        };
+        while self.status.published().unconfirmed == Some(*unconfirmed)
+            && since.elapsed() < PATIENCE_AT_START
+        {
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Fails while the files lack pages that only the primary has. Shortly after the start it waits
+    /// for them.
+    fn wait_until_restored(&self) -> Result<(), DbError> {
+        let Some((since, unrestored)) = self.reader_state.unrestored_at_start.get() else {
+            return Ok(());
+        };
+        while self.status.pos() == *unrestored && !self.status.is_writable() {
+            if since.elapsed() >= RESTORE_WAIT {
+                return Err(DbError::BehindLog {
+                    why: "they were lost on this disk, and come from the primary; make sure that \
+                          this node can reach it"
+                        .into(),
+                    path: self.paths.main.clone(),
+                });
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(())
     }
 }

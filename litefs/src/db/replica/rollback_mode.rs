@@ -19,7 +19,7 @@ use super::readers::Readers;
 use super::wal_writer::ReplicaWal;
 use crate::config::WalPolicy;
 use crate::db::files::inspect::read_header;
-use crate::db::{Busy, Db, DbError, Inner};
+use crate::db::{Busy, DbError, ReadOnly, Replica};
 
 /// Why readers of the file get a WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,14 +49,17 @@ impl Cause {
     }
 }
 
-impl Db {
+impl Replica<'_> {
     /// Returns whether readers could do without a WAL, if the file had all pages.
     fn allows_file_readers(&self) -> bool {
         let header = || read_header(&File::open(&self.paths.main).ok()?);
         // A writer of the file would hold SHARED while this node has to catch up for its loan.
         !self.node.role.forwards_writes
             && self.node.mount.replica_wal != WalPolicy::Always
-            && !self.has_lockless_writer.load(Ordering::Acquire)
+            && !self
+                .reader_state
+                .has_lockless_writer
+                .load(Ordering::Acquire)
             && header().is_some_and(|header| !header.is_wal())
     }
 
@@ -65,15 +68,23 @@ impl Db {
         // Connections that use a WAL write without RESERVED, even if that WAL is empty.
         self.allows_file_readers()
             && !self.files.has_wal_bytes()
-            && (!self.is_writable() || self.files.handle_count("-wal") == 0)
+            && (!self.status.is_writable() || self.files.handle_count("-wal") == 0)
     }
 
     /// Notes a program that finds neither the gate nor a WAL, until all programs have closed the
     /// database. For a reader of a read-only database, this waits for the pages that are being
     /// written: call it from a thread that serves no requests of the mount then.
     pub fn opened_as_bound_file(&self, is_read_only: bool) {
-        let was_known = std::mem::replace(&mut self.handles.lock().has_bound_reader, true);
-        if is_read_only && self.lock().replica_wal().is_some() && !was_known {
+        let was_known =
+            std::mem::replace(&mut self.reader_state.handles.lock().has_bound_reader, true);
+        let has_wal = || {
+            self.state
+                .lock()
+                .role()
+                .and_then(ReadOnly::replica_wal)
+                .is_some()
+        };
+        if is_read_only && has_wal() && !was_known {
             tracing::warn!(
                 db = %self.name,
                 "a program has this database as a mount of its own, where it cannot find the WAL \
@@ -84,17 +95,18 @@ impl Db {
 
     /// Returns whether litefs takes SQLite's locks as a writer does, and waits for long readers.
     fn locks_readers_out(&self) -> bool {
-        self.node.mount.replica_wal == WalPolicy::Avoid || self.handles.lock().has_bound_reader
+        self.node.mount.replica_wal == WalPolicy::Avoid
+            || self.reader_state.handles.lock().has_bound_reader
     }
 
     /// Writes pages for the readers of the file, if there are such. After `false` there are none,
     /// and the pages are still to be written.
     pub(in crate::db) fn write_for_file_readers(
         &self,
-        inner: &mut Inner,
+        inner: &mut ReadOnly,
         pages: &dyn Pages,
     ) -> Result<bool, DbError> {
-        let Readers::File(file) = &mut inner.read_only().readers else {
+        let Readers::File(file) = &mut inner.readers else {
             return Ok(false);
         };
         let locks_out = self.locks_readers_out();
@@ -127,7 +139,7 @@ impl Db {
             return Ok(false);
         }
         if cause == Cause::LongReader && self.locks_readers_out() {
-            return Err(self.busy(match self.files.is_dotfile_locked() {
+            return Err(self.files.busy(match self.files.is_dotfile_locked() {
                 true => Busy::Dotfile,
                 false => Busy::Lock("SHARED"),
             }));
@@ -137,20 +149,15 @@ impl Db {
 
     /// Gives the readers of the file a WAL. Each connection finds it at its next transaction
     /// (`pagerOpenWalIfPresent` in pager.c).
-    pub(in crate::db) fn switch_to_wal(
-        &self,
-        inner: &mut Inner,
-        cause: Cause,
-    ) -> Result<(), DbError> {
+    pub(super) fn switch_to_wal(&self, inner: &mut ReadOnly, cause: Cause) -> Result<(), DbError> {
         let page_count = inner.page_count;
-        let (Some(page_size), Readers::File(file)) = (inner.page_size, &inner.read_only().readers)
-        else {
+        let (Some(page_size), Readers::File(file)) = (inner.page_size, &inner.readers) else {
             return Ok(());
         };
-        let mut wal = ReplicaWal::prepare(&self.files, file.locked.clone(), page_size, page_count)?;
-        wal.reseal(&self.paths, file.seal)?;
+        let mut wal = ReplicaWal::prepare(self.files, file.locked.clone(), page_size, page_count)?;
+        wal.reseal(self.paths, file.seal)?;
         let index = self.show_wal(file, &wal, cause)?;
-        *self.old_file.lock() = Some(OldFile::new(&self.files, wal.locked(), index));
+        *self.reader_state.old_file.lock() = Some(OldFile::new(self.files, wal.locked(), index));
         self.set_readers(inner, Readers::Wal(Box::new(wal)));
         if let Some(why) = cause.advice() {
             tracing::warn!(
@@ -176,12 +183,12 @@ impl Db {
         };
         let locks_out = self.locks_readers_out();
         if let Some(shown) =
-            file.between_transactions(patience, locks_out, || wal.show(&self.paths))?
+            file.between_transactions(patience, locks_out, || wal.show(self.paths))?
         {
             return shown.map(|()| None);
         }
-        let index = stop_checkpoints(&self.files)?;
-        wal.show(&self.paths).map(|()| Some(index))
+        let index = stop_checkpoints(self.files)?;
+        wal.show(self.paths).map(|()| Some(index))
     }
 
     /// Removes the WAL of a database in a rollback mode that no program has open. A program is
@@ -194,11 +201,13 @@ impl Db {
             return Ok(());
         }
         self.release_old_file();
-        let mut inner = self.lock();
+        let Some(mut inner) = self.state.lock().into_role() else {
+            return Ok(());
+        };
         let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
-        if wal.checkpoint(&self.paths)? {
+        if wal.checkpoint(self.paths)? {
             self.files.sync_contents()?; // the log lacks pages that came by a snapshot
             self.release_readers_locked(&mut inner)?;
         }

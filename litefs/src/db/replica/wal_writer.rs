@@ -22,7 +22,7 @@ mod replace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
-use std::io::{self};
+use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,18 +36,18 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::{READ_MARK_UNUSED, WalIndex, WalIndexHeader};
 
 use super::pages::Pages;
+use super::seal::Seal;
 use super::shm::MappedShm;
 use crate::base::disk::crash_point;
 use crate::base::files::{read_full, with_suffix};
-use crate::db::files::DbFiles;
 use crate::db::log::WalCursor;
-use crate::db::write_access::lockless::Seal;
-use crate::db::{Busy, DbError, DbPaths, NodeContext, steps};
+use crate::db::{Busy, DbError, DbFiles, DbPaths, NodeContext, steps};
 
 /// The number of frames at which a checkpoint is tried. This is SQLite's default.
 const CHECKPOINT_FRAMES: u32 = 1000;
 /// Frames are written in pieces of about this many bytes.
 const WRITE_LEN: usize = 1 << 20;
+
 /// The WAL and wal-index of a replica's database that some program has open.
 #[derive(Debug)]
 pub(in crate::db) struct ReplicaWal {

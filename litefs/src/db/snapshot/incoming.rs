@@ -11,16 +11,15 @@ use ltx::{PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::base::disk::OpenMode;
 use crate::base::files;
-use crate::db::diverged::{Divergence, Reason, Relation, lineage};
-use crate::db::files::markers::Marker;
+use crate::db::diverged::{Divergence, Relation, lineage};
+use crate::db::diverged_entry::Reason;
+use crate::db::history::merged::Merged;
 use crate::db::log::{Milestone, Older, RecordMeta};
-use crate::db::page_checksums::PageChecksums;
 use crate::db::range::{LtxRange, RangeMeta, SnapshotStart};
-use crate::db::replica::merged::Merged;
+use crate::db::replica::install::Delta;
 use crate::db::replica::pages::InFile;
 use crate::db::replica::readers::Serving;
-use crate::db::snapshot::install::Delta;
-use crate::db::{Db, DbError, Inner, steps};
+use crate::db::{Db, DbError, Marker, PageChecksums, ReadOnly, steps};
 
 /// How long a snapshot that bypasses the WAL waits for readers to end their transactions; new ones
 /// wait meanwhile.
@@ -196,7 +195,7 @@ impl IncomingSnapshot {
     /// The disk fails, or a range is damaged or has another page size.
     pub fn records(&mut self, mut records: Vec<LtxRange>) -> Result<(), DbError> {
         records.retain(|record| record.meta.max_txid > self.start.txid);
-        let Some(merged) = Merged::of(&self.db, &records)? else {
+        let Some(merged) = Merged::of(&self.db.files, &records)? else {
             return Ok(());
         };
         self.last_range = records.last().map(|record| record.meta);
@@ -217,7 +216,7 @@ impl IncomingSnapshot {
         let lacks_room = self.lacks_room_for_wal();
         let finished =
             (self.wait_for_readers(lacks_room)).and_then(|()| self.install(end, lacks_room));
-        if let Some(wal) = db.lock().replica_wal() {
+        if let Some(wal) = db.state.lock().replica_wal() {
             wal.let_readers_in();
         }
         finished
@@ -228,7 +227,7 @@ impl IncomingSnapshot {
     fn lacks_room_for_wal(&self) -> bool {
         let len = self.taken_count() as u64 * u64::from(self.page_size.get());
         files::free_len(&self.db.paths.meta).is_some_and(|free_len| free_len < len + len / 4)
-            && !self.db.must_keep_file_unchanged()
+            && !self.db.replica().must_keep_file_unchanged()
     }
 
     /// If the pages cannot go through the WAL, keeps new readers out and waits a limited time for
@@ -237,7 +236,7 @@ impl IncomingSnapshot {
         let until = Instant::now() + READERS_WAIT;
         loop {
             // Hold the lock only briefly, because a reader's request may need it.
-            let mut inner = self.db.lock();
+            let mut inner = self.db.state.lock();
             if !lacks_room && inner.page_size.is_none_or(|size| size == self.page_size) {
                 return Ok(());
             }
@@ -254,7 +253,11 @@ impl IncomingSnapshot {
     }
 
     /// Verifies the pages. Returns their checksums, the page count, the position and its time.
-    fn complete(&self, inner: &Inner, end: Pos) -> Result<(PageChecksums, u32, Pos, i64), DbError> {
+    fn complete(
+        &self,
+        inner: &ReadOnly,
+        end: Pos,
+    ) -> Result<(PageChecksums, u32, Pos, i64), DbError> {
         let (page_count, target, timestamp_ms) = match self.last_range {
             Some(meta) => (meta.commit, meta.post_pos(), meta.timestamp_ms),
             None => (self.page_count, self.start, crate::base::clock::wall_ms()),
@@ -284,8 +287,7 @@ impl IncomingSnapshot {
     fn install(mut self, end: Pos, lacks_room: bool) -> Result<Pos, DbError> {
         let db = self.db.clone();
         let path = db.files.copy_path();
-        let mut inner = db.lock();
-        db.check_is_replica()?;
+        let mut inner = db.replica().lock_for_pages()?;
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
         let older = self.save_if_diverged(&inner, target)?;
         let meta = RecordMeta {
@@ -330,52 +332,54 @@ impl IncomingSnapshot {
             db.files.sync()?;
         }
         if inner.page_count > 0 {
-            db.open_to_overwrite(&inner)?;
+            db.files.open_to_overwrite(&inner)?;
         }
-        db.mark_installing(target, delta.as_ref())?;
-        *db.durable.lock() = Pos::ZERO;
+        db.replica().mark_installing(target, delta.as_ref())?;
+        *db.status.durable.lock() = Pos::ZERO;
         match inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos) {
-            true => db.continue_log(inner.pos.txid, &meta, older)?,
-            false => db.log.restart(&meta, older).map_err(db.log_error())?,
+            true => db.history.continue_log(inner.pos.txid, &meta, older)?,
+            false => db.log.restart(&meta, older).map_err(db.files.log_error())?,
         }
-        inner.take_unconfirmed();
+        inner.unconfirmed = None;
         crate::base::disk::crash_point(steps::COPY_LOGGED);
         if bypasses_wal {
             self.bypass_wal(&mut inner, page_count, target)?;
-        } else if !is_whole || inner.page_count == 0 && db.serving() == Serving::EmptyFile {
+        } else if !is_whole || inner.page_count == 0 && db.replica().serving() == Serving::EmptyFile
+        {
             // If programs have the empty file open, the pages go into that file.
-            db.show_pages(&mut inner, &self.in_file(page_count), target)?;
+            db.replica()
+                .show_pages(&mut inner, &self.in_file(page_count), target)?;
         } else if !(is_read && self.replace_for_readers(&mut inner, page_count)?) {
             if is_other_size {
-                db.abandon_readers(&mut inner)?;
+                db.replica().abandon_readers(&mut inner)?;
             }
-            db.put_in_place(&path)?;
+            db.replica().put_in_place(&path)?;
             inner.trouble = None;
         }
-        db.copy_is_written(&mut inner, sums, &meta)?;
+        db.replica().copy_is_written(&mut inner, sums, &meta)?;
         Ok(target)
     }
 
     /// Saves the local history if it diverges from the snapshot's. Returns whether the old log may
     /// be removed.
-    fn save_if_diverged(&self, inner: &Inner, target: Pos) -> Result<Older, DbError> {
+    fn save_if_diverged(&self, inner: &ReadOnly, target: Pos) -> Result<Older, DbError> {
         let db = &self.db;
         let unconfirmed = inner.unconfirmed_pos();
         if let Some(last) = unconfirmed.filter(|end| ![self.start, target].contains(end))
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
-            let fork = match db.relation(inner, &self.history) {
+            let fork = match db.history.diverged().relation(inner, &self.history) {
                 Relation::Within => Some(inner.pos),
                 relation => relation.fork(),
             };
-            let older = db.save_diverged(&Divergence {
+            let older = db.history.diverged().save_diverged(&Divergence {
                 reason: Reason::Replaced,
                 last,
                 fork,
                 winner: Some((self.sender_epoch, target)),
                 note: None,
             })?;
-            db.mark_diverged_saved(target)?;
+            db.history.diverged().mark_diverged_saved(target)?;
             return Ok(older);
         }
         let was_removed = inner.page_count == 0 && inner.pos != Pos::ZERO;
@@ -384,7 +388,7 @@ impl IncomingSnapshot {
         }
         let relation = match inner.pos == self.start {
             true => Relation::Within,
-            false => db.relation(inner, &self.history),
+            false => db.history.diverged().relation(inner, &self.history),
         };
         let has_diverged = match relation {
             Relation::Within => false,
@@ -397,20 +401,22 @@ impl IncomingSnapshot {
             }
         };
         // The remains of a history that is already saved need no entry, and the log has none of it.
-        if !has_diverged || (db.is_diverged_saved() && inner.pos != db.log.end_pos()) {
+        if !has_diverged
+            || (db.history.diverged().is_diverged_saved() && inner.pos != db.log.end_pos())
+        {
             return Ok(Older::Remove);
         }
         if inner.pos.txid == Txid::ZERO {
             return Ok(Older::Quarantine);
         }
-        let older = db.save_diverged(&Divergence {
+        let older = db.history.diverged().save_diverged(&Divergence {
             reason: Reason::Replaced,
             last: inner.pos,
             fork: relation.fork(),
             winner: Some((self.sender_epoch, target)),
             note: None,
         })?;
-        db.mark_diverged_saved(target)?;
+        db.history.diverged().mark_diverged_saved(target)?;
         Ok(older)
     }
 
@@ -425,14 +431,15 @@ impl IncomingSnapshot {
     }
 
     /// Puts a database of another page size into the file that programs have open, if it can.
-    fn replace_for_readers(&self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
+    fn replace_for_readers(&self, inner: &mut ReadOnly, page_count: u32) -> Result<bool, DbError> {
         let pages = self.in_file(page_count);
-        Ok(self.db.write_for_file_readers(inner, &pages)? || self.replace(inner, page_count))
+        Ok(self.db.replica().write_for_file_readers(inner, &pages)?
+            || self.replace(inner, page_count))
     }
 
     /// Writes the snapshot into the readers' file, because a WAL cannot change the page size. If
     /// readers prevent that, they get an error at their next transaction.
-    fn replace(&self, inner: &mut Inner, page_count: u32) -> bool {
+    fn replace(&self, inner: &mut ReadOnly, page_count: u32) -> bool {
         let db = &self.db;
         let Some(wal) = inner.replica_wal() else {
             return false;
@@ -455,7 +462,7 @@ impl IncomingSnapshot {
 
     /// Prepares to write a delta straight into a file that programs read through a WAL. Returns
     /// `false` if a reader is in a transaction, or if there is no such WAL.
-    fn prepare_bypass(&mut self, inner: &mut Inner, page_count: u32) -> Result<bool, DbError> {
+    fn prepare_bypass(&mut self, inner: &mut ReadOnly, page_count: u32) -> Result<bool, DbError> {
         let Some(wal) = inner.replica_wal() else {
             return Ok(false);
         };
@@ -470,20 +477,25 @@ impl IncomingSnapshot {
         Ok(true)
     }
 
-    fn bypass_wal(&self, inner: &mut Inner, page_count: u32, target: Pos) -> Result<(), DbError> {
+    fn bypass_wal(
+        &self,
+        inner: &mut ReadOnly,
+        page_count: u32,
+        target: Pos,
+    ) -> Result<(), DbError> {
         let db = &self.db;
         let Some(wal) = inner.replica_wal() else {
             return Ok(());
         };
         tracing::info!(db = %db.name, "the volume has no room for these pages in the WAL: readers wait while they are written");
-        db.published.lock().arriving = Some(target);
+        db.status.published.lock().arriving = Some(target);
         let Err(error) = wal.replace_unread(&db.paths, &self.in_file(page_count)) else {
             return Ok(());
         };
-        db.published.lock().arriving = None;
+        db.status.published.lock().arriving = None;
         tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");
         wal.end_readers(&db.paths);
         inner.trouble = Some(error.to_string());
-        db.abandon_readers(inner).and(Err(error))
+        db.replica().abandon_readers(inner).and(Err(error))
     }
 }

@@ -9,10 +9,10 @@
 //! |---|---|
 //! | `outgoing` | reads the pages on the sender |
 //! | `incoming` | receives, verifies and installs them |
-//! | `install` | finishes an installation, also after a crash or a full disk |
+//!
+//! `replica::install` and `recovery::install` finish an installation that was interrupted.
 
 mod incoming;
-mod install;
 mod outgoing;
 #[cfg(test)]
 mod tests;

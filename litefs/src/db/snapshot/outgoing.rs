@@ -1,18 +1,18 @@
 //! Reads the pages of a snapshot, while programs keep writing.
 
-use crate::db::files::view::View;
-use crate::db::log::Milestone;
-use crate::db::page_checksums::PageChecksums;
-use crate::db::retention::ReadPosition;
-use crate::db::{Db, DbError};
-use bytes::Bytes;
-use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
-use sqlite_format::journal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
+use sqlite_format::journal;
+
+use crate::db::history::retention::ReadPosition;
+use crate::db::log::Milestone;
+use crate::db::{Db, DbError, PageChecksums, View};
 
 /// How long to wait for a page to return to its captured version. Heartbeats wait meanwhile.
 const CORRECTION_WAIT: Duration = Duration::from_secs(1);
@@ -65,28 +65,33 @@ impl OutgoingSnapshot {
         receiver_at: Pos,
     ) -> Result<OutgoingSnapshot, DbError> {
         if db.is_writable() {
-            db.capture_wal()?;
+            db.primary().capture_wal()?;
         }
-        let inner = db.lock();
+        let inner = db.state.lock();
         let page_size = inner.page_size.ok_or_else(|| DbError::NoPages {
             path: db.paths.main.clone(),
         })?;
         let start = match resume_at {
-            Some(pos) if db.leads_on_from(pos) => pos,
+            Some(pos) if db.history.check_position(pos).is_ok() => pos,
             _ => inner.pos,
         };
         let is_missing = |(pgno, sum): &(Pgno, Checksum)| {
             inner.checksums.get(*pgno) == Some(*sum) && have.get(pgno.index()) != Some(&sum.get())
         };
-        if let Some((pgno, _)) = db.damaged_pages(usize::MAX).into_iter().find(is_missing) {
+        if let Some((pgno, _)) = db
+            .damage
+            .damaged_pages(usize::MAX)
+            .into_iter()
+            .find(is_missing)
+        {
             // INV-ROT-1. The snapshot would fail only after all other pages were sent.
             let (pgno, path) = (pgno.get(), db.paths.main.clone());
             return Err(DbError::PageChanged { pgno, path });
         }
         let sums = inner.checksums.clone();
-        let _position = db.log_readers.add(start.txid);
+        let _position = db.history.log_readers.add(start.txid);
         drop(inner);
-        let history = db.history_for(receiver_at);
+        let history = db.history.history_for(receiver_at);
         Ok(OutgoingSnapshot {
             start,
             page_size,
@@ -265,9 +270,9 @@ impl OutgoingSnapshot {
         let deadline = Instant::now() + CORRECTION_WAIT;
         loop {
             if self.db.is_writable() {
-                self.db.capture_wal()?;
+                self.db.primary().capture_wal()?;
             }
-            let inner = self.db.lock();
+            let inner = self.db.state.lock();
             let wrong: Vec<Pgno> = self
                 .other
                 .iter()
@@ -292,6 +297,7 @@ impl OutgoingSnapshot {
             std::thread::sleep(CORRECTION_PAUSE);
         }
         self.db
+            .repair()
             .check_pages(&Vec::from_iter(self.other.iter().copied()))?;
         let pgno = self.other.first().map_or(0, |p| p.get());
         Err(DbError::PageChanged {
@@ -306,49 +312,8 @@ impl OutgoingSnapshot {
     /// The disk fails.
     pub fn end(&self) -> Result<Pos, DbError> {
         if self.db.is_writable() {
-            self.db.capture_wal()?;
+            self.db.primary().capture_wal()?;
         }
         Ok(self.db.pos())
-    }
-}
-
-impl Db {
-    /// Returns whether a position is in this history, and the log has all records after it.
-    pub(in crate::db) fn leads_on_from(&self, pos: Pos) -> bool {
-        self.check_position(pos).is_ok()
-    }
-
-    /// Checks that the log continues from a position.
-    ///
-    /// # Errors
-    /// The log does not continue from there. The text says why.
-    pub fn check_position(&self, pos: Pos) -> Result<(), String> {
-        use crate::db::log::ReadAfter;
-        let end = self.log.end_pos();
-        if pos == end {
-            return Ok(());
-        }
-        if pos.txid >= end.txid {
-            return Err(format!(
-                "replica is at {pos}, which is not in the history that ends at {end}"
-            ));
-        }
-        if pos.txid < self.log.base() {
-            return Err(format!(
-                "replica is at {pos}, the log begins at {}",
-                self.log.base()
-            ));
-        }
-        match self.log.read_after(pos.txid, 1) {
-            Ok(ReadAfter::Records(records)) => match records.first() {
-                Some(r) if r.meta.pre_apply_pos() == pos || r.meta.min_txid <= pos.txid => Ok(()),
-                _ => Err(format!("replica is at {pos}, which is not in this history")),
-            },
-            Ok(ReadAfter::CaughtUp) => Ok(()),
-            Ok(ReadAfter::NotAvailable { base }) => {
-                Err(format!("replica is at {pos}, the log begins at {base}"))
-            }
-            Err(e) => Err(format!("log cannot be read: {e}")),
-        }
     }
 }

@@ -119,7 +119,7 @@ fn a_first_page_that_a_failed_snapshot_has_zeroed_is_asked_for() {
     assert_eq!(next.missing_from(&db.checksums().1).len(), 1);
     let file = fs::File::options().write(true).open(&db.paths().main);
     file.unwrap().write_all_at(&[0; PAGE_LEN], 0).unwrap();
-    db.lock().trouble = Some("a write has failed".into());
+    db.state.lock().trouble = Some("a write has failed".into());
     next.finish(next.send_to(&db), &db);
     assert!(!db.paths().meta.join("quarantine").exists());
 }

@@ -11,8 +11,7 @@
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use sqlite_format::locks::{LockKind, OfdLocks, db};
 use sqlite_format::wal_index::HEADER_LEN;
@@ -20,7 +19,8 @@ use sqlite_format::wal_index::HEADER_LEN;
 use crate::base::disk::OpenMode;
 use crate::base::files::with_suffix;
 use crate::db::files::inspect::is_wal_mode;
-use crate::db::{Db, DbError, Stamp, steps};
+use crate::db::status::CutOff;
+use crate::db::{DbError, Stamp, WriteAccess, steps};
 use crate::survivors::CutOffError;
 
 /// How a program locks all others out of a database.
@@ -41,25 +41,14 @@ pub enum Hold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileStamp(Stamp);
 
-/// How far litefs has come in cutting programs off from a writable database.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::db) enum CutOff {
-    #[default]
-    None,
-    /// Copies are taking the places of the files.
-    UnderWay,
-    /// The files were replaced at this time, and writes are not revoked yet.
-    Done(Instant),
-}
-
-impl Db {
+impl WriteAccess<'_> {
     /// Returns how the database is locked. Uses the mount: call it from a thread that serves none
     /// of its requests.
     ///
     /// # Errors
     /// The disk fails.
     pub fn hold(&self) -> Result<Hold, DbError> {
-        if self.removed_wal().is_some() {
+        if self.programs.removed_wal().is_some() {
             return Ok(Hold::Lasting);
         }
         let path = &self.paths.mounted;
@@ -103,62 +92,17 @@ impl Db {
         self.node.has_passthrough() && names.any(|name| self.node.is_served_by_kernel(&name))
     }
 
-    /// Notes that the WAL is about to be unlinked. Programs may still have it open.
-    pub fn wal_loses_name(&self) {
-        let wal = with_suffix(&self.paths.relative, "-wal");
-        let invalidator = self.node.invalidator();
-        let file = invalidator.and_then(|inv| inv.file(&wal));
-        *self.removed.lock() = file
-            .zip(self.files.main_ino())
-            .map(|(file, main_ino)| Removed {
-                file,
-                main_ino,
-                at: Instant::now(),
-                is_told: false,
-            });
-    }
-
-    /// Returns whether a program has an unlinked WAL open, or has only just closed it.
-    pub(in crate::db) fn has_unlinked_wal(&self) -> bool {
-        let removed = self.removed.lock();
-        removed.as_ref().is_some_and(|r| r.file.removed().is_some())
-    }
-
-    /// Returns the unlinked WAL that programs still write, if there is one.
-    #[must_use]
-    pub fn removed_wal(&self) -> Option<Arc<File>> {
-        let removed = self.removed.lock();
-        let removed = removed.as_ref().filter(|r| r.at.elapsed() >= CLOSES)?;
-        let wal = removed.file.removed()?;
-        // Another inode means that the database was removed too, and a new one has its name.
-        (self.files.main_ino() == Some(removed.main_ino)).then_some(wal)
-    }
-
-    /// Warns once that programs write an unlinked WAL.
-    pub fn tell_of_removed_wal(&self) {
-        if self.removed_wal().is_some()
-            && let Some(removed) = &mut *self.removed.lock()
-            && !std::mem::replace(&mut removed.is_told, true)
-        {
-            tracing::warn!(
-                db = %self.name,
-                "the WAL of this database was removed while a program has it open: the program's \
-                 commits are not replicated until it closes the database; have it reopen the \
-                 database, and remove `-wal` and `-shm` only while no program runs"
-            );
-        }
-    }
-
     /// Restores an unlinked WAL that programs still write, after `end_writes` has stopped them. If
     /// another WAL has the name, the unlinked one goes to `quarantine`.
     fn bring_back_wal(
         &self,
         end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
     ) -> Result<(), DbError> {
-        let Some(wal) = self.removed_wal() else {
+        let Some(wal) = self.programs.removed_wal() else {
             return Ok(());
         };
         let file = self
+            .programs
             .removed
             .lock()
             .as_ref()
@@ -200,7 +144,7 @@ impl Db {
             .map_err(io())?;
         if is_free {
             // Some of its commits may have been recorded as undone.
-            self.lock().trouble = Some("a WAL that was removed is back".into());
+            self.state.lock().trouble = Some("a WAL that was removed is back".into());
             tracing::warn!(db = %self.name, "brought back the WAL that was removed under a program, with all that the program committed");
         } else {
             tracing::error!(
@@ -209,19 +153,19 @@ impl Db {
                  removed: the removed WAL is kept, and its transactions are not in the database"
             );
         }
-        *self.removed.lock() = None;
+        *self.programs.removed.lock() = None;
         Ok(())
     }
 
     /// Moves aside a journal that was begun while writes were revoked. Its rollback would undo
     /// another primary's commits.
-    pub(in crate::db) fn put_journal_aside(&self) -> Result<(), DbError> {
+    pub(super) fn put_journal_aside(&self) -> Result<(), DbError> {
         let path = &self.paths.journal;
         let Ok(found) = std::fs::metadata(path) else {
             return Ok(());
         };
         let changed_ms = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
-        if changed_ms <= self.opened_ms || !self.files.has_begun_journal() {
+        if changed_ms <= self.status.opened_ms || !self.files.has_begun_journal() {
             return Ok(()); // recovery has handled a journal from before the start
         }
         let to = self.files.aside("journal")?;
@@ -263,10 +207,10 @@ impl Db {
             .map(|suffix| with_suffix(&self.paths.relative, suffix));
         {
             let _no_revocation = self.revoking.write();
-            if !self.is_writable() {
+            if !self.status.is_writable() {
                 return Ok(false);
             }
-            *self.cut_off.lock() = CutOff::UnderWay;
+            *self.status.cut_off.lock() = CutOff::UnderWay;
         }
         let invalidator = self.node.invalidator();
         let files: Vec<fuse::KnownFile> = invalidator
@@ -296,30 +240,21 @@ impl Db {
         }
         {
             // litefs's own descriptors still refer to the old files.
-            let mut inner = self.lock();
-            inner.forget_wal();
-            inner.forget_index_change();
+            let mut inner = self.state.lock();
+            if let Ok(inner) = inner.writable() {
+                inner.forget_wal();
+                inner.forget_index_change();
+            }
             inner.stamp = None;
         }
         for name in &names {
             self.node.invalidate_name(name);
         }
-        *self.cut_off.lock() = match replaced {
+        *self.status.cut_off.lock() = match replaced {
             Ok(()) => CutOff::Done(Instant::now()),
             Err(_) => CutOff::None,
         };
         replaced.map(|()| true)
-    }
-
-    /// Returns whether programs were just cut off, and writes are not revoked yet. A program that
-    /// opened the database now would take its lock again (INV-FENCE-1).
-    #[must_use]
-    pub fn is_closed_to_programs(&self) -> bool {
-        match *self.cut_off.lock() {
-            CutOff::None => false,
-            CutOff::UnderWay => true,
-            CutOff::Done(at) => at.elapsed() < REVOCATION,
-        }
     }
 
     fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
@@ -334,19 +269,4 @@ impl Db {
                 .write_all_at(steps::role::ERASE_INDEX, &file, &zeros, 0)
         })
     }
-}
-
-/// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
-const REVOCATION: Duration = Duration::from_secs(2);
-/// How long after an unlink the kernel may take to report the last close.
-const CLOSES: Duration = Duration::from_millis(500);
-
-/// An unlinked WAL.
-#[derive(Debug)]
-pub(in crate::db) struct Removed {
-    file: fuse::KnownFile,
-    /// The inode of its database file. It stays unique while a program has that file open.
-    main_ino: u64,
-    at: Instant,
-    is_told: bool,
 }

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - INV-ROLE-1: a database is read-only only while litefs holds the write lock, or no program has
 //!   it open. All earlier commits are in the log by then.
-//! - INV-ROLE-2: litefs waits for a writer's SQLite lock before it takes `Db::inner`, because that
+//! - INV-ROLE-2: litefs waits for a writer's SQLite lock before it takes `Db::state`, because that
 //!   writer may need `inner` in a hook. Under `inner` it only tries locks, for a limited time. It
 //!   opens files or invalidates names in the mount under `inner` only while the database is
 //!   read-only. The hooks that capture do not run then, and opens wait on threads of their own.
@@ -20,72 +20,39 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use ltx::Pgno;
 use sqlite_format::locks::{LockKind, LockRange, OfdLocks, db, shm};
 
 use crate::base::disk::crash_point;
 use crate::db::files::inspect::is_wal_mode;
-use crate::db::files::view::View;
-use crate::db::recovery::rollback::Rollback;
-use crate::db::replica::merged::Merged;
+use crate::db::files::locks::{keep_readers_out, lock_index, seize};
+use crate::db::files::rollback::Rollback;
+use crate::db::history::merged::Merged;
+use crate::db::primary::stand_in::Found;
+use crate::db::programs::live_index::read_header;
 use crate::db::replica::old_file::OldFile;
 use crate::db::replica::readers::Readers;
 use crate::db::replica::wal_writer::ReplicaWal;
-use crate::db::write_access::cut_off::CutOff;
-use crate::db::{Busy, Db, DbError, Inner, steps};
+use crate::db::status::CutOff;
+use crate::db::{Busy, DbError, Inner, View, Writable, WriteAccess, steps};
 
 /// How long to wait between two rounds of tries.
 const POLL: Duration = Duration::from_micros(50);
-/// How long one round waits at least for a lock that is contended.
-const ROUND: Duration = Duration::from_millis(10);
-/// How long new readers in a rollback mode are kept out while litefs waits for the current ones.
-const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
 
 /// The result of one try to revoke writes.
-pub(in crate::db) enum Try {
+enum Try {
     Revoked,
     /// A program holds this lock.
     Blocked(Busy),
 }
 
 /// The files of a database opened through the mount, for their locks.
-pub(in crate::db) struct Opened {
-    pub(in crate::db) main: File,
-    pub(in crate::db) shm: Option<File>,
+struct Opened {
+    main: File,
+    shm: Option<File>,
 }
 
-/// Waits for a lock that programs hold most of the time, and takes it as soon as they release it.
-pub(in crate::db) fn seize(
-    locks: &OfdLocks<'_>,
-    range: LockRange,
-    until: Instant,
-) -> std::io::Result<bool> {
-    locks.wait_write(range, until.max(Instant::now() + ROUND))
-}
-
-/// Takes EXCLUSIVE on a database in a rollback mode, once its readers have finished. Returns
-/// `false` and admits readers again if that takes too long.
-pub(in crate::db) fn keep_readers_out(main: &OfdLocks<'_>) -> std::io::Result<bool> {
-    let until = Instant::now() + HOLD_READERS_OFF;
-    if !main.try_write(db::PENDING)? {
-        return Ok(false);
-    }
-    while !main.try_write(db::SHARED)? {
-        if Instant::now() >= until {
-            main.unlock(db::PENDING)?;
-            return Ok(false);
-        }
-        std::thread::sleep(POLL);
-    }
-    Ok(true)
-}
-
-/// Takes DMS, WRITE and CKPT on a wal-index. Returns `false` if a program prevents that.
-pub(in crate::db) fn lock_index(shm: &File) -> std::io::Result<bool> {
-    let locks = OfdLocks::new(shm.as_fd());
-    Ok(locks.try_read(shm::DMS)? && locks.try_write(shm::WRITE)? && locks.try_write(shm::CKPT)?)
-}
-
-impl Db {
+impl WriteAccess<'_> {
     /// Revokes writes from the programs that have the database open, and captures all their
     /// commits. Readers continue.
     ///
@@ -95,24 +62,25 @@ impl Db {
     /// The disk or the log fails. `Locked` means that a write transaction outlasted `patience`; its
     /// program continues as before.
     pub fn revoke_writes(&self, patience: Duration) -> Result<(), DbError> {
-        if self.is_writable() && self.revoke_idle() {
+        if self.status.is_writable() && self.revoke_idle() {
             return Ok(());
         }
         let deadline = Instant::now() + patience;
         let mut opened = None;
         let _revoking = self.revoking.read();
-        if *self.cut_off.lock() == CutOff::UnderWay {
-            return Err(self.busy(Busy::CuttingOff));
+        if *self.status.cut_off.lock() == CutOff::UnderWay {
+            return Err(self.files.busy(Busy::CuttingOff));
         }
-        while self.is_writable() {
+        while self.status.is_writable() {
             let tried = match self.try_revoke(&mut opened, deadline) {
+                Err(DbError::WritesRevoked) => break, // another thread was faster
                 Err(error) if self.revoke_unopened(&error) => break,
                 tried => tried?,
             };
             match tried {
                 Try::Revoked => break,
                 Try::Blocked(why) if Instant::now() >= deadline => {
-                    return Err(self.busy(why));
+                    return Err(self.files.busy(why));
                 }
                 Try::Blocked(_) => std::thread::sleep(POLL),
             }
@@ -121,7 +89,7 @@ impl Db {
     }
 
     fn try_revoke(&self, opened: &mut Option<Opened>, until: Instant) -> Result<Try, DbError> {
-        if self.published().page_count == 0
+        if self.status.published().page_count == 0
             && let Some(tried) = self.revoke_empty(until)?
         {
             return Ok(tried);
@@ -133,7 +101,7 @@ impl Db {
             });
             return self.try_revoke(opened, until);
         };
-        if self.removed_wal().is_some() {
+        if self.programs.removed_wal().is_some() {
             return Ok(Try::Blocked(Busy::RemovedWal));
         }
         let has_wal = self.files.has_wal_bytes();
@@ -190,9 +158,7 @@ impl Db {
         self.files.write_back()?;
         crash_point(steps::role::FENCE_LOCKED);
         let is_good = match &files.shm {
-            Some(shm) => {
-                ReplicaWal::index_is_good(shm, &self.paths) && !self.is_index_stale(shm)?
-            }
+            Some(shm) => ReplicaWal::index_is_good(shm, self.paths) && !self.is_index_stale(shm)?,
             None => false,
         };
         if !is_good {
@@ -212,28 +178,29 @@ impl Db {
         let Some(shm) = files.shm else {
             return Ok(Try::Blocked(Busy::NotReady));
         };
-        let mut wal = ReplicaWal::adopt(&self.files, files.main, shm)?;
-        let mut inner = self.lock();
+        let mut wal = ReplicaWal::adopt(self.files, files.main, shm)?;
+        let mut locked = self.state.lock();
+        let inner = locked.writable()?;
         if inner
             .pending()
             .is_some_and(|pending| !pending.is_shown_by(&wal.index_header()))
         {
             // INV-HELD-2: litefs holds WRITE, so no program can show the commit any more.
-            self.doubt_pending(&mut inner);
+            self.primary.doubt_pending(inner);
         }
-        let doubtful = self.doubtful(&inner)?;
+        let doubtful = self.primary.doubtful(inner)?;
         if doubtful.is_none() {
-            self.capture_wal_to(&mut inner, wal.index_header())?;
-            if !self.capture_all(&mut inner, true)? {
+            self.primary.capture_wal_to(inner, wal.index_header())?;
+            if !self.capture_all(inner, true)? {
                 return Ok(Try::Blocked(Busy::BeingReplaced));
             }
         }
         let Some(page_size) = inner.page_size else {
             return Ok(Try::Blocked(Busy::NotReady));
         };
-        let page_count = self.pages_in_file(&inner, doubtful.is_some());
-        wal.finish_adoption(&self.paths, page_size, page_count)?;
-        self.serve_through(&mut inner, wal, doubtful)?;
+        let page_count = self.pages_in_file(inner, doubtful.is_some());
+        wal.finish_adoption(self.paths, page_size, page_count)?;
+        self.serve_through(&mut locked, wal, doubtful)?;
         Ok(Try::Revoked)
     }
 
@@ -244,12 +211,12 @@ impl Db {
         if user
             .map_err(DbError::io("lock", &self.paths.shm))?
             .is_some()
-            || self.is_in_doubt()
+            || self.primary.is_in_doubt()
         {
             return Ok(false);
         }
-        let end = View::open(&self.paths, true)?.and_then(|view| view.wal_end);
-        let header = crate::db::capture::live_index::read_header(index);
+        let end = View::open(self.paths, true)?.and_then(|view| view.wal_end);
+        let header = read_header(index);
         Ok(end
             .zip(header)
             .is_some_and(|((_, end), header)| end.frame_no > header.mx_frame))
@@ -276,8 +243,9 @@ impl Db {
             return Ok(Try::Blocked(Busy::Lock("RESERVED")));
         }
         // Readers may go on, unless the file is about to change or they have to find a new WAL.
-        let stays_as_it_is =
-            self.begins_without_wal() && !self.is_in_doubt() && !self.files.has_hot_journal()?;
+        let stays_as_it_is = self.replica.begins_without_wal()
+            && !self.primary.is_in_doubt()
+            && !self.files.has_hot_journal()?;
         let is_locked = match stays_as_it_is {
             true => main.try_read(db::SHARED),
             false => keep_readers_out(&main),
@@ -292,15 +260,15 @@ impl Db {
         }
         // The locks outlast the bar, so a program with POSIX locks never meets it.
         let _locks = files.main.try_clone().map_err(io())?;
-        let Some(bar) = self.bar_journal() else {
+        let Some(bar) = self.programs.bar_journal(!self.primary.is_in_doubt()) else {
             // A program without POSIX locks is waited for like any other.
             give_back();
             return Ok(Try::Blocked(Busy::Journal));
         };
         self.files.write_back()?;
         crash_point(steps::role::FENCE_LOCKED);
-        if self.is_in_doubt()
-            && self.roll_back_journal()? != Rollback::Left
+        if self.primary.is_in_doubt()
+            && self.files.roll_back_journal(self.log)? != Rollback::Left
             && files.main.metadata().is_ok_and(|m| m.len() == 0)
         {
             // Its first transaction is in doubt: to readers there is no database yet.
@@ -313,12 +281,12 @@ impl Db {
                 false => Try::Blocked(Busy::NotReady),
             });
         }
-        if self.is_to_be_replaced()? {
+        if self.primary.is_to_be_replaced()? {
             drop(bar);
             give_back();
             return Ok(Try::Blocked(Busy::BeingReplaced));
         }
-        if stays_as_it_is || self.begins_without_wal() {
+        if stays_as_it_is || self.replica.begins_without_wal() {
             return self.serve_file(opened, stays_as_it_is);
         }
         // The last program to close the database removes the wal-index, so each try opens it again.
@@ -340,7 +308,7 @@ impl Db {
         // The rollback does not need `inner`, because SQLite's locks keep all writers out.
         let rolled_back = match with_wal {
             true => Rollback::None,
-            false => self.roll_back_journal()?,
+            false => self.files.roll_back_journal(self.log)?,
         };
         if rolled_back == Rollback::Left {
             return Ok(Try::Blocked(Busy::Journal));
@@ -349,30 +317,33 @@ impl Db {
             return Ok(Try::Blocked(Busy::Lock("WRITE")));
         }
         let (page_size, page_count, doubtful) = {
-            let mut inner = self.lock();
-            let doubtful = self.doubtful(&inner)?;
+            let mut locked = self.state.lock();
+            let inner = locked.writable()?;
+            let doubtful = self.primary.doubtful(inner)?;
             let captures = doubtful.is_none();
             if with_wal && captures {
-                self.capture_wal_by_frames(&mut inner)?;
+                self.primary.capture_wal_by_frames(inner)?;
             }
-            if captures && !self.capture_all(&mut inner, with_wal)? {
+            if captures && !self.capture_all(inner, with_wal)? {
                 return Ok(Try::Blocked(Busy::BeingReplaced));
             }
             if with_wal {
-                self.fold_into_file(&inner)?;
+                self.files
+                    .fold_into_file(inner, self.primary.damage.is_page_damaged(Pgno::ONE))?;
             }
-            let page_count = self.pages_in_file(&inner, !captures);
+            let page_count = self.pages_in_file(inner, !captures);
             (inner.page_size, page_count, doubtful)
         };
         let Some(page_size) = page_size else {
             return Ok(Try::Blocked(Busy::NotReady));
         };
-        let wal = ReplicaWal::begin_empty(&self.files, main, shm, page_size, page_count)?;
-        let mut inner = self.lock();
+        let wal = ReplicaWal::begin_empty(self.files, main, shm, page_size, page_count)?;
+        let mut locked = self.state.lock();
         if !with_wal {
-            *self.old_file.lock() = Some(OldFile::new(&self.files, wal.locked(), None));
+            *self.replica.reader_state.old_file.lock() =
+                Some(OldFile::new(self.files, wal.locked(), None));
         }
-        self.serve_through(&mut inner, wal, doubtful)?;
+        self.serve_through(&mut locked, wal, doubtful)?;
         Ok(Try::Revoked)
     }
 
@@ -388,25 +359,26 @@ impl Db {
         };
         let is_half_written = match readers_inside {
             true => self.files.has_hot_journal()?,
-            false => self.roll_back_journal()? == Rollback::Left,
+            false => self.files.roll_back_journal(self.log)? == Rollback::Left,
         };
         if is_half_written {
             return Ok(Try::Blocked(Busy::Journal));
         }
-        let mut inner = self.lock();
-        let doubtful = self.doubtful(&inner)?;
-        if doubtful.is_none() && !self.capture_all(&mut inner, false)? {
+        let mut locked = self.state.lock();
+        let inner = locked.writable()?;
+        let doubtful = self.primary.doubtful(inner)?;
+        if doubtful.is_none() && !self.capture_all(inner, false)? {
             return Ok(Try::Blocked(Busy::BeingReplaced));
         }
         // The rollback may have emptied the file, or brought it back to WAL mode.
-        if inner.page_size.is_none() || !self.begins_without_wal() {
+        if inner.page_size.is_none() || !self.replica.begins_without_wal() {
             return Ok(Try::Blocked(Busy::NotReady));
         }
         self.node
             .invalidate(|inv| inv.attributes(&self.paths.relative));
-        let readers = Readers::of_file(&self.files, main)?;
-        let unconfirmed = self.hide_in_doubt(&mut inner, None, doubtful)?;
-        self.become_read_only(&mut inner, readers, unconfirmed);
+        let readers = Readers::of_file(self.files, main)?;
+        let unconfirmed = self.hide_in_doubt(inner, None, doubtful)?;
+        self.become_read_only(&mut locked, readers, unconfirmed);
         Ok(Try::Revoked)
     }
 
@@ -416,21 +388,21 @@ impl Db {
         wal: ReplicaWal,
         doubtful: Option<Merged>,
     ) -> Result<(), DbError> {
-        let unconfirmed = self.hide_in_doubt(inner, Some(&wal), doubtful)?;
+        let unconfirmed = self.hide_in_doubt(inner.writable()?, Some(&wal), doubtful)?;
         self.become_read_only(inner, Readers::Wal(Box::new(wal)), unconfirmed);
         Ok(())
     }
 
     /// Captures all remaining changes while no program can write. Returns whether the file is a
     /// whole database.
-    fn capture_all(&self, inner: &mut Inner, with_wal: bool) -> Result<bool, DbError> {
+    fn capture_all(&self, inner: &mut Writable, with_wal: bool) -> Result<bool, DbError> {
         let is_in_doubt = inner.trouble.is_some()
             || inner.file.is_replaced()
             || inner.file.is_provisional()
             || inner.page_count == 0;
         let stamp = self.files.stamp();
         if is_in_doubt || (!with_wal && stamp != inner.stamp) {
-            if !self.capture_view(inner, with_wal)? {
+            if !self.primary.capture_view(inner, with_wal)? {
                 return Ok(false);
             }
             inner.trouble = None;
@@ -439,36 +411,87 @@ impl Db {
         Ok(true)
     }
 
-    /// Returns how many pages readers see, without the commit in doubt.
-    pub(in crate::db) fn pages_in_file(&self, inner: &Inner, is_in_doubt: bool) -> u32 {
-        let page_size = inner.page_size.map_or(1, |size| u64::from(size.get()));
-        match std::fs::metadata(&self.paths.main) {
-            Ok(m) if is_in_doubt => u32::try_from(m.len() / page_size).unwrap_or(u32::MAX),
-            _ => inner.page_count,
-        }
-    }
-
     /// Makes a database read-only that was opened as writable, before any program can open it.
     ///
     /// # Errors
     /// The disk or the log fails.
     pub fn settle_as_replica(&self) -> Result<(), DbError> {
-        let is_synced_later = self.leaves_sync_to_volume();
+        let is_synced_later = self.history.leaves_sync_to_volume();
         if !is_synced_later {
             // The WAL's commits must be durable in the log before the WAL is removed.
-            self.capture_for_good()?;
+            self.primary.capture_for_good()?;
         }
-        let mut inner = self.lock();
-        if !self.is_writable() {
+        let mut inner = self.state.lock();
+        if !self.status.is_writable() {
             return Ok(());
         }
         if is_synced_later {
             self.files.remove_wal(steps::FOLD_REMOVE)?;
         } else if inner.page_count > 0 {
-            self.fold_wal_into_file(&inner)?;
+            self.files
+                .fold_wal_into_file(&inner, self.primary.damage.is_page_damaged(Pgno::ONE))?;
         }
         self.become_read_only(&mut inner, Readers::None, None);
         inner.stamp = self.files.stamp();
         Ok(())
+    }
+
+    /// Revokes writes to a database without pages. Returns `None` if it is getting pages right now.
+    fn revoke_empty(&self, until: Instant) -> Result<Option<Try>, DbError> {
+        let reserved = match self.files.reserve(until)? {
+            Some((_, false)) => return Ok(Some(Try::Blocked(Busy::Lock("RESERVED")))),
+            Some((file, true)) => Some(file),
+            None => None,
+        };
+        // An unfinished copy stays a local file.
+        let is_filled = !self.files.is_being_copied()
+            && View::open(self.paths, false)?.is_some_and(|view| view.is_whole());
+        if reserved.is_some() != self.files.is_empty_file() || is_filled {
+            return Ok(None);
+        }
+        let mut inner = self.state.lock();
+        if inner.page_count > 0 {
+            return Ok(None);
+        }
+        // Another thread may have been faster, and holds the locks then.
+        if self.status.is_writable() {
+            let readers = reserved.map_or(Readers::None, Readers::EmptyFile);
+            self.become_read_only(&mut inner, readers, None);
+        }
+        Ok(Some(Try::Revoked))
+    }
+
+    /// Moves a stand-in aside, so that this node can follow the new primary. The cluster continues
+    /// from the last captured state. Returns whether there was a stand-in and writes are revoked
+    /// now.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn set_stand_in_aside(&self) -> Result<bool, DbError> {
+        let Some(mut inner) = self.primary.lock_if_writable() else {
+            return Ok(false);
+        };
+        if inner.page_count == 0 || inner.stand_in.is_none() {
+            return Ok(false);
+        }
+        let Found::StandIn(_) = self.primary.find(&inner, true)? else {
+            return Ok(false);
+        };
+        let mut names = Vec::new();
+        let moved = self
+            .files
+            .move_files_aside_with(|name| names.push(name))
+            .map(|()| {
+                inner.forget_pages();
+                self.status.publish_again(&inner, None);
+            });
+        drop(inner); // INV-ROLE-2
+        names
+            .iter()
+            .for_each(|name| self.node.invalidate_name(name));
+        moved?;
+        // An empty file stays, and no program may fill it (INV-ROLE-4).
+        let revoked = self.revoke_empty(Instant::now())?;
+        Ok(matches!(revoked, Some(Try::Revoked)))
     }
 }

@@ -3,19 +3,17 @@
 //! Most databases of a node with many are idle, and a handoff must not open each of them. A file
 //! that cannot be opened, for example after `chattr +i`, must not block the handoff of the others.
 
-use std::sync::atomic::Ordering;
-
 use crate::db::replica::readers::Readers;
-use crate::db::write_access::cut_off::CutOff;
-use crate::db::{Db, DbError, Inner};
+use crate::db::status::CutOff;
+use crate::db::{DbError, Inner, WriteAccess};
 
 /// Errors that say something about this process or the machine, not about one file.
 const OF_ALL_FILES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EINTR];
 
-impl Db {
+impl WriteAccess<'_> {
     /// Revokes writes if no program has the database open, and its file is as it was captured.
     /// Returns whether it did.
-    pub(in crate::db) fn revoke_idle(&self) -> bool {
+    pub(super) fn revoke_idle(&self) -> bool {
         // No SQLite lock keeps other threads from revoking too, so this lock must.
         let (Some(invalidator), Some(_alone)) =
             (self.node.invalidator(), self.revoking.try_write())
@@ -23,17 +21,17 @@ impl Db {
             return false;
         };
         if self.files.handle_count("") > 0
-            || self.removed_wal().is_some()
-            || self.is_borrowed()
-            || *self.cut_off.lock() != CutOff::None
+            || self.programs.removed_wal().is_some()
+            || self.status.is_borrowed()
+            || *self.status.cut_off.lock() != CutOff::None
         {
             return false;
         }
-        let mut inner = self.lock();
-        if !self.is_writable() || !self.is_at_rest_as_captured(&inner) {
+        let mut inner = self.state.lock();
+        if !self.status.is_writable() || !self.is_at_rest_as_captured(&inner) {
             return false;
         }
-        let set_writable = |is_writable| self.is_writable.store(is_writable, Ordering::Release);
+        let set_writable = |is_writable| self.status.set_writable(is_writable);
         // From here on an open waits for `inner`, as on a replica. So the files stay as they are.
         if !invalidator.unless_open(&self.paths.relative, || set_writable(false)) {
             return false;
@@ -45,7 +43,9 @@ impl Db {
         let stamp = inner.stamp;
         self.become_read_only(&mut inner, Readers::None, None);
         // litefs has written no page, so the next grant has nothing to sync (INV-ROLE-7).
-        (inner.stamp, inner.read_only().synced) = (stamp, Some(inner.pos));
+        if let Some(inner) = inner.read_only() {
+            (inner.stamp, inner.synced) = (stamp, Some(inner.pos));
+        }
         true
     }
 
@@ -64,7 +64,7 @@ impl Db {
 
     /// Revokes writes after a failed open, if no program has the database open either. There is no
     /// writer then, so everything can be captured. Returns whether writes are revoked.
-    pub(in crate::db) fn revoke_unopened(&self, error: &DbError) -> bool {
+    pub(super) fn revoke_unopened(&self, error: &DbError) -> bool {
         let is_of_file = match error {
             DbError::Io { path, source, .. } => {
                 let is_of_all = source
@@ -75,7 +75,7 @@ impl Db {
             _ => false,
         };
         // The files lack a commit in doubt, so they cannot stand for the position.
-        if !is_of_file || self.is_in_doubt() || self.handles_in_mount() > 0 {
+        if !is_of_file || self.primary.is_in_doubt() || self.replica.handles_in_mount() > 0 {
             return false;
         }
         match self.settle_unopened() {
@@ -93,17 +93,17 @@ impl Db {
             // Readers of a replica begin with an empty WAL, or with none.
             self.settle_as_replica()?;
         } else {
-            self.capture_now()?;
-            self.sync_log()?;
-            let mut inner = self.lock();
-            if self.is_writable() {
+            self.primary.capture_now()?;
+            self.history.sync()?;
+            let mut inner = self.state.lock();
+            if self.status.is_writable() {
                 self.become_read_only(&mut inner, Readers::None, None);
             }
         }
-        if self.handles_in_mount() > 0 {
+        if self.replica.handles_in_mount() > 0 {
             // It can be opened after all, and a program may write it.
             self.grant_writes()?;
-            self.lock().stamp = None;
+            self.state.lock().stamp = None;
             return Ok(false);
         }
         tracing::error!(

@@ -37,7 +37,7 @@ impl Watcher {
             return;
         };
         let look = Look::Wal(main.to_owned());
-        if db.skip_wal_check() {
+        if db.primary().skip_wal_check() {
             self.queue.lock().busy.remove(&look);
             return self.ask(look, HOOKED_POLL);
         }
@@ -52,7 +52,7 @@ impl Watcher {
                 self.ask(look, BUSY_WAIT.1);
             }
             Ok(bytes @ 1..) => {
-                if let Err(error) = db.forget_history() {
+                if let Err(error) = db.upkeep().forget_history() {
                     tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
                 }
                 self.queue.lock().busy.remove(&look);
@@ -72,13 +72,13 @@ impl Watcher {
 
     /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
     fn capture_new(&self, db: &Db, look: &Look) -> Result<u64, DbError> {
-        db.capture_wal()?;
+        db.primary().capture_wal()?;
         Ok(self.grown(db, look))
     }
 
     /// Returns how many bytes the log has grown by since this was last asked.
     fn grown(&self, db: &Db, look: &Look) -> u64 {
-        let bytes = db.captured_bytes();
+        let bytes = db.history().captured_bytes();
         let seen = self.queue.lock().seen.insert(look.clone(), bytes);
         bytes - seen.unwrap_or_default().min(bytes)
     }
@@ -94,7 +94,7 @@ impl Watcher {
             self.ask(look, WAL_POLL);
             return;
         }
-        if !db.has_unpublished_frames() {
+        if !db.primary().has_unpublished_frames() {
             self.queue.lock().busy.remove(&look);
             return;
         }
@@ -150,14 +150,14 @@ impl Watcher {
         // The next check must not mistake this capture for a hook's.
         self.grown(&db, look);
         match scanned {
-            Ok(Scanned::Clean) if is_hooked && !db.has_wal() => {
+            Ok(Scanned::Clean) if is_hooked && !db.files().has_wal() => {
                 self.queue.lock().busy.remove(look);
                 self.ask(look.clone(), HOOKED_POLL);
             }
             Ok(Scanned::Clean) => {
                 self.queue.lock().busy.remove(look);
                 // A WAL shows every write. Its removal arms the mark on the file again.
-                if !db.has_wal() && self.arm(look, false) && !db.is_captured() {
+                if !db.files().has_wal() && self.arm(look, false) && !db.primary().is_captured() {
                     self.ask(look.clone(), FILE_SETTLE);
                 }
             }
@@ -177,12 +177,12 @@ impl Watcher {
     }
 
     fn capture_file(&self, db: &Db, look: &Look) -> Result<Scanned, DbError> {
-        if db.is_captured() {
+        if db.primary().is_captured() {
             return Ok(Scanned::Clean);
         }
         // Try without SQLite's lock first, because it could block a program. A journal makes it
         // unnecessary.
-        let seen = db.capture_untraced(None)?;
+        let seen = db.primary().capture_untraced(None)?;
         if seen != Scanned::Busy {
             return Ok(seen);
         }
@@ -190,7 +190,7 @@ impl Watcher {
             .node
             .in_mount(|| OpenOptions::new().read(true).open(&db.paths().mounted));
         let Ok(file) = file else {
-            return db.capture_untraced(Some(&|| true));
+            return db.primary().capture_untraced(Some(&|| true));
         };
         let locks = OfdLocks::new(file.as_fd());
         let nobody_writes = || {
@@ -198,7 +198,7 @@ impl Watcher {
                 .into_iter()
                 .all(|range| matches!(locks.conflict(LockKind::Read, range), Ok(None)))
         };
-        let seen = db.capture_untraced(Some(&nobody_writes))?;
+        let seen = db.primary().capture_untraced(Some(&nobody_writes))?;
         if seen != Scanned::Busy || !self.is_never_idle(look) {
             return Ok(seen);
         }
@@ -212,7 +212,7 @@ impl Watcher {
         // Closing the descriptor releases the locks.
         if taken {
             std::thread::sleep(COARSE_TICK); // a stamp counts only once it is this old
-            db.capture_untraced(Some(&|| true))
+            db.primary().capture_untraced(Some(&|| true))
         } else {
             Ok(Scanned::Busy)
         }

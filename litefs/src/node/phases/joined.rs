@@ -96,7 +96,7 @@ impl Joined {
             borrower.keep_connected();
         }
         let _ = roles.loans.set(borrower.clone());
-        let _ = node.hooks.loans.set(borrower.clone());
+        let _ = store.loans.set(borrower.clone());
         Ok(Joined {
             roles,
             elected,

@@ -107,8 +107,8 @@ impl Mounted {
         }
         let mut is_in_use = false;
         for db in store.all() {
-            is_in_use |= db.handles_in_mount() > 0;
-            if let Err(error) = db.close_for_unmount() {
+            is_in_use |= db.replica().handles_in_mount() > 0;
+            if let Err(error) = db.replica().close_for_unmount() {
                 tracing::error!(db = %db.name(), error = chain(&error), "close");
             }
         }

@@ -125,7 +125,7 @@ impl Opened {
         } = self;
         let mut is_clean = true;
         for db in store.all() {
-            if let Err(error) = db.persist(true) {
+            if let Err(error) = db.upkeep().persist(true) {
                 is_clean = false;
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot write down the state");
             }

@@ -22,7 +22,7 @@ use crate::api::verify::{Exchange, Verified, VerifiedDb, VerifyApi};
 use crate::base::{DbName, chain};
 use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
-use crate::db::damage::Checked;
+use crate::db::repair::Checked;
 use crate::db::{Db, DbError};
 use crate::replication::replicas::Replicas;
 
@@ -143,7 +143,7 @@ fn check_piece(db: &Db, piece_index: u32, patience: Duration) -> Result<Checked,
         let first = piece_index.saturating_mul(count);
         let indexes = first..first.saturating_add(count).min(published.page_count);
         let pages: Vec<Pgno> = indexes.filter_map(|index| Pgno::new(index + 1)).collect();
-        match db.check_pages(&pages)? {
+        match db.repair().check_pages(&pages)? {
             Checked::Busy if began.elapsed() < patience => std::thread::sleep(POLL),
             checked => return Ok(checked),
         }

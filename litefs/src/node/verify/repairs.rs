@@ -18,7 +18,7 @@ use super::Verifier;
 use crate::api::verify::{Exchange, Pages};
 use crate::base::chain;
 use crate::db::Repairs;
-use crate::db::damage::BATCH_LEN;
+use crate::db::repair::BATCH_LEN;
 use crate::net::Pool;
 
 /// The most pages that one message asks for, and the most databases that they belong to.
@@ -121,8 +121,8 @@ impl Verifier {
     fn mend_from_logs(&self) {
         let dbs = self.ports.store.all();
         for db in dbs.iter().filter(|db| db.damaged_count() > 0) {
-            db.forget_replaced_damage();
-            if let Err(error) = db.mend_from_log() {
+            db.repair().forget_replaced_damage();
+            if let Err(error) = db.repair().mend_from_log() {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot heal damaged pages, will try again");
             }
         }
@@ -169,7 +169,7 @@ impl Verifier {
             };
             let pages = pages.iter().take(MAX_WANTED_COUNT);
             let pages = pages.filter_map(|(no, sum)| Some((Pgno::new(*no)?, Checksum::new(*sum))));
-            let copies = db.copies_of(&pages.collect::<Vec<_>>());
+            let copies = db.repair().copies_of(&pages.collect::<Vec<_>>());
             len += copies.values().map(Vec::len).sum::<usize>();
             let pages = copies.iter().map(|(pgno, page)| (pgno.get(), to_hex(page)));
             let (name, pages) = (name.clone(), pages.collect());
@@ -180,7 +180,10 @@ impl Verifier {
         dbs.sort_by(|a, b| a.name().cmp(b.name()));
         dbs.truncate(MAX_DB_COUNT);
         for db in &dbs {
-            let pages = db.damaged_pages(MAX_WANTED_COUNT / dbs.len()).into_iter();
+            let pages = db
+                .damage()
+                .damaged_pages(MAX_WANTED_COUNT / dbs.len())
+                .into_iter();
             message.wanted.push(Pages {
                 name: db.name().to_string(),
                 pages: pages.map(|(pgno, sum)| (pgno.get(), sum.get())).collect(),
@@ -195,7 +198,7 @@ impl Verifier {
             let db = (self.ports.store.get(&name)).filter(|db| db.damaged_count() > 0)?;
             let pages = pages.iter();
             let pages = pages.filter_map(|(no, text)| Some((Pgno::new(*no)?, from_hex(text)?)));
-            let healed = db.mend(pages.collect(), source).inspect_err(|error| {
+            let healed = db.repair().mend(pages.collect(), source).inspect_err(|error| {
                 tracing::warn!(db = %name, error = chain(error), "cannot heal damaged pages, will try again");
             });
             healed.ok()
@@ -205,7 +208,7 @@ impl Verifier {
 
     fn report_unhealed(&self) {
         for db in self.ports.store.all() {
-            if let Some((first, _)) = db.damaged_pages(1).first() {
+            if let Some((first, _)) = db.damage().damaged_pages(1).first() {
                 tracing::error!(
                     db = %db.name(), pages = db.damaged_count(), %first,
                     "no other node has sent a good copy of the damaged pages: programs may read \

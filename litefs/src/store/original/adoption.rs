@@ -142,7 +142,7 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
             found.timestamp_ms,
             &found.checksums,
         )?;
-        Db::begin_ancestors(&meta, &positions_until(dir, found.pos)?)?;
+        crate::db::history::ancestors::begin_ancestors(&meta, &positions_until(dir, found.pos)?)?;
         tracing::info!(db = %name, pos = %found.pos, pages, "taken over from LiteFS 0.5");
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Continues a WAL and wal-index that programs made, when their writes are revoked.
 
 use std::fs::File;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -13,12 +13,10 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::{self, Shm as _, WalIndex, WalIndexHeader};
 
 use super::{ReplicaWal, open_backing};
-use crate::db::capture::wal::is_unsigned;
-use crate::db::files::DbFiles;
-use crate::db::files::view::has_page_sums;
+use crate::db::files::view::{has_page_sums, is_unsigned};
+use crate::db::replica::seal::Seal;
 use crate::db::replica::shm::MappedShm;
-use crate::db::write_access::lockless::Seal;
-use crate::db::{DbError, DbPaths, steps};
+use crate::db::{DbError, DbFiles, DbPaths, steps};
 
 impl ReplicaWal {
     /// Returns whether the wal-index is valid and matches the WAL.
@@ -124,7 +122,7 @@ impl ReplicaWal {
     }
 
     /// Rewrites the checksums from the first frame that has none, as SQLite 3.40 leaves some
-    /// (`quorum_commit::pending`). A program that rebuilds the wal-index needs them to find the end
+    /// (`primary::pending`). A program that rebuilds the wal-index needs them to find the end
     /// of the WAL.
     fn sign_frames(&mut self, paths: &DbPaths) -> Result<(), DbError> {
         let io = || DbError::io("sign", &paths.wal);

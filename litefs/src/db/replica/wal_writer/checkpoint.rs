@@ -1,7 +1,7 @@
 //! Copies frames into the database file and resets the WAL, as far as readers allow.
 
 use std::collections::BTreeMap;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::FileExt;
 
 use ltx::Pgno;
@@ -12,9 +12,8 @@ use sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
 
 use super::{CHECKPOINT_FRAMES, ReplicaWal};
 use crate::base::disk::crash_point;
-use crate::db::files::DbFiles;
-use crate::db::write_access::lockless::Seal;
-use crate::db::{DbError, DbPaths, steps};
+use crate::db::replica::seal::Seal;
+use crate::db::{DbError, DbFiles, DbPaths, steps};
 
 /// A WAL of more bytes is truncated once its database is idle.
 const LONG_LEN: u64 = 16 << 20;

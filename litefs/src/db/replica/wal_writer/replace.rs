@@ -10,8 +10,8 @@ use sqlite_format::wal_index::WalIndexHeader;
 
 use super::ReplicaWal;
 use crate::base::disk::crash_point;
-use crate::db::replica::apply::{reserve_room, write_file};
 use crate::db::replica::pages::Pages;
+use crate::db::replica::pages::{reserve_room, write_file};
 use crate::db::{DbError, DbPaths, steps};
 
 /// All pages but the first.

@@ -1,0 +1,63 @@
+//! The first log and page checksums of a database whose history began in another program.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ltx::{Checksum, Pos};
+
+use super::log::{Log, LogOptions, Older, RecordMeta, ltx_meta};
+use super::upkeep::saved_state::SavedState;
+use super::{Db, DbError, PageChecksums};
+use crate::base::DbName;
+use crate::base::disk::RealDisk;
+
+impl Db {
+    /// Fills the new directory `meta` durably, so that the database opens at `pos`.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn begin_at(
+        name: &DbName,
+        meta: &Path,
+        pos: Pos,
+        timestamp_ms: i64,
+        checksums: &PageChecksums,
+    ) -> Result<(), DbError> {
+        let (page_size, page_count) = (checksums.page_size(), checksums.page_count());
+        let extra = serde_json::json!({
+            "name": name.as_str(), "page_count": page_count, "page_size": page_size.get(),
+        });
+        checksums
+            .persist(&RealDisk, meta, pos, extra.to_string().as_bytes(), true)
+            .map_err(|error| DbError::io("write", meta)(std::io::Error::other(error)))?;
+        let base = RecordMeta {
+            // Before the first epoch: any primary's history wins over this one.
+            epoch: 0,
+            min_txid: pos.txid,
+            max_txid: pos.txid,
+            pre_apply_checksum: Checksum::EMPTY,
+            post_apply_checksum: pos.post_apply_checksum,
+            timestamp_ms,
+            commit: page_count,
+            page_size,
+            wal: None,
+        };
+        Log::open(Arc::new(RealDisk), meta, LogOptions::new(ltx_meta))
+            .and_then(|(log, _)| log.restart(&base, Older::Remove))
+            .map_err(|source| DbError::Log {
+                db: name.to_string(),
+                source,
+            })
+    }
+
+    /// Reads the name of a directory's database from its page checksums.
+    #[must_use]
+    pub fn recorded_name(
+        disk: &dyn crate::base::disk::Disk,
+        meta: &std::path::Path,
+    ) -> Option<DbName> {
+        let loaded = PageChecksums::load(disk, meta).ok()?;
+        let extra: SavedState = serde_json::from_slice(&loaded.extra).ok()?;
+        extra.name.parse().ok()
+    }
+}

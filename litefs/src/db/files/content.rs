@@ -1,0 +1,184 @@
+//! What litefs knows about the pages and the files of a database, in either role.
+
+use std::time::Instant;
+
+use ltx::{Checksum, PageSize, Pgno, Pos};
+
+use crate::db::log::WalCursor;
+use crate::db::{Busy, DbError, DbFiles, PageChecksums, Stamp};
+
+/// The part of a database's state that a change of the role keeps.
+#[derive(Debug)]
+pub(in crate::db) struct Content {
+    pub(in crate::db) pos: Pos,
+    /// `None` while there are no pages.
+    pub(in crate::db) page_size: Option<PageSize>,
+    pub(in crate::db) page_count: u32,
+    pub(in crate::db) checksums: PageChecksums,
+    /// Where `pos` is in the WAL of the programs; `None` while there is no such WAL.
+    pub(in crate::db) cursor: Option<WalCursor>,
+    /// The database file at the time when it alone, without a WAL, was at `pos`.
+    pub(in crate::db) stamp: Option<Stamp>,
+    pub(in crate::db) file: FileState,
+    /// The file that has the database's name and is not a whole database, if there is one.
+    pub(in crate::db) stand_in: Option<Since>,
+    /// Why the files may differ from `checksums`: a capture or a write of pages did not finish.
+    pub(in crate::db) trouble: Option<String>,
+    pub(in crate::db) lifecycle: Lifecycle,
+    /// A buffer that is kept between two ranges.
+    pub(in crate::db) encoded: Vec<u8>,
+}
+
+/// Whether litefs may still write pages. A change of the role leaves this as it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum Lifecycle {
+    Open,
+    /// The node is about to unmount (INV-CLOSE-1). This state is final.
+    Closed,
+}
+
+impl Default for Content {
+    fn default() -> Content {
+        Content {
+            pos: Pos::ZERO,
+            page_size: None,
+            page_count: 0,
+            checksums: PageChecksums::new(PageSize::DEFAULT),
+            cursor: None,
+            stamp: None,
+            file: FileState::Captured,
+            stand_in: None,
+            trouble: None,
+            lifecycle: Lifecycle::Open,
+            encoded: Vec::new(),
+        }
+    }
+}
+
+impl Content {
+    /// Moves to the position after a range, whose pages have the checksums `sums`.
+    pub(in crate::db) fn advance(
+        &mut self,
+        pos: Pos,
+        page_size: PageSize,
+        page_count: u32,
+        sums: &[(Pgno, Checksum)],
+    ) {
+        if self.page_size != Some(page_size) {
+            self.checksums = PageChecksums::new(page_size);
+        }
+        self.checksums.truncate(page_count);
+        for (pgno, sum) in sums {
+            self.checksums.set(*pgno, *sum);
+        }
+        self.page_size = (page_count > 0).then_some(page_size);
+        self.page_count = page_count;
+        self.pos = pos;
+    }
+
+    /// Returns whether the pages are not those of the position.
+    pub(in crate::db) fn is_damaged(&self) -> bool {
+        self.page_count > 0 && self.checksums.total() != self.pos.post_apply_checksum
+    }
+
+    /// Notes that this node has no pages of the database. The primary will send them.
+    pub(in crate::db) fn forget_pages(&mut self) {
+        (self.stand_in, self.page_count, self.page_size) = (None, 0, None);
+        self.checksums = PageChecksums::new(PageSize::DEFAULT);
+        self.pos.post_apply_checksum = self.checksums.total();
+    }
+
+    /// Notes when a stand-in was first seen.
+    pub(in crate::db) fn note_stand_in(&mut self, what: StandIn) -> Since {
+        let known = self.stand_in.filter(|since| since.what == what);
+        *self.stand_in.insert(known.unwrap_or(Since {
+            what,
+            at: Instant::now(),
+            is_told: false,
+        }))
+    }
+}
+
+/// Whether the database file is the one that was captured. Otherwise `Marker::Replaced` exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum FileState {
+    Captured,
+    /// It was captured before any SQLite used its WAL, so a program may still be copying it.
+    Provisional,
+    /// Another file took its place, and has not been compared.
+    Replaced,
+    /// The same, and it is provisional after the comparison.
+    ReplacedProvisional,
+}
+
+impl FileState {
+    pub(in crate::db) fn is_replaced(self) -> bool {
+        matches!(self, Self::Replaced | Self::ReplacedProvisional)
+    }
+
+    pub(in crate::db) fn is_provisional(self) -> bool {
+        matches!(self, Self::Provisional | Self::ReplacedProvisional)
+    }
+
+    pub(in crate::db) fn replaced(self) -> Self {
+        match self.is_provisional() {
+            true => Self::ReplacedProvisional,
+            false => Self::Replaced,
+        }
+    }
+
+    pub(in crate::db) fn provisional(self) -> Self {
+        match self.is_replaced() {
+            true => Self::ReplacedProvisional,
+            false => Self::Provisional,
+        }
+    }
+
+    pub(in crate::db) fn compared(self) -> Self {
+        match self.is_provisional() {
+            true => Self::Provisional,
+            false => Self::Captured,
+        }
+    }
+}
+
+/// A file that has the name of a database and is not a whole database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::db) enum StandIn {
+    /// A program has it open with `O_WRONLY`.
+    Copying,
+    Empty,
+    /// Fewer pages than its header says.
+    Part,
+    /// SQLite cannot read it: it is encrypted, compressed, or a placeholder.
+    Foreign,
+}
+
+/// A stand-in, and the time when it was first seen.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::db) struct Since {
+    pub(in crate::db) what: StandIn,
+    pub(in crate::db) at: Instant,
+    pub(in crate::db) is_told: bool,
+}
+
+impl DbFiles {
+    /// Fails once the database is closed.
+    pub(in crate::db) fn check_is_open(&self, inner: &Content) -> Result<(), DbError> {
+        match inner.lifecycle {
+            Lifecycle::Open => Ok(()),
+            Lifecycle::Closed => Err(self.busy(Busy::Stopping)),
+        }
+    }
+
+    /// Fails if a write of pages was interrupted, so that the file has half of a transaction.
+    pub(in crate::db) fn check_is_finished(&self, inner: &Content) -> Result<(), DbError> {
+        match &inner.trouble {
+            Some(why) => Err(DbError::BehindLog {
+                why: why.clone(),
+                path: self.paths.main.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+}

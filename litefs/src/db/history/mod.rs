@@ -1,0 +1,255 @@
+//! The past of a database: its log, the readers of that log, and the positions before it.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | encodes ranges, and answers questions about the log |
+//! | `retention` | keeps records for the readers of the log; a backup attaches here |
+//! | `ancestors` | the positions that the database has passed |
+//! | `merged` | the last version of each page in a series of records |
+
+pub mod ancestors;
+pub(super) mod merged;
+pub(super) mod retention;
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use ltx::{Decoder, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
+use parking_lot::Mutex;
+use sqlite_format::header::DbHeader;
+
+use self::ancestors::Ancestors;
+use self::retention::LogReaders;
+use crate::base::DbName;
+use crate::db::context::LoggedDb;
+use crate::db::diverged::Diverged;
+use crate::db::log::{Log, ReadAfter, RecordMeta};
+use crate::db::{Content, DbError, DbFiles, Marker, Status};
+
+/// Ranges of more pages are stored uncompressed. Compaction may compress them.
+const COMPRESS_PAGES: usize = 16;
+/// Bytes of records that are read at a time to be sent.
+const SEND_LEN: usize = 8 << 20;
+
+/// The log of one database, and what is known about it. It takes no lock of the database.
+#[derive(Debug)]
+pub struct History {
+    files: DbFiles,
+    log: Arc<Log>,
+    status: Arc<Status>,
+    /// After the lock of the database, and before those of the log.
+    ancestors: Mutex<Ancestors>,
+    pub(super) log_readers: LogReaders,
+    /// Bytes of LTX that were captured since the start, now and at the last upkeep.
+    pub(super) captured_bytes: AtomicU64,
+    pub(super) captured_at_upkeep: AtomicU64,
+}
+
+impl LoggedDb for History {
+    fn name(&self) -> &DbName {
+        &self.files.name
+    }
+
+    fn base_and_len(&self) -> (Txid, u64) {
+        let published = self.status.published();
+        let len = u64::from(published.page_count) * u64::from(published.page_size);
+        (self.log.base(), len)
+    }
+
+    fn sync_log(&self) -> Result<(), DbError> {
+        self.sync()
+    }
+}
+
+impl History {
+    pub(super) fn new(files: &DbFiles, log: Arc<Log>, status: Arc<Status>) -> History {
+        History {
+            files: files.clone(),
+            log,
+            status,
+            ancestors: Mutex::default(),
+            log_readers: LogReaders::default(),
+            captured_bytes: AtomicU64::new(0),
+            captured_at_upkeep: AtomicU64::new(0),
+        }
+    }
+
+    /// Syncs the log, if it has grown since the last sync.
+    pub(super) fn sync(&self) -> Result<(), DbError> {
+        self.log.sync().map(drop).map_err(self.files.log_error())
+    }
+
+    /// Returns the entries of diverged transactions.
+    pub(super) fn diverged(&self) -> Diverged<'_> {
+        let DbFiles {
+            name, paths, node, ..
+        } = &self.files;
+        let (files, log) = (&self.files, &*self.log);
+        Diverged {
+            name,
+            paths,
+            node,
+            files,
+            log,
+        }
+    }
+
+    pub(super) fn encode(
+        &self,
+        mut buf: Vec<u8>,
+        meta: &RecordMeta,
+        pages: impl ExactSizeIterator<Item = (Pgno, impl Deref<Target = [u8]>)>,
+    ) -> Result<Vec<u8>, DbError> {
+        let header = Header {
+            flags: HeaderFlags::TRACKED,
+            page_size: meta.page_size,
+            commit: meta.commit,
+            min_txid: meta.min_txid,
+            max_txid: meta.max_txid,
+            timestamp_ms: meta.timestamp_ms,
+            pre_apply_checksum: (meta.min_txid.0 > 1).then_some(meta.pre_apply_checksum),
+            wal_offset: 0,
+            wal_size: 0,
+            // The log's own record holds the WAL cursor.
+            wal_salt1: 0,
+            wal_salt2: 0,
+            node_id: self.files.node.node_id,
+        };
+        // A buffer that grows leaves its smaller selves behind in the allocator.
+        buf.clear();
+        buf.reserve(pages.len() * (meta.page_size.len() / 32 * 35));
+        let mut encoder = Encoder::new(header, buf).map_err(self.files.ltx_error())?;
+        let travels_far = self.status.is_borrowed() && self.files.node.packed.is_wanted();
+        if !travels_far && (meta.wal.is_none() || pages.len() > COMPRESS_PAGES) {
+            // Skip compression, because a program is waiting. It waits at each commit in a rollback
+            // mode, and at each checkpoint when it writes at full speed.
+            encoder = encoder.stored();
+        }
+        for (pgno, data) in pages {
+            encoder.page(pgno, &data).map_err(self.files.ltx_error())?;
+        }
+        encoder
+            .finish(Some(meta.post_apply_checksum))
+            .map_err(self.files.ltx_error())
+    }
+
+    /// Describes a log that begins at the present position.
+    pub(super) fn meta_here(&self, inner: &Content) -> RecordMeta {
+        RecordMeta {
+            epoch: self.files.node.role.epoch.load(Ordering::Acquire),
+            min_txid: inner.pos.txid,
+            max_txid: inner.pos.txid,
+            pre_apply_checksum: inner.pos.post_apply_checksum,
+            post_apply_checksum: inner.pos.post_apply_checksum,
+            timestamp_ms: self.status.published.lock().timestamp_ms,
+            commit: inner.page_count,
+            page_size: inner.page_size.unwrap_or(PageSize::DEFAULT),
+            wal: inner.cursor,
+        }
+    }
+
+    /// Returns how many bytes of LTX were captured since this was opened.
+    #[must_use]
+    pub fn captured_bytes(&self) -> u64 {
+        self.captured_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Checks that the log continues from a position.
+    ///
+    /// # Errors
+    /// The log does not continue from there. The text says why.
+    pub fn check_position(&self, pos: Pos) -> Result<(), String> {
+        let end = self.log.end_pos();
+        if pos == end {
+            return Ok(());
+        }
+        if pos.txid >= end.txid {
+            return Err(format!(
+                "replica is at {pos}, which is not in the history that ends at {end}"
+            ));
+        }
+        if pos.txid < self.log.base() {
+            return Err(format!(
+                "replica is at {pos}, the log begins at {}",
+                self.log.base()
+            ));
+        }
+        match self.log.read_after(pos.txid, 1) {
+            Ok(ReadAfter::Records(records)) => match records.first() {
+                Some(r) if r.meta.pre_apply_pos() == pos || r.meta.min_txid <= pos.txid => Ok(()),
+                _ => Err(format!("replica is at {pos}, which is not in this history")),
+            },
+            Ok(ReadAfter::CaughtUp) => Ok(()),
+            Ok(ReadAfter::NotAvailable { base }) => {
+                Err(format!("replica is at {pos}, the log begins at {base}"))
+            }
+            Err(e) => Err(format!("log cannot be read: {e}")),
+        }
+    }
+
+    /// Returns the newest version of a page that the log has, if it can be read.
+    fn newest_in_log(&self, inner: &Content, wanted: Pgno) -> Result<Option<Vec<u8>>, DbError> {
+        for record in self.log.newest_first() {
+            let Ok(record) = record else { return Ok(None) };
+            let mut decoder = match Decoder::new(&record.ltx) {
+                Ok(d) if Some(d.header().page_size) == inner.page_size => d,
+                _ => return Ok(None),
+            };
+            let mut page = vec![0; decoder.header().page_size.len()];
+            while let Some(pgno) = decoder
+                .next_page(&mut page)
+                .map_err(self.files.ltx_error())?
+            {
+                if pgno == wanted {
+                    return Ok(Some(page));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns by how much the file's change counter is ahead of that of the log's newest page 1.
+    pub(super) fn commits_ahead(
+        &self,
+        inner: &Content,
+        header: &DbHeader,
+    ) -> Result<Option<i32>, DbError> {
+        let page = self.newest_in_log(inner, Pgno::ONE)?;
+        let in_log = page.and_then(|page| DbHeader::parse(&page));
+        Ok(in_log.map(|in_log| {
+            let distance = header.change_counter.wrapping_sub(in_log.change_counter);
+            distance.cast_signed()
+        }))
+    }
+
+    /// Returns whether the start need not sync this database, because it syncs the whole volume.
+    /// Recovery removes a WAL or the marker of a repair earlier, so these need their own syncs.
+    pub(super) fn leaves_sync_to_volume(&self) -> bool {
+        self.files.node.role.syncs_volume.load(Ordering::Acquire)
+            && self.log.end().is_some_and(|end| end.commit > 0)
+            && !self.files.is_marked(Marker::Healing)
+            && !self.files.paths.wal.exists()
+    }
+
+    /// Returns the LTX files logged after `pos`, oldest first, each with its end position.
+    ///
+    /// # Errors
+    /// The log fails. `NotForwardable` means that it does not reach back to `pos`, so a retry is of
+    /// no use.
+    pub fn logged_after(&self, pos: Pos) -> Result<Vec<(Pos, Bytes)>, DbError> {
+        if self.log.end_pos() == pos {
+            return Ok(Vec::new());
+        }
+        let read = self.log.read_after(pos.txid, SEND_LEN);
+        match read.map_err(self.files.log_error())? {
+            ReadAfter::Records(records) => {
+                let records = records.into_iter();
+                Ok(records.map(|r| (r.meta.pos(), r.ltx)).collect())
+            }
+            ReadAfter::CaughtUp => Ok(Vec::new()),
+            ReadAfter::NotAvailable { .. } => Err(self.files.not_forwardable("is too large")),
+        }
+    }
+}

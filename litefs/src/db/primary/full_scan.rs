@@ -1,0 +1,371 @@
+//! Compares every page with the last captured state. This is always correct, and costs a read of
+//! the whole file.
+//!
+//! It captures the changes that leave no trace:
+//! - commits with `journal_mode` MEMORY or OFF;
+//! - a database that was copied into the mount;
+//! - a commit in PERSIST mode whose journal the kernel served;
+//! - a WAL that went back to an earlier state;
+//! - writes made while the daemon was down.
+
+use fuse::Current;
+use ltx::Pgno;
+
+use super::commit::Range;
+use super::page_buffer::PageBuffer;
+use super::stand_in::Found;
+use crate::db::files::inspect::JournalState;
+use crate::db::files::view::cursor_of;
+use crate::db::log::WalCursor;
+use crate::db::{Busy, DbError, PageChecksums, Primary, Stamp, View, Writable, steps};
+
+/// The most bytes of changed pages in one range, whatever the memory budget.
+pub(crate) const MAX_RANGE_LEN: usize = 64 << 20;
+
+/// The result of a scan for writes that left no trace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scanned {
+    /// Everything is captured.
+    Clean,
+    /// A transaction with a journal is under way. Its commit point captures it.
+    Traced,
+    /// A transaction is under way, or its traces are not gone: look again later.
+    Busy,
+    /// No whole database has the name: look again later.
+    StandIn,
+}
+
+impl Primary<'_> {
+    /// Captures what was written without a trace, if the database is at a transaction boundary.
+    ///
+    /// `nobody_writes` returns whether SQLite's write locks are free. It is called before and after
+    /// the scan. If the file did not change either, the scan saw a state between two transactions.
+    /// A journal header that stays zeroed proves the same, because SQLite writes it before the
+    /// database.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn capture_untraced(
+        &self,
+        nobody_writes: Option<&dyn Fn() -> bool>,
+    ) -> Result<Scanned, DbError> {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(Scanned::Clean);
+        };
+        if inner.in_doubt().is_some() {
+            return Ok(Scanned::Clean);
+        }
+        if inner.trouble.is_some() {
+            self.capture_wal_locked(&mut inner)?;
+            if inner.trouble.is_none() || self.capture_view(&mut inner, true)? {
+                inner.trouble = None;
+                return Ok(Scanned::Clean);
+            }
+        }
+        let main = match Current::open(&self.paths.main) {
+            Ok(file) => file,
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Scanned::Clean),
+            Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
+        };
+        let stamp = Stamp::of(&main).map_err(DbError::io("stat", &self.paths.main))?;
+        if inner.stamp == Some(stamp) && !inner.file.is_replaced() {
+            if inner.file.is_provisional() && self.programs.is_index_open() {
+                self.forget_provisional(&mut inner)?;
+            }
+            return Ok(Scanned::Clean);
+        }
+        if self.files.is_read_through_wal(&main) {
+            // Only checkpoints write the file, and they copy frames that are captured.
+            self.capture_wal_locked(&mut inner)?;
+            let is_unknown = inner.file.is_replaced() || inner.page_count == 0;
+            return match is_unknown || inner.file.is_provisional() {
+                false => Ok(Scanned::Clean),
+                true if is_unknown && self.programs.is_index_open() => Ok(Scanned::Busy),
+                true => self.capture_still_view(&mut inner, stamp),
+            };
+        }
+        let before = self.files.journal_state()?;
+        match before {
+            JournalState::Hot => return Ok(Scanned::Traced),
+            JournalState::None if !nobody_writes.is_some_and(|ask| ask()) => {
+                return Ok(Scanned::Busy);
+            }
+            _ => {}
+        }
+        let found = self.find(&inner, false)?;
+        let seen = match &found {
+            Found::Whole(view) => Some((view, self.prepare_view(&inner, view))),
+            _ => None,
+        };
+        if self.files.journal_state()? != before
+            || nobody_writes.is_some_and(|ask| !ask())
+            || Stamp::of(&main).map_err(DbError::io("stat", &self.paths.main))? != stamp
+            || !stamp.is_settled(self.node.has_passthrough())
+        {
+            return Ok(Scanned::Busy);
+        }
+        let Some((view, seen)) = seen else {
+            return match found {
+                Found::StandIn(what) => self.handle_stand_in(&mut inner, what, stamp),
+                _ => {
+                    self.forget_provisional(&mut inner)?;
+                    inner.stamp = Some(stamp);
+                    Ok(Scanned::Clean)
+                }
+            };
+        };
+        let seen = match seen {
+            // The file was truncated meanwhile, or is not complete yet.
+            Err(DbError::Io { source, .. })
+                if source.kind() == std::io::ErrorKind::UnexpectedEof =>
+            {
+                return Ok(Scanned::Busy);
+            }
+            seen => seen?,
+        };
+        self.commit_seen(&mut inner, view, seen, None)?;
+        self.forget_provisional(&mut inner)?;
+        inner.stamp = Some(stamp);
+        Ok(Scanned::Clean)
+    }
+
+    /// Compares all pages if the database file or its WAL was replaced. No program writes through
+    /// the WAL yet.
+    ///
+    /// # Errors
+    /// The disk or the log fails. The WAL must then not be used.
+    pub fn capture_replaced(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.state.lock().into_role() else {
+            return Ok(());
+        };
+        if inner.file.is_replaced() && inner.in_doubt().is_none() {
+            self.capture_view(&mut inner, true)?;
+        }
+        Ok(())
+    }
+
+    /// Compares a database that has a WAL, if neither file changes meanwhile. The result is
+    /// provisional until SQLite uses the WAL, because a program may still be copying the files.
+    fn capture_still_view(&self, inner: &mut Writable, stamp: Stamp) -> Result<Scanned, DbError> {
+        let wal_stamp = || Stamp::at(&self.paths.wal);
+        let before = wal_stamp();
+        let view = match self.find(inner, true)? {
+            Found::Whole(view) => view,
+            Found::StandIn(what) => return self.handle_stand_in(inner, what, stamp),
+            Found::Nothing | Found::AsCaptured => return Ok(Scanned::Busy),
+        };
+        let is_in_use = self.programs.is_index_open();
+        let seen = self.prepare_view(inner, &view)?;
+        let main_stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
+        let is_still = before.is_some_and(|s| s.is_settled(self.node.has_passthrough()))
+            && before == wal_stamp();
+        if !is_still || main_stamp != stamp || !stamp.is_settled(self.node.has_passthrough()) {
+            return Ok(Scanned::Busy);
+        }
+        if !is_in_use {
+            self.mark_provisional(inner)?;
+        }
+        let cursor = cursor_of(&view);
+        self.commit_seen(inner, &view, seen, cursor)?;
+        if is_in_use {
+            self.forget_provisional(inner)?;
+        }
+        inner.stamp = Some(stamp);
+        Ok(Scanned::Clean)
+    }
+
+    /// Captures the commits that can be found without SQLite's locks.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn capture_now(&self) -> Result<(), DbError> {
+        if !self.status.is_writable() {
+            return Ok(());
+        }
+        self.capture_wal()?;
+        if !self.is_captured() {
+            self.capture_untraced(None)?;
+        }
+        Ok(())
+    }
+
+    /// Captures untraced writes before a program creates a journal or a WAL, which shows only later
+    /// changes. That program holds SQLite's lock, so no other transaction is under way.
+    ///
+    /// # Errors
+    /// The disk or the log fails. The file must then not be made.
+    pub fn capture_before_journal(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        self.check_not_in_doubt(&inner)?;
+        if inner.cursor.is_some_and(|c| c.frame_no > 0) && self.files.is_behind_wal()? {
+            let wal = crate::base::files::with_suffix(&self.paths.relative, "-wal");
+            // Use another thread: the kernel locks the directory while a file is created in it.
+            let node = self.files.node.clone();
+            std::thread::spawn(move || {
+                node.invalidate(|inv| {
+                    inv.attributes(&wal);
+                    inv.name(&wal);
+                });
+            });
+            return Err(self.files.busy(Busy::BehindWal));
+        }
+        match Current::open(&self.paths.main).and_then(|main| Stamp::of(&main)) {
+            Ok(stamp) if inner.stamp == Some(stamp) && !inner.file.is_replaced() => Ok(()),
+            // A program may go on using a file that litefs cannot read as a database.
+            Ok(_) => self.capture_view(&mut inner, false).map(drop),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            Err(e) => Err(DbError::io("stat", &self.paths.main)(e)),
+        }
+    }
+
+    /// Compares all pages as readers see them, and captures those that changed. Returns `false` if
+    /// a stand-in has replaced the database.
+    pub(in crate::db) fn capture_view(
+        &self,
+        inner: &mut Writable,
+        with_wal: bool,
+    ) -> Result<bool, DbError> {
+        let view = match self.find(inner, with_wal)? {
+            Found::Whole(view) => view,
+            Found::StandIn(what) => {
+                inner.note_stand_in(what);
+                return Ok(inner.page_count == 0);
+            }
+            Found::Nothing | Found::AsCaptured => return Ok(true),
+        };
+        // Take the stamp first, so that it does not cover writes during the scan.
+        let stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
+        let seen = self.prepare_view(inner, &view)?;
+        self.commit_seen(inner, &view, seen, cursor_of(&view))?;
+        inner.stamp = Some(stamp);
+        inner.stand_in = None;
+        Ok(true)
+    }
+
+    pub(super) fn prepare_view(&self, inner: &Writable, view: &View) -> Result<Seen, DbError> {
+        let io = || DbError::io("read", &self.paths.main);
+        let mut sums = view.checksums().map_err(io())?;
+        self.damage.overlook_damage(inner, &mut sums); // INV-ROT-1
+        if sums.page_count() < view.page_count {
+            return Err(DbError::Incomplete {
+                what: format!(
+                    "{} of {} pages (a copy that is not finished, or a damaged file to be restored)",
+                    sums.page_count(),
+                    view.page_count
+                ),
+                path: self.paths.main.clone(),
+            });
+        }
+        let changed: Vec<Pgno> = if inner.page_size == Some(view.page_size) {
+            inner
+                .checksums
+                .differing_pages(&sums)
+                .filter(|p| p.get() <= view.page_count)
+                .collect()
+        } else {
+            (1..=view.page_count)
+                .filter_map(Pgno::new)
+                .filter(|p| *p != view.page_size.lock_pgno())
+                .collect()
+        };
+        if changed.len() * view.page_size.len() > self.max_range_len(false) {
+            return Ok(Seen {
+                sums,
+                changed,
+                bytes: None,
+            });
+        }
+        let (mut bytes, mut page) = (PageBuffer::default(), vec![0; view.page_size.len()]);
+        for pgno in &changed {
+            view.page(*pgno, &mut page).map_err(io())?;
+            bytes.push(*pgno, &page);
+        }
+        Ok(Seen {
+            sums,
+            changed,
+            bytes: Some(bytes),
+        })
+    }
+
+    pub(super) fn commit_seen(
+        &self,
+        inner: &mut Writable,
+        view: &View,
+        seen: Seen,
+        cursor: Option<WalCursor>,
+    ) -> Result<(), DbError> {
+        if !seen.changed.is_empty() && self.note_uncounted(inner, view, &seen.sums)? {
+            drop(seen);
+            let rest = self.prepare_view(inner, view)?;
+            return self.commit_judged(inner, view, rest, cursor);
+        }
+        self.commit_judged(inner, view, seen, cursor)
+    }
+
+    /// Logs the changed pages, of which none is known to be damaged.
+    fn commit_judged(
+        &self,
+        inner: &mut Writable,
+        view: &View,
+        seen: Seen,
+        cursor: Option<WalCursor>,
+    ) -> Result<(), DbError> {
+        if seen.changed.is_empty()
+            && inner.page_count == view.page_count
+            && inner.page_size == Some(view.page_size)
+        {
+            if cursor.is_some() {
+                inner.cursor = cursor;
+            }
+            return self.forget_replaced(inner);
+        }
+        crate::base::disk::crash_point(steps::CAPTURE_SCAN);
+        let committed = match seen.bytes {
+            Some(bytes) => {
+                let range = Range {
+                    page_size: view.page_size,
+                    page_count: view.page_count,
+                    tx_count: 1,
+                    pages: bytes.into_pages(),
+                    cursor,
+                    is_forwarded: false,
+                };
+                self.commit_range(inner, range)
+            }
+            None => self.restart_at(inner, 1, seen.sums, view.page_size, view.page_count, cursor),
+        };
+        committed.and_then(|()| self.forget_replaced(inner))
+    }
+
+    /// Returns the most bytes of changed pages that become a range. A larger change resets the log,
+    /// and travels as a snapshot.
+    ///
+    /// A commit that cannot travel so may exceed the budget: a borrower's, and one that `is_unsigned`
+    /// in the WAL (`primary::pending`).
+    pub(super) fn max_range_len(&self, is_unsigned: bool) -> usize {
+        match is_unsigned || self.status.is_borrowed() {
+            true => MAX_RANGE_LEN,
+            false => MAX_RANGE_LEN.min(self.node.memory.for_transaction()),
+        }
+    }
+
+    /// Returns whether the database file is as it was when it was captured last.
+    #[must_use]
+    pub fn is_captured(&self) -> bool {
+        let mut locked = self.state.lock();
+        let inner = locked.content();
+        inner.trouble.is_none()
+            && !inner.file.is_replaced()
+            && inner.stamp.is_some()
+            && self.files.stamp() == inner.stamp
+    }
+}
+
+/// Pages that differ, with their bytes unless they are too many for a range.
+pub(in crate::db) struct Seen {
+    sums: PageChecksums,
+    pub(in crate::db) changed: Vec<Pgno>,
+    bytes: Option<PageBuffer>,
+}

@@ -1,0 +1,73 @@
+//! Tracks whether the database file is still the one that was captured ([`FileState`]).
+
+use crate::db::files::content::FileState;
+use crate::db::{DbError, Marker, Primary, Writable};
+
+impl Primary<'_> {
+    /// Notes durably that the database file is being replaced or emptied. The log does not describe
+    /// the file until all pages are compared.
+    ///
+    /// # Errors
+    /// The disk fails. The program's request must then be refused.
+    pub fn mark_replaced(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        if inner.page_count == 0 || inner.file.is_replaced() {
+            return Ok(());
+        }
+        let state = inner.file.replaced();
+        self.set_file_state(&mut inner, state)
+    }
+
+    /// Notes, durably, that the file may not be whole yet: a start compares it.
+    pub(super) fn mark_provisional(&self, inner: &mut Writable) -> Result<(), DbError> {
+        self.set_file_state(inner, inner.file.provisional())
+    }
+
+    /// Changes what is known about the file, and creates or removes its marker.
+    pub(in crate::db) fn set_file_state(
+        &self,
+        inner: &mut Writable,
+        state: FileState,
+    ) -> Result<(), DbError> {
+        match (inner.file, state) {
+            (FileState::Captured, FileState::Captured) => {}
+            (FileState::Captured, _) => self.files.mark(Marker::Replaced)?,
+            (_, FileState::Captured) => self.files.unmark_unsynced(Marker::Replaced)?,
+            _ => {}
+        }
+        inner.file = state;
+        Ok(())
+    }
+
+    /// Trusts a provisional file. A program uses it, and all its pages have been compared since.
+    pub(super) fn forget_provisional(&self, inner: &mut Writable) -> Result<(), DbError> {
+        if inner.file.is_provisional() {
+            inner.file = FileState::Replaced;
+        }
+        self.forget_replaced(inner)
+    }
+
+    pub(in crate::db) fn forget_replaced(&self, inner: &mut Writable) -> Result<(), DbError> {
+        if inner.file.is_replaced() {
+            // If a power cut lost this record, recovery would prefer the log to the new file.
+            self.history.sync()?;
+            self.set_file_state(inner, inner.file.compared())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file may have been captured before it was whole.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        self.state.lock().content().file.is_provisional()
+    }
+
+    /// Returns whether the file was replaced and has not been compared yet.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.lock_if_writable()
+            .is_some_and(|inner| inner.file.is_replaced())
+    }
+}

@@ -1,0 +1,149 @@
+//! Tells damage from commits, when a comparison of all pages finds changes that left no trace.
+//!
+//! Each commit without a WAL changes the counter in page 1 (`pager_incr_changecounter` in pager.c).
+//! So pages that differ beside an unchanged counter are damaged. There are these exceptions:
+//!
+//! | the writer | how litefs knows of it |
+//! |---|---|
+//! | a rollback, which leaves new bytes in the leaves of the free list | it reads that list |
+//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays, or a commit left no trace |
+//! | a checkpoint of a WAL that was unlinked | that WAL is open |
+//! | a program other than SQLite | the flags of its `open` |
+//!
+//! Once a database has had one of the last three, its changes count as commits until the node
+//! stops.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use ltx::Pgno;
+use parking_lot::MappedMutexGuard;
+use sqlite_format::journal;
+
+use crate::db::files::content::FileState;
+use crate::db::log::WalCursor;
+use crate::db::{DbError, Marker, PageChecksums, Primary, View, Writable};
+
+impl Primary<'_> {
+    /// Notes on disk whether litefs serves the journal that a program opens for writing. `is_kept`
+    /// says that an earlier transaction has left the file.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn journal_opened(&self, is_served: bool, is_kept: bool) -> Result<(), DbError> {
+        let was_traced = self.programs.is_traced.load(Ordering::Acquire);
+        let is_captured = |inner: MappedMutexGuard<'_, Writable>| {
+            inner.trouble.is_none() && inner.stamp.is_some() && inner.stamp == self.files.stamp()
+        };
+        if was_traced && !is_served {
+            self.files.unmark(Marker::Traced)?;
+            self.programs.is_traced.store(false, Ordering::Release);
+        } else if !was_traced
+            && is_served
+            && is_kept
+            && self.lock_if_writable().is_some_and(is_captured)
+        {
+            self.history.sync()?;
+            // First: the marker may be there after a failure too.
+            self.programs.is_traced.store(true, Ordering::Release);
+            self.files.mark(Marker::Traced)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a journal shows, at a start, that the files may have commits which changed no
+    /// counter and which the log lacks.
+    ///
+    /// Capture syncs the log at each such commit that it sees. It sees those of a journal that it
+    /// serves, and those that truncate the journal. A damaged log may have lost any of them.
+    pub(in crate::db) fn may_have_uncounted_commits(&self, is_log_damaged: bool) -> bool {
+        let is_traced = self.programs.is_traced.load(Ordering::Acquire);
+        (self.paths.journal.metadata())
+            .is_ok_and(|journal| is_log_damaged || journal.len() > 0 && !is_traced)
+    }
+
+    /// Returns whether each write since the last capture has changed the counter.
+    fn are_writes_counted(&self, inner: &Writable) -> bool {
+        !self.programs.has_uncounted_writer.load(Ordering::Acquire)
+            && inner.file == FileState::Captured
+            && inner.trouble.is_none()
+            && !self.paths.journal.exists()
+            && !self.programs.has_unlinked_wal()
+    }
+
+    /// Returns whether page 1 is unchanged, or is the only change and has the log's counter.
+    fn has_same_counter(
+        &self,
+        inner: &Writable,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        Ok(actual.get(Pgno::ONE) == inner.checksums.get(Pgno::ONE)
+            || inner.checksums.differing_pages(actual).eq([Pgno::ONE])
+                && self.history.commits_ahead(inner, &view.header)? == Some(0))
+    }
+
+    /// Lists the changed pages as damaged, if SQLite cannot have written them. Returns whether it
+    /// did. `actual` has the checksums of `view`, as of a moment between two transactions.
+    pub(super) fn note_uncounted(
+        &self,
+        inner: &Writable,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        if self.files.has_wal_bytes() {
+            return Ok(false);
+        }
+        let is_uncounted = (inner.page_size, inner.page_count)
+            == (Some(view.page_size), view.page_count)
+            && self.has_same_counter(inner, view, actual)?;
+        if is_uncounted && self.are_writes_counted(inner) {
+            let pages = self.differing_pages_in_use(inner, view, actual)?;
+            self.damage.note_differing(inner, actual, &pages);
+            return Ok(!pages.is_empty());
+        }
+        if !self.paths.journal.exists() && !view.header.is_wal() {
+            self.programs.expect_uncounted_writes();
+        }
+        Ok(false)
+    }
+
+    /// Lists page 1 as damaged, if it is the only page that differs in a file without a header.
+    fn note_lost_header(&self, inner: &Writable, actual: &mut PageChecksums) {
+        if inner.page_count > 1
+            && self.are_writes_counted(inner)
+            && inner.checksums.differing_pages(actual).eq([Pgno::ONE])
+        {
+            self.damage
+                .note_differing(inner, actual, &[Pgno::ONE].into());
+            self.damage.overlook_damage(inner, actual);
+        }
+    }
+
+    /// Returns the logged pages that differ in `actual`, without the leaves of the free list.
+    pub(in crate::db) fn differing_pages_in_use(
+        &self,
+        inner: &Writable,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<BTreeSet<Pgno>, DbError> {
+        let leaves = match view.header.is_wal() {
+            true => BTreeSet::new(),
+            false => journal::freelist_leaves(&**view.main())
+                .map_err(DbError::io("read", &self.paths.main))?,
+        };
+        let page_count = inner.page_count.min(view.page_count);
+        let differing = inner.checksums.differing_pages(actual);
+        Ok(differing
+            .filter(|pgno| pgno.get() <= page_count && !leaves.contains(pgno))
+            .collect())
+    }
+
+    /// Like `Damage::is_as_logged`. Lists page 1 as damaged if no other page differs.
+    pub(in crate::db) fn read_encrypted(
+        &self,
+        inner: &Writable,
+    ) -> Result<Option<(PageChecksums, Option<WalCursor>)>, DbError> {
+        (self.damage).is_as_logged(inner, |sums| self.note_lost_header(inner, sums))
+    }
+}

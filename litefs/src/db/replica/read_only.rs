@@ -1,0 +1,90 @@
+//! The state of a database while litefs writes it.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use ltx::{Pgno, Pos};
+use parking_lot::Mutex;
+
+use super::old_file::OldFile;
+use super::readers::{Handles, Readers, Serving};
+use super::unconfirmed::Unconfirmed;
+use super::wal_writer::ReplicaWal;
+use crate::db::Content;
+
+/// The state that exists only while litefs writes.
+#[derive(Debug, Default)]
+pub(in crate::db) struct ReadOnly {
+    pub(in crate::db) content: Content,
+    /// Change it with `Replica::set_readers`.
+    pub(in crate::db) readers: Readers,
+    /// A commit that is logged, and that readers do not see yet (INV-HIDE-1).
+    pub(in crate::db) unconfirmed: Option<Unconfirmed>,
+    /// The position at which the files were last synced.
+    pub(in crate::db) synced: Option<Pos>,
+}
+
+impl Deref for ReadOnly {
+    type Target = Content;
+
+    fn deref(&self) -> &Content {
+        &self.content
+    }
+}
+
+impl DerefMut for ReadOnly {
+    fn deref_mut(&mut self) -> &mut Content {
+        &mut self.content
+    }
+}
+
+impl ReadOnly {
+    /// Returns the position after the unconfirmed commit, if there is one.
+    pub(in crate::db) fn unconfirmed_pos(&self) -> Option<Pos> {
+        Some(self.unconfirmed.as_ref()?.end)
+    }
+
+    /// Returns the WAL that litefs writes for readers, if there is one.
+    pub(in crate::db) fn replica_wal(&mut self) -> Option<&mut ReplicaWal> {
+        match &mut self.readers {
+            Readers::Wal(wal) => Some(wal),
+            _ => None,
+        }
+    }
+
+    /// Returns the frame of that WAL in which readers find a page.
+    pub(in crate::db) fn frame_of(&self, pgno: Pgno) -> Option<u32> {
+        match &self.readers {
+            Readers::Wal(wal) => wal.frame_of(pgno),
+            _ => None,
+        }
+    }
+
+    /// Returns whether litefs serves the pages of this database to readers.
+    pub(in crate::db) fn has_readers(&self) -> bool {
+        self.readers.serving() == Serving::Pages
+    }
+
+    /// Returns whether litefs has written pages since it last synced the files.
+    pub(in crate::db) fn is_unsynced(&self) -> bool {
+        self.page_count > 0 && self.synced != Some(self.pos)
+    }
+}
+
+/// What litefs knows about readers without the lock of the database. It outlasts a change of the
+/// role.
+#[derive(Debug, Default)]
+pub(in crate::db) struct ReaderState {
+    pub(in crate::db) handles: Mutex<Handles>,
+    pub(in crate::db) old_file: Mutex<Option<OldFile>>,
+    /// `Marker::HidesLast` exists.
+    pub(in crate::db) is_hiding_noted: AtomicBool,
+    /// A program without POSIX locks has written the database while it was read-only.
+    pub(in crate::db) has_lockless_writer: AtomicBool,
+    /// The commit that was unconfirmed at the start.
+    pub(in crate::db) unconfirmed_at_start: OnceLock<(Instant, Pos)>,
+    /// The position of files that a start could not restore. No reader may see them.
+    pub(in crate::db) unrestored_at_start: OnceLock<(Instant, Pos)>,
+}

@@ -1,0 +1,236 @@
+//! What threads can learn about a database without its lock.
+//!
+//! A request of the mount must not wait for the lock of a read-only database (INV-ROLE-2). So the
+//! thread that holds the lock publishes its changes here. Each lock in this module is a leaf.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use ltx::{PageSize, Pos};
+use parking_lot::Mutex;
+
+use super::activity::Activity;
+use super::range::Applied;
+use super::{Content, DbFiles, Published};
+use crate::base::clock;
+
+/// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
+const REVOCATION: Duration = Duration::from_secs(2);
+
+/// The published state of a database.
+#[derive(Debug)]
+pub struct Status {
+    files: DbFiles,
+    is_writable: AtomicBool,
+    /// An encoded [`Loan`].
+    loan: AtomicU64,
+    /// An [`Attention`].
+    attention: AtomicU8,
+    pub(super) published: Mutex<Published>,
+    /// The newest position that is known to survive a power cut.
+    pub(super) durable: Mutex<Pos>,
+    pub(super) cut_off: Mutex<CutOff>,
+    pub(super) activity: Activity,
+    /// When the database was opened, in milliseconds since 1970.
+    pub(super) opened_ms: i64,
+}
+
+/// The part that a database has in write forwarding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loan {
+    None,
+    /// Another node writes the database, so the log here is ahead of the files (INV-LOAN-2).
+    Lent,
+    /// The primary of this epoch has lent it. The state begins before writes are granted, and ends
+    /// after they are revoked.
+    Borrowed {
+        epoch: u64,
+    },
+}
+
+impl Loan {
+    fn encode(self) -> u64 {
+        match self {
+            Loan::None => 0,
+            Loan::Lent => u64::MAX,
+            Loan::Borrowed { epoch } => epoch,
+        }
+    }
+}
+
+impl Status {
+    pub(super) fn new(files: &DbFiles, is_writable: bool) -> Status {
+        Status {
+            files: files.clone(),
+            is_writable: is_writable.into(),
+            loan: Loan::None.encode().into(),
+            attention: AtomicU8::new(Attention::Awake as u8),
+            published: Mutex::default(),
+            durable: Mutex::new(Pos::ZERO),
+            cut_off: Mutex::default(),
+            activity: Activity::default(),
+            opened_ms: clock::wall_ms(),
+        }
+    }
+
+    /// Announces a change of the role. The caller holds the lock of the database.
+    pub(super) fn set_writable(&self, is_writable: bool) {
+        self.is_writable.store(is_writable, Ordering::Release);
+    }
+
+    pub(super) fn loan(&self) -> Loan {
+        match self.loan.load(Ordering::Acquire) {
+            0 => Loan::None,
+            u64::MAX => Loan::Lent,
+            epoch => Loan::Borrowed { epoch },
+        }
+    }
+
+    pub(super) fn set_loan(&self, loan: Loan) {
+        self.loan.store(loan.encode(), Ordering::Release);
+    }
+
+    pub(super) fn set_attention(&self, attention: Attention) {
+        self.attention.store(attention as u8, Ordering::Release);
+    }
+
+    /// Like [`publish`](Self::publish), for a change that is no new transaction.
+    pub(super) fn publish_again(&self, inner: &Content, unconfirmed: Option<Pos>) {
+        self.publish(inner, unconfirmed, self.published().timestamp_ms);
+    }
+
+    /// Returns the newest position.
+    pub(super) fn pos(&self) -> Pos {
+        self.published.lock().pos
+    }
+
+    /// Returns the published state.
+    pub(super) fn published(&self) -> Published {
+        *self.published.lock()
+    }
+
+    /// Returns whether programs write this database here.
+    pub(super) fn is_writable(&self) -> bool {
+        self.is_writable.load(Ordering::Acquire)
+    }
+
+    /// Publishes a new position. No other function does.
+    pub(super) fn publish(&self, inner: &Content, unconfirmed: Option<Pos>, timestamp_ms: i64) {
+        let now = Published {
+            pos: inner.pos,
+            timestamp_ms,
+            page_count: inner.page_count,
+            page_size: inner.page_size.map_or(0, PageSize::get),
+            unconfirmed,
+            arriving: None,
+        };
+        let before = std::mem::replace(&mut *self.published.lock(), now);
+        self.wake();
+        self.files.node.hub.publish(&self.files.name);
+        self.report(&before, &now);
+    }
+
+    /// Reports a step from one published state to the next, if it is a transaction.
+    fn report(&self, before: &Published, now: &Published) {
+        // The hook is set once the databases are open, so recovered positions are not reported.
+        let Some(on_position) = self.files.node.hooks.on_position.get() else {
+            return;
+        };
+        if now.pos == before.pos || now.page_count == 0 && before.page_count == 0 {
+            return;
+        }
+        let (commits, lag_ms) = match self.is_writable() {
+            true => (now.pos.txid.0.saturating_sub(before.pos.txid.0), 0),
+            false => (
+                0,
+                crate::base::clock::wall_ms().saturating_sub(now.timestamp_ms),
+            ),
+        };
+        let Activity {
+            commit_count,
+            lag_ms: lag,
+            ..
+        } = &self.activity;
+        commit_count.fetch_add(commits, Ordering::Relaxed);
+        (self.files.node.role.commit_count).fetch_add(commits, Ordering::AcqRel);
+        lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
+        on_position(&self.files.name, now);
+    }
+
+    /// Returns how soon the upkeep has to look after this database.
+    #[must_use]
+    pub fn attention(&self) -> Attention {
+        let all = [Attention::Asleep, Attention::Stirred, Attention::Awake];
+        all[usize::from(self.attention.load(Ordering::Acquire))]
+    }
+
+    /// Makes each round of the upkeep look after this database, until it falls asleep.
+    pub fn wake(&self) {
+        self.set_attention(Attention::Awake);
+    }
+
+    pub(super) fn stir(&self) {
+        (self.attention).fetch_max(Attention::Stirred as u8, Ordering::AcqRel);
+    }
+
+    /// Returns whether programs write here though another node is the primary.
+    pub(super) fn is_borrowed(&self) -> bool {
+        matches!(self.loan(), Loan::Borrowed { .. })
+    }
+
+    /// Returns whether the database is borrowed from the primary of this epoch.
+    #[must_use]
+    pub fn is_borrowed_in(&self, epoch: u64) -> bool {
+        self.loan() == Loan::Borrowed { epoch }
+    }
+
+    /// Returns the epoch of commits on this node.
+    pub(super) fn epoch(&self) -> u64 {
+        match self.loan() {
+            Loan::Borrowed { epoch } => epoch,
+            _ => self.files.node.role.epoch.load(Ordering::Acquire),
+        }
+    }
+
+    /// Returns whether programs were just cut off, and writes are not revoked yet. A program that
+    /// opened the database now would take its lock again (INV-FENCE-1).
+    #[must_use]
+    pub fn is_closed_to_programs(&self) -> bool {
+        match *self.cut_off.lock() {
+            CutOff::None => false,
+            CutOff::UnderWay => true,
+            CutOff::Done(at) => at.elapsed() < REVOCATION,
+        }
+    }
+
+    /// Returns the visible and the durable position.
+    pub fn applied(&self) -> Applied {
+        Applied {
+            pos: self.pos(),
+            durable: *self.durable.lock(),
+        }
+    }
+}
+
+/// How soon the upkeep has to look after a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attention {
+    /// Nothing has used it since `Upkeep::fall_asleep`. Only its log may expire.
+    Asleep,
+    /// A thread has taken its lock, and has published no position. A change of the role does that
+    /// to all databases.
+    Stirred,
+    /// It is in use.
+    Awake,
+}
+
+/// How far litefs has come in cutting programs off from a writable database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum CutOff {
+    #[default]
+    None,
+    /// Copies are taking the places of the files.
+    UnderWay,
+    /// The files were replaced at this time, and writes are not revoked yet.
+    Done(Instant),
+}

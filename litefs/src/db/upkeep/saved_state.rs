@@ -1,0 +1,120 @@
+//! Saves the position and the page checksums now and then, so that a start has little to replay.
+
+use ltx::PageSize;
+use serde::{Deserialize, Serialize};
+
+use crate::db::log::WalCursor;
+use crate::db::{DbError, Inner, Marker, Stamp, Upkeep};
+
+/// The state that is saved with the page checksums.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in crate::db) struct SavedState {
+    pub(in crate::db) cursor: Option<[u32; 5]>,
+    pub(in crate::db) stamp: Option<(u64, i64, i64, u64)>,
+    pub(in crate::db) page_count: u32,
+    pub(in crate::db) page_size: u32,
+    /// The name of the database, in case the file that holds the name is damaged.
+    #[serde(default)]
+    pub(in crate::db) name: String,
+    /// The database file as a clean end left it.
+    #[serde(default)]
+    pub(in crate::db) end: Option<(u64, i64, i64, u64)>,
+}
+
+impl Upkeep<'_> {
+    /// Saves the state that the next start needs. `durable` also syncs log and files, as for a
+    /// clean stop.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn persist(&self, durable: bool) -> Result<(), DbError> {
+        self.persist_locked(&mut self.state.lock(), durable)
+    }
+
+    pub(super) fn persist_locked(&self, inner: &mut Inner, durable: bool) -> Result<(), DbError> {
+        if durable && inner.in_doubt().is_some() {
+            self.files.mark(Marker::Healing)?; // INV-HELD-1
+        } else if durable && self.status.is_writable() {
+            self.primary.capture_wal_locked(inner.writable()?)?;
+        }
+        if durable {
+            self.history.sync()?;
+            self.files.sync_contents()?;
+            if !self.status.is_writable() && !inner.has_readers() {
+                inner.stamp = self.files.stamp();
+            }
+        }
+        let end = durable.then(|| self.files.stamp()).flatten();
+        let extra = SavedState {
+            name: self.name.to_string(),
+            end: end.map(stamp_into),
+            cursor: inner.cursor.map(cursor_into),
+            stamp: self
+                .stamp_of_idle_replica(inner)
+                .or(inner.stamp)
+                .map(stamp_into),
+            page_count: inner.page_count,
+            page_size: inner.page_size.map_or(0, PageSize::get),
+        };
+        let extra = serde_json::to_vec(&extra).unwrap_or_default();
+        inner
+            .checksums
+            .persist(
+                &*self.node.disk,
+                &self.paths.meta,
+                inner.pos,
+                &extra,
+                durable,
+            )
+            .map_err(|e| DbError::io("write", &self.paths.meta)(std::io::Error::other(e)))
+    }
+
+    /// Returns the stamp of a replica's file that alone has the position, if any later write
+    /// changes the stamp. A start after a kill that finds it unchanged reads no page.
+    fn stamp_of_idle_replica(&self, inner: &Inner) -> Option<Stamp> {
+        let is_idle = !self.status.is_writable()
+            && !inner.has_readers()
+            && inner.trouble.is_none()
+            && inner.pos == self.log.end_pos()
+            && self.damage.damaged_count() == 0
+            && !self
+                .replica
+                .reader_state
+                .has_lockless_writer
+                .load(std::sync::atomic::Ordering::Acquire)
+            && !self.files.has_wal();
+        let stamp = is_idle.then(|| self.files.stamp())?;
+        stamp.filter(|stamp| stamp.is_settled(false))
+    }
+}
+
+/// The change counter is not saved, so it is taken from the file as it is `now`.
+pub(in crate::db) fn stamp_from(
+    (size, s, ns, ino): (u64, i64, i64, u64),
+    now: Option<Stamp>,
+) -> Stamp {
+    Stamp {
+        size,
+        mtime: (s, ns),
+        ino,
+        counter: now.map(|now| now.counter).unwrap_or_default(),
+    }
+}
+
+fn stamp_into(s: Stamp) -> (u64, i64, i64, u64) {
+    (s.size, s.mtime.0, s.mtime.1, s.ino)
+}
+
+pub(in crate::db) fn cursor_from(c: [u32; 5]) -> WalCursor {
+    WalCursor {
+        salt1: c[0],
+        salt2: c[1],
+        frame_no: c[2],
+        checksum1: c[3],
+        checksum2: c[4],
+    }
+}
+
+fn cursor_into(c: WalCursor) -> [u32; 5] {
+    [c.salt1, c.salt2, c.frame_no, c.checksum1, c.checksum2]
+}
