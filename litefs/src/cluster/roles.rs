@@ -20,7 +20,7 @@ use super::lock_holders::Holders;
 use super::ports::Ports;
 use super::primary_programs::PrimaryPrograms;
 use crate::base::{DbName, chain, parallel};
-use crate::db::{Db, DbError, NodeContext};
+use crate::db::{Db, DbError, NodeContext, Standing};
 use crate::mount::watcher::Watcher;
 use crate::store::data_dir::DataDir;
 
@@ -163,9 +163,11 @@ impl Roles {
         let has_unconfirmed =
             |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
         let is_settling = self.ports.store.all().iter().any(has_unconfirmed);
-        node.role.is_settling.store(is_settling, Ordering::Release);
         self.ports.lag.led();
-        node.role.is_primary.store(true, Ordering::Release);
+        node.role.standing.set(match is_settling {
+            true => Standing::Settling,
+            false => Standing::Primary,
+        });
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
         self.wake_guard(); // INV-ELECT-2
@@ -213,10 +215,10 @@ impl Roles {
     pub(crate) fn settled(&self, epoch: u64) {
         let _changing = self.changing.lock();
         let node = &self.ports.node;
-        if node.is_primary()
+        if node.role.standing.get() == Standing::Settling
             && node.role.epoch.load(Ordering::Acquire) == epoch
-            && node.role.is_settling.swap(false, Ordering::AcqRel)
         {
+            node.role.standing.set(Standing::Primary);
             self.make_known(epoch);
         }
     }
@@ -409,7 +411,7 @@ impl Roles {
         if node.is_primary() && self.turn() != turn {
             return Vec::new();
         }
-        let was_primary = node.role.is_primary.swap(false, Ordering::AcqRel);
+        let was_primary = node.role.standing.set(Standing::Replica) != Standing::Replica;
         let deadline = Instant::now() + patience;
         let mut left: Vec<Arc<Db>> = self.ports.store.all();
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();

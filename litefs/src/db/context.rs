@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ltx::{Pos, Txid};
@@ -97,11 +97,8 @@ pub struct NodeRole {
     pub forwards_writes: bool,
     /// The current epoch.
     pub epoch: AtomicU64,
-    /// The node is the primary. Each database follows in its own time (`Db::is_writable`).
-    pub is_primary: AtomicBool,
-    /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
-    /// itself the primary until its readers see them.
-    pub is_settling: AtomicBool,
+    /// Each database follows in its own time (`Db::is_writable`).
+    pub standing: AtomicStanding,
     /// The primary is about to hand its role over, and begins nothing new.
     pub is_draining: AtomicBool,
     /// The node was the primary and has not caught up since. It may have diverged transactions.
@@ -116,6 +113,36 @@ pub struct NodeRole {
     pub has_new_damage: AtomicBool,
     /// Counts the commits of programs on this node, in all databases. A borrower's count too.
     pub commit_count: AtomicU64,
+}
+
+/// Whether a node is the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// It is not.
+    Replica,
+    /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
+    /// itself the primary until its readers see them.
+    Settling,
+    /// It is, and tells others so.
+    Primary,
+}
+
+/// A [`Standing`] that threads read without a lock. It begins as `Replica`.
+#[derive(Debug, Default)]
+pub struct AtomicStanding(AtomicU8);
+
+impl AtomicStanding {
+    const ALL: [Standing; 3] = [Standing::Replica, Standing::Settling, Standing::Primary];
+
+    /// Returns the standing.
+    pub fn get(&self) -> Standing {
+        Self::ALL[usize::from(self.0.load(Ordering::Acquire))]
+    }
+
+    /// Changes the standing, and returns the old one.
+    pub fn set(&self, standing: Standing) -> Standing {
+        Self::ALL[usize::from(self.0.swap(standing as u8, Ordering::AcqRel))]
+    }
 }
 
 /// The FUSE mount, as the databases use it.
@@ -198,13 +225,13 @@ impl NodeContext {
     /// Returns whether this node is the primary.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        self.role.is_primary.load(Ordering::Acquire)
+        self.role.standing.get() != Standing::Replica
     }
 
     /// Returns whether this node tells others that it is the primary.
     #[must_use]
     pub fn is_known_as_primary(&self) -> bool {
-        self.is_primary() && !self.role.is_settling.load(Ordering::Acquire)
+        self.role.standing.get() == Standing::Primary
     }
 
     /// Returns the commit gate, if the commits of this database wait for other nodes.

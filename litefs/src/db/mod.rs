@@ -81,8 +81,8 @@ use state::{Inner, State};
 
 pub use activity::Activity;
 pub use context::{
-    CommitGate, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole, OnDiverged,
-    OnPosition, Repairs,
+    AtomicStanding, CommitGate, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
+    OnDiverged, OnPosition, Repairs, Standing,
 };
 pub use damage::Damage;
 pub use database::Db;

@@ -343,7 +343,6 @@ fn forget_removed(store: &Store, node: &NodeContext) {
 mod tests {
     use std::os::unix::fs::FileExt;
     use std::path::Path;
-    use std::sync::atomic::Ordering;
 
     use super::*;
     use crate::db::Trust;
@@ -363,7 +362,9 @@ mod tests {
     fn open(root: &Path, is_primary: bool, trust: Trust) -> Arc<Db> {
         let data_dir = DataDir::open(root).unwrap();
         let node = NodeContext::new(data_dir.files(), data_dir.metas(), root.join("mnt"));
-        node.role.is_primary.store(is_primary, Ordering::Release);
+        if is_primary {
+            node.role.standing.set(crate::db::Standing::Primary);
+        }
         let store = Store::open(Arc::new(node), trust).unwrap();
         store.get("a.db").unwrap()
     }

@@ -399,13 +399,7 @@ fn over(name: &DbName) -> NodeError {
 
 impl std::fmt::Debug for Lender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let is_primary = self
-            .roles
-            .ports
-            .node
-            .role
-            .is_primary
-            .load(Ordering::Acquire);
+        let is_primary = self.roles.ports.node.is_primary();
         f.debug_struct("Lender")
             .field("is_primary", &is_primary)
             .finish_non_exhaustive()

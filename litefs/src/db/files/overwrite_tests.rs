@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use ltx::{Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
@@ -88,7 +87,9 @@ impl Fixture {
         self.db = None;
         let path = |name| self.dir.path().join(name);
         let node = NodeContext::new(path("files"), path("dbs"), path("mnt"));
-        node.role.is_primary.store(is_primary, Ordering::Release);
+        if is_primary {
+            node.role.standing.set(crate::db::Standing::Primary);
+        }
         let name = "a.db".parse().unwrap();
         let db = Arc::new(Db::open(Arc::new(node), name, self.meta(), trust).unwrap());
         self.db = Some(db.clone());

@@ -104,7 +104,7 @@ fn sums_of(pages: &BTreeMap<u32, Vec<u8>>) -> PageChecksums {
 impl Writer {
     pub(in crate::db) fn new(dir: &Path, kind: Kind) -> Writer {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
-        node.role.is_primary.store(true, Ordering::Release);
+        node.role.standing.set(crate::db::Standing::Primary);
         node.mount
             .passthrough
             .store(kind.shares_index, Ordering::Release);

@@ -12,7 +12,7 @@ use crate::base::history::History;
 use crate::cluster::ports::STATIC_EPOCH;
 use crate::config::{Passthrough, Resolved, Role};
 use crate::db::log::{LogOptions, ltx_meta};
-use crate::db::{MountState, NodeContext, NodeRole, Trust};
+use crate::db::{MountState, NodeContext, NodeRole, Standing, Trust};
 use crate::net::{Dialer, LocalClients, listen};
 use crate::node::{encryption, security};
 use crate::store::Store;
@@ -78,7 +78,7 @@ impl Opened {
         let is_primary = role == Role::Primary;
         if opens_as_primary && !is_primary {
             store.settle_as_replicas();
-            node.role.is_primary.store(false, Ordering::Release);
+            node.role.standing.set(Standing::Replica);
         }
         store.finish_syncs();
         data_dir.begin_session(is_primary, !store.has_broken())?;
@@ -172,9 +172,13 @@ fn make_context(
     if let Ok(real_mount) = real_mount {
         plain.dirs.real_mount = real_mount;
     }
+    let standing = plain.role.standing;
+    if is_primary {
+        standing.set(Standing::Primary);
+    }
     Ok(Arc::new(NodeContext {
         role: NodeRole {
-            is_primary: AtomicBool::new(is_primary),
+            standing,
             is_candidate: role == Role::Candidate,
             forwards_writes: config.forwards_writes,
             was_primary: AtomicBool::new(data_dir.was_primary()),
