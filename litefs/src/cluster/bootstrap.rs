@@ -2,7 +2,6 @@
 //! chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,7 +13,6 @@ use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
 use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
 use crate::cluster::ports::Ports;
-use crate::replication::Sink;
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
 /// machine with a new disk, and then that cluster calls it.
@@ -43,7 +41,7 @@ impl Members {
             is_candidate: election.is_candidate(),
             progress: Some(progress(&election.ports)),
             databases: self.election.ports.positions().len() as u64,
-            has_cluster_id: Sink::cluster_id(&*self.election.ports).is_some(),
+            has_cluster_id: self.election.ports.cluster_id().is_some(),
             adopted: by_name(&adopted(&self.election.ports)),
             names: Some(peers.iter().map(|peer| peer.node.id.clone()).collect()),
         };
@@ -137,7 +135,7 @@ impl Members {
 impl Election {
     /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
     pub(super) async fn begin_cluster(&self, seen: u64) -> anyhow::Result<()> {
-        let id = match Sink::cluster_id(&*self.ports) {
+        let id = match self.ports.cluster_id() {
             Some(id) => id,
             None => {
                 let id = format!("LFSC{:016X}", rand::random::<u64>());
@@ -174,7 +172,7 @@ impl Election {
 /// Returns how far a node's databases have come: its accepted epoch, and the sum of their TXIDs.
 pub(super) fn progress(ports: &Ports) -> (u64, u64) {
     let txids = ports.store.all().into_iter().map(|db| db.pos().txid.0);
-    let accepted = ports.accepted_epoch.load(Ordering::Acquire);
+    let accepted = ports.epochs.accepted();
     (accepted, txids.fold(0, u64::saturating_add))
 }
 

@@ -40,7 +40,6 @@ use crate::api::cluster::{FenceRequest, Peer, show_id};
 use crate::api::{MetricKind, MetricsText};
 use crate::base::DbName;
 use crate::config::{Resolved, Role};
-use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
@@ -158,13 +157,13 @@ impl Election {
     /// Returns the lease under which this node may take writes.
     pub(crate) fn lease(&self) -> Option<Lease> {
         let lease = self.cluster.lease()?;
-        let seen = *self.ports.seen_epoch.read();
+        let seen = *self.ports.epochs.seen.read();
         let given_up = self.given_up.load(Ordering::Acquire);
         epochs::leased_epoch(Some(lease.epoch), given_up, seen).map(|_| lease)
     }
 
     /// Returns the epoch in which this node may take writes. The caller passes `seen` because it
-    /// holds `Ports::seen_epoch`: a second read lock could deadlock behind a waiting writer.
+    /// holds `Epochs::seen`: a second read lock could deadlock behind a waiting writer.
     pub(super) fn leased_epoch(&self, seen: u64) -> Option<u64> {
         let lease = self.cluster.lease().map(|lease| lease.epoch);
         epochs::leased_epoch(lease, self.given_up.load(Ordering::Acquire), seen)
@@ -267,7 +266,7 @@ impl Election {
 
     /// Tells the primary of each epoch that this node has accepted it. Runs until the process ends.
     pub(crate) async fn tell_accepted(self: Arc<Self>) {
-        let mut accepted = self.ports.watch_accepted();
+        let mut accepted = self.ports.epochs.watch_accepted();
         let mut views = self.cluster.watch();
         while accepted.changed().await.is_ok() {
             loop {
@@ -449,7 +448,7 @@ impl Election {
 
     pub(super) fn request(&self, epoch: u64) -> FenceRequest {
         FenceRequest {
-            cluster_id: Sink::cluster_id(&*self.ports).unwrap_or_default(),
+            cluster_id: self.ports.cluster_id().unwrap_or_default(),
             epoch,
             node: show_id(self.node_id()),
         }

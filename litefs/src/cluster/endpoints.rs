@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -22,7 +21,6 @@ use crate::api::cluster::{
 };
 use crate::api::status::Detail;
 use crate::config::NodeUrl;
-use crate::replication::Sink;
 use crate::store::identity::NEW_NODE;
 
 /// How long this node may take to apply an agreed setting.
@@ -241,7 +239,7 @@ impl Cluster {
 
     fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
         self.check_is_settled()?;
-        match Sink::cluster_id(&*self.election.ports) {
+        match self.election.ports.cluster_id() {
             Some(ours) if ours == cluster_id => Ok(()),
             ours => Err(NodeError::Conflict {
                 what: format!(
@@ -269,13 +267,13 @@ impl ClusterApi for Cluster {
             _ => None,
         };
         Overview {
-            cluster_id: Sink::cluster_id(&*election.ports),
+            cluster_id: election.ports.cluster_id(),
             node: me,
             candidate: self.election.is_candidate(),
             is_witness: election.is_witness(),
             is_member: election.cluster.is_initialized(),
             epoch: view.epoch,
-            accepted_epoch: election.ports.accepted_epoch.load(Ordering::Acquire),
+            accepted_epoch: election.ports.epochs.accepted(),
             primary,
             is_primary,
             voters: list(&view.voters),
@@ -394,7 +392,7 @@ impl ClusterApi for Cluster {
             if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
                 return Ok(added);
             }
-            let ours = Sink::cluster_id(&*election.ports).unwrap_or_default();
+            let ours = election.ports.cluster_id().unwrap_or_default();
             check_may_join(&found, &ours, &url)?;
             // Its members will talk to it there.
             let advertised = &found.node.url;
@@ -433,7 +431,7 @@ impl ClusterApi for Cluster {
     }
 
     fn invite(&self, invitation: Invitation) -> Result<(), NodeError> {
-        if let Some(ours) = Sink::cluster_id(&*self.election.ports)
+        if let Some(ours) = self.election.ports.cluster_id()
             && ours != invitation.cluster_id
         {
             return Err(another_cluster("this node", &ours, &invitation.cluster_id));

@@ -12,7 +12,6 @@ use super::decide::fence::Step;
 use super::election::Election;
 use crate::api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
 use crate::base::DbName;
-use crate::replication::Sink;
 
 impl Election {
     /// Ends older epochs on this node, and reports its positions. Blocks.
@@ -41,7 +40,7 @@ impl Election {
                 Step::Report => report = Some(self.report()),
             }
             turn = roles.turn(); // before the role is read (INV-ROLE-8)
-            next = step.next(epoch, || *ports.seen_epoch.read(), ports.primary_epoch());
+            next = step.next(epoch, || *ports.epochs.seen.read(), ports.primary_epoch());
         }
         report.context("the fence ended without a report")
     }
@@ -57,7 +56,7 @@ impl Election {
 
     fn report(&self) -> Report {
         let mut is_damaged = self.ports.store.has_broken();
-        let accepted = self.ports.accepted_epoch.load(Ordering::Acquire);
+        let accepted = self.ports.epochs.accepted();
         let databases = self.ports.store.all().into_iter().filter_map(|db| {
             let pos = db.sound_pos();
             is_damaged |= pos.is_none();

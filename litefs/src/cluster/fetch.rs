@@ -6,7 +6,7 @@ use ltx::{Pgno, Pos};
 use tokio::sync::watch;
 
 use super::decide::takeover::{Positions, Stream};
-use super::ports::Ports;
+use super::ports::{StoreSink, StoreSource};
 use crate::base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
 use crate::db::packed::Packing;
 use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
@@ -16,25 +16,25 @@ use crate::replication::{
 };
 
 /// The store of a node that was fenced, as the winner may read it.
-pub(crate) struct FetchSource(pub(crate) Arc<Ports>);
+pub(crate) struct FetchSource(pub(crate) Arc<StoreSource>);
 
 impl Source for FetchSource {
     fn cluster_id(&self) -> String {
-        Source::cluster_id(&*self.0)
+        self.0.cluster_id()
     }
 
     fn node_id(&self) -> u64 {
-        Source::node_id(&*self.0)
+        self.0.node_id()
     }
 
     /// Sends in the newest known epoch, which is the winner's.
     fn epoch(&self) -> Option<u64> {
-        let seen = *self.0.seen_epoch.read();
-        (seen > 0 && !self.0.node.is_primary()).then_some(seen)
+        let seen = *self.0.ports.epochs.seen.read();
+        (seen > 0 && !self.0.ports.node.is_primary()).then_some(seen)
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
-        Source::databases(&*self.0)
+        self.0.databases()
     }
 
     fn changes(&self) -> Changes {
@@ -77,7 +77,7 @@ impl Source for FetchSource {
 
 /// The store of the winner while it fetches some databases from one node, and nothing else.
 pub(crate) struct FetchSink {
-    pub(crate) ports: Arc<Ports>,
+    pub(crate) sink: Arc<StoreSink>,
     pub(crate) wanted: Positions,
     pub(crate) stream: watch::Sender<Stream>,
 }
@@ -96,27 +96,27 @@ impl FetchSink {
 
 impl Sink for FetchSink {
     fn cluster_id(&self) -> Option<String> {
-        Sink::cluster_id(&*self.ports)
+        self.sink.cluster_id()
     }
 
     fn adopt_cluster_id(&self, id: &str) -> Result<(), SinkError> {
-        self.ports.adopt_cluster_id(id)
+        self.sink.adopt_cluster_id(id)
     }
 
     fn node_id(&self) -> u64 {
-        Sink::node_id(&*self.ports)
+        self.sink.node_id()
     }
 
     fn epoch(&self) -> u64 {
-        Sink::epoch(&*self.ports)
+        self.sink.epoch()
     }
 
     fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError> {
-        self.ports.observe_epoch(epoch)
+        self.sink.observe_epoch(epoch)
     }
 
     fn positions(&self) -> Vec<(DbName, Pos)> {
-        self.ports.positions()
+        self.sink.positions()
     }
 
     fn filter(&self) -> DatabaseFilter {
@@ -128,12 +128,12 @@ impl Sink for FetchSink {
         self.check(db)?;
         // Readers see these commits at once, so a power cut must not take them away again.
         batch.wants.sync = true;
-        self.ports.apply(db, batch)
+        self.sink.apply(db, batch)
     }
 
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
         self.check(db)?;
-        self.ports.drop_db(db, sender_epoch, at)
+        self.sink.drop_db(db, sender_epoch, at)
     }
 
     fn decided(
@@ -144,7 +144,7 @@ impl Sink for FetchSink {
         took_place: bool,
     ) -> Result<Applied, SinkError> {
         self.check(db)?;
-        Sink::decided(&*self.ports, db, sender_epoch, unconfirmed, took_place)
+        self.sink.decided(db, sender_epoch, unconfirmed, took_place)
     }
 
     fn set_permissions(
@@ -154,7 +154,7 @@ impl Sink for FetchSink {
         permissions: Permissions,
     ) -> Result<(), SinkError> {
         match self.wanted.contains_key(name) {
-            true => self.ports.set_permissions(name, sender_epoch, permissions),
+            true => self.sink.set_permissions(name, sender_epoch, permissions),
             false => Ok(()),
         }
     }
@@ -162,15 +162,15 @@ impl Sink for FetchSink {
     fn unknown_to_primary(&self, _db: &DbName) {}
 
     fn page_checksums(&self, db: &DbName) -> Result<Option<Vec<u64>>, SinkError> {
-        self.ports.page_checksums(db)
+        self.sink.page_checksums(db)
     }
 
     fn resume_point(&self, db: &DbName) -> Option<(Pos, Pgno)> {
-        self.ports.resume_point(db)
+        self.sink.resume_point(db)
     }
 
     fn history(&self, db: &DbName, milestones: &[Milestone]) {
-        self.ports.history(db, milestones);
+        self.sink.history(db, milestones);
     }
 
     fn begin_snapshot(
@@ -179,11 +179,11 @@ impl Sink for FetchSink {
         snapshot: SnapshotStart,
     ) -> Result<Box<dyn SnapshotWriter>, SinkError> {
         self.check(db)?;
-        self.ports.begin_snapshot(db, snapshot)
+        self.sink.begin_snapshot(db, snapshot)
     }
 
     fn applied(&self, db: &DbName) -> Applied {
-        self.ports.applied(db)
+        self.sink.applied(db)
     }
 
     fn heartbeat(&self, _primary_ms: i64, caught_up: bool) {

@@ -25,7 +25,6 @@ use parking_lot::Mutex;
 use super::decide::copies::{self, Answers, Heard};
 use super::election::Election;
 use crate::api::cluster::{Invitation, Overview, Process, show_id};
-use crate::replication::Sink;
 use crate::store::identity::NEW_NODE;
 
 /// How long a node that has moved looks for its cluster before it logs what it waits for.
@@ -183,7 +182,7 @@ impl Election {
             self.others_of_cluster(&remembered)
         );
         let is_alone =
-            view.voters.keys().eq([&self.node_id()]) || Sink::cluster_id(&*self.ports).is_none();
+            view.voters.keys().eq([&self.node_id()]) || self.ports.cluster_id().is_none();
         let has_moved = copies::has_moved(Answers {
             named: best_of(&named),
             remembered: best_of(&remembered),
@@ -206,14 +205,14 @@ impl Election {
 
     /// Tells a node that waits at a new address that its cluster looks for it there.
     pub(super) async fn invite_if_moved(&self, node: &Overview) {
-        if !is_settled(node) && node.cluster_id == Sink::cluster_id(&*self.ports) {
+        if !is_settled(node) && node.cluster_id == self.ports.cluster_id() {
             self.invite(&node.node.url).await;
         }
     }
 
     /// Invites the node at an address. The caller's next round tries again.
     pub(super) async fn invite(&self, url: &str) {
-        if let Some(cluster_id) = Sink::cluster_id(&*self.ports) {
+        if let Some(cluster_id) = self.ports.cluster_id() {
             let invitation = Invitation {
                 cluster_id,
                 url: self.me.url.clone(),
@@ -223,7 +222,7 @@ impl Election {
     }
 
     async fn others_of_cluster(&self, urls: &[String]) -> Vec<Overview> {
-        let (ours, me) = (Sink::cluster_id(&*self.ports), show_id(self.node_id()));
+        let (ours, me) = (self.ports.cluster_id(), show_id(self.node_id()));
         let asked = urls.iter().filter(|url| !url.is_empty());
         let answers = join_all(asked.map(|url| self.peers.overview(url))).await;
         let answers = answers.into_iter().flatten();

@@ -10,7 +10,6 @@ use super::election::Election;
 use crate::api::NodeError;
 use crate::api::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, parse_id};
 use crate::config::NodeUrl;
-use crate::replication::Sink;
 
 /// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);
@@ -79,7 +78,7 @@ impl Joining {
         election: &Election,
         request: &JoinRequest,
     ) -> Result<JoinReply, NodeError> {
-        let ours = Sink::cluster_id(&*election.ports);
+        let ours = election.ports.cluster_id();
         let Some(cluster_id) = ours.filter(|_| election.ports.node.is_primary()) else {
             return Err(NodeError::NotPrimary {
                 primary: election.ports.lag.primary_hostname(),

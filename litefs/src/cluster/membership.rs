@@ -21,7 +21,6 @@ use super::election::{Election, peer};
 use crate::api::cluster::{Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id};
 use crate::api::status::{Protection, two_clusters};
 use crate::config::NodeUrl;
-use crate::replication::Sink;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// How often a node without a vote asks its primary for the voters.
@@ -135,7 +134,7 @@ impl Members {
         if target.has_changed()? {
             return Ok(()); // a new primary has announced itself since the first response
         }
-        let ours = Sink::cluster_id(&*election.ports);
+        let ours = election.ports.cluster_id();
         let wanted = ours
             .clone()
             .or(invitation.as_ref().map(|i| i.cluster_id.clone()));
@@ -246,7 +245,7 @@ impl Members {
 
     /// Keeps the voters of a primary, if it is that of this node's cluster.
     async fn remember_voters(&self, primary: &Overview) -> anyhow::Result<()> {
-        if primary.cluster_id != Sink::cluster_id(&*self.election.ports) {
+        if primary.cluster_id != self.election.ports.cluster_id() {
             return Ok(());
         }
         let urls = primary.voters.iter().map(|voter| voter.url.clone());
@@ -379,7 +378,7 @@ impl Members {
 
     /// Adds the answer of the primary that the others name, unless it has been asked.
     async fn ask_named_primary(&self, answers: &mut Vec<Answer>) {
-        let ours = Sink::cluster_id(&*self.election.ports);
+        let ours = self.election.ports.cluster_id();
         let known = answers
             .iter()
             .filter_map(|(_, answer)| answer.as_ref().ok());
@@ -426,7 +425,7 @@ impl Members {
                 () = enough => Err(anyhow::anyhow!("{url} answers later than the primary")),
             };
             // A new node hears all its peers, because they may belong to two clusters.
-            let is_ours = |o: &Overview| o.cluster_id == Sink::cluster_id(&*election.ports);
+            let is_ours = |o: &Overview| o.cluster_id == election.ports.cluster_id();
             if overview.as_ref().is_ok_and(|o| o.is_primary && is_ours(o)) {
                 has_primary.cancel();
             }
@@ -444,7 +443,7 @@ impl Members {
     async fn ask_to_join(&self, url: &str) -> anyhow::Result<()> {
         let election = &self.election;
         let request = JoinRequest {
-            cluster_id: Sink::cluster_id(&*election.ports),
+            cluster_id: election.ports.cluster_id(),
             node: peer(election.node_id(), &election.me),
         };
         let reply = election.peers.join(url, &request).await?;
@@ -475,7 +474,7 @@ fn check_no_strangers(strangers: &[&Overview], election: &Election) -> anyhow::R
         return Ok(());
     };
     let theirs = other.cluster_id.as_deref().unwrap_or_default();
-    let own_count = Sink::positions(&*election.ports).len() as u64;
+    let own_count = election.ports.positions().len() as u64;
     let advice = two_clusters(theirs, other.database_count, own_count);
     anyhow::bail!("{} at {}: {advice}", other.node.hostname, other.node.url)
 }

@@ -16,7 +16,6 @@ use super::election::Election;
 use crate::api::cluster::{Overview, parse_id};
 use crate::api::status::two_clusters;
 use crate::config::NodeUrl;
-use crate::replication::Sink;
 
 /// The seconds between two looks, unless nodes are starting or a member is absent.
 const SELDOM: u32 = 15;
@@ -88,13 +87,10 @@ pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
 
 /// Returns a warning if this node belongs to another cluster, or is a second primary.
 fn rival(election: &Election, other: &Overview) -> Option<String> {
-    let (ours, theirs) = (
-        Sink::cluster_id(&*election.ports)?,
-        other.cluster_id.as_ref()?,
-    );
+    let (ours, theirs) = (election.ports.cluster_id()?, other.cluster_id.as_ref()?);
     let name = format!("{} at {}", other.node.hostname, other.node.url);
     if *theirs != ours {
-        let own_count = Sink::positions(&*election.ports).len() as u64;
+        let own_count = election.ports.positions().len() as u64;
         let advice = two_clusters(theirs, other.database_count, own_count);
         return Some(format!("{name}: {advice}"));
     }

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::decide::epochs;
 use super::lease_guard::Call;
 use super::lock_holders::Holders;
-use super::ports::Ports;
+use super::ports::{Ports, StoreSink};
 use super::primary_programs::PrimaryPrograms;
 use crate::base::{DbName, chain, parallel};
 use crate::db::{Db, DbError, NodeContext, Standing};
@@ -52,7 +52,8 @@ pub(crate) trait Forwarding: Send + Sync {
 /// Changes the role of this node, one change at a time.
 pub(crate) struct Roles {
     pub(crate) ports: Arc<Ports>,
-    pub(crate) data_dir: DataDir,
+    data_dir: DataDir,
+    pub(crate) sink: Arc<StoreSink>,
     pub(crate) watcher: Arc<Watcher>,
     pub(crate) programs: Arc<PrimaryPrograms>,
     /// Allows one handoff at a time. Order: first.
@@ -60,7 +61,7 @@ pub(crate) struct Roles {
     /// Databases with a commit in doubt, and the position after it. Order: before `changing`.
     pub(super) doubtful: Mutex<Vec<(Arc<Db>, Pos)>>,
     /// Held while the role changes, or a database is reopened, lent or borrowed. Order: after
-    /// `doubtful`, before `Ports::seen_epoch`.
+    /// `doubtful`, before `Epochs::seen`.
     pub(crate) changing: Mutex<()>,
     /// Whether programs are still in write transactions of a turn that has ended.
     pub(super) has_old_writers: AtomicBool,
@@ -94,6 +95,8 @@ impl Roles {
     ) -> Arc<Roles> {
         Arc::new(Roles {
             data_dir: ports.data_dir.clone(),
+
+            sink: StoreSink::new(ports.clone()),
             ports,
             watcher,
             programs,
@@ -121,7 +124,7 @@ impl Roles {
         // These three wait for the disk independently. All must finish before `begin_session`.
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
-            let accepting = scope.spawn(|| self.ports.accept_epoch(epoch));
+            let accepting = scope.spawn(|| self.ports.epochs.accept(epoch));
             let prepared = for_grant(self.ports.store.all(), |db| {
                 db.write_access().prepare_for_writers()
             });
@@ -153,7 +156,7 @@ impl Roles {
     ) -> anyhow::Result<bool> {
         let Promotion { epoch, _changing } = promotion;
         let node = &self.ports.node;
-        let seen = self.ports.seen_epoch.read();
+        let seen = self.ports.epochs.seen.read();
         if !epochs::may_open(epoch, *seen, leased_epoch(*seen)) {
             drop(seen);
             self.say_replica(false)?;

@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -103,7 +102,7 @@ impl Attempt<'_> {
         let (election, epoch) = (self.election, self.epoch);
         let farthest = election.cluster.round_trips().into_values().max();
         let to_majority = election.cluster.round_trip_to_majority(election.node_id());
-        let accepted = election.ports.accepted_epoch.load(Ordering::Acquire);
+        let accepted = election.ports.epochs.accepted();
         let won = Won {
             node: election.node_id(),
             epoch,
@@ -292,7 +291,7 @@ impl Election {
     async fn fetch(&self, epoch: u64, url: &str, wanted: Positions) -> Result<(), String> {
         let mut changes = self.ports.node.hub.subscribe();
         let sink = Arc::new(FetchSink {
-            ports: self.ports.clone(),
+            sink: self.roles.sink.clone(),
             wanted: wanted.clone(),
             stream: watch::Sender::new(Stream::Sending),
         });

@@ -16,7 +16,7 @@ use super::lease_guard::Call;
 use super::membership::Members;
 use super::peers::Peers;
 use super::placement::Hold;
-use super::ports::Ports;
+use super::ports::StoreSource;
 use super::roles::Roles;
 use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
@@ -58,10 +58,10 @@ async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View
 }
 
 /// Keeps the list of expelled nodes current, until Raft stops.
-async fn follow_expelled(ports: Arc<Ports>, mut views: watch::Receiver<View>) {
+async fn follow_expelled(source: Arc<StoreSource>, mut views: watch::Receiver<View>) {
     loop {
         let expelled = views.borrow_and_update().state.expelled.clone();
-        ports.set_expelled(expelled);
+        source.set_expelled(expelled);
         if views.changed().await.is_err() {
             return;
         }
@@ -158,7 +158,7 @@ impl Elected {
     }
 
     /// Begins to take part.
-    pub(crate) fn run(&self) -> anyhow::Result<Guard> {
+    pub(crate) fn run(&self, source: Arc<StoreSource>) -> anyhow::Result<Guard> {
         let (calls, called) = std::sync::mpsc::channel();
         let _ = self.election.roles.guard.set(calls.clone());
         let election = self.election.clone();
@@ -167,8 +167,7 @@ impl Elected {
             .spawn(move || election.guard(&called))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
-        let (ports, views) = (self.election.ports.clone(), self.election.cluster.watch());
-        tokio::spawn(follow_expelled(ports, views));
+        tokio::spawn(follow_expelled(source, self.election.cluster.watch()));
         tokio::spawn(super::warnings::run(self.election()));
         let peers = self.config.lease.election.peers.clone();
         tokio::spawn(super::neighbours::run(self.election(), peers));

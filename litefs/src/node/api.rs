@@ -21,7 +21,6 @@ use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
 use crate::db::files::owner;
 use crate::db::{Db, OnPosition};
-use crate::replication::Sink;
 use crate::replication::replicas::Replicas;
 use crate::write_forwarding::LeasedEpoch;
 
@@ -49,7 +48,7 @@ impl Api {
 
     /// The epoch in which programs here may write.
     fn leased_epoch(&self) -> Option<u64> {
-        (self.leased_epoch)(*self.ports.seen_epoch.read())
+        (self.leased_epoch)(*self.ports.epochs.seen.read())
     }
 
     fn find(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
@@ -189,7 +188,7 @@ impl NodeApi for Api {
     fn info(&self) -> NodeInfo {
         let is_primary = self.is_primary();
         NodeInfo {
-            cluster_id: crate::replication::Sink::cluster_id(&*self.ports),
+            cluster_id: self.ports.cluster_id(),
             is_primary,
             candidate: self.is_candidate,
             path: self.mount.display().to_string(),
@@ -213,7 +212,7 @@ impl NodeApi for Api {
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
-        Sink::positions(&*self.ports)
+        self.ports.positions()
     }
 
     fn written_last(&self, count: usize) -> Vec<DbName> {

@@ -77,7 +77,7 @@ impl Wait {
 
     /// Returns whether this node has caught up in an earlier run. A new node may lack databases.
     fn has_databases(&self) -> bool {
-        self.ports.accepted_epoch.load(Ordering::Acquire) > 0
+        self.ports.epochs.accepted() > 0
     }
 
     async fn until_alone(&self) {

@@ -14,7 +14,6 @@ use crate::cluster::ports::Ports;
 use crate::cluster::primary_programs::PrimaryPrograms;
 use crate::proxy::token::Standing;
 use crate::proxy::{Identity, InFlight, Primary, ProxyNode, Waiting};
-use crate::replication::Sink;
 
 /// How often a request looks whether a majority has confirmed the lease.
 const POLL: Duration = Duration::from_millis(2);
@@ -48,7 +47,7 @@ impl ProxyNode for Proxied {
     }
 
     fn cluster_id(&self) -> Option<String> {
-        Sink::cluster_id(&*self.ports)
+        self.ports.cluster_id()
     }
 
     fn primary(&self) -> Primary {

@@ -14,7 +14,6 @@ use crate::base::illness::Illness;
 use crate::cluster::election::Election;
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
-use crate::replication::Sink;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// An unchanged report is repeated after so many looks.
@@ -44,7 +43,7 @@ pub(super) async fn run(
         let followed = target.borrow().clone();
         urls.extend(followed.filter(|url| !urls.contains(url)));
         let report = Report {
-            cluster_id: Sink::cluster_id(&*ports),
+            cluster_id: ports.cluster_id(),
             node: show_id(ports.node.node_id),
             illness,
         };
@@ -78,7 +77,7 @@ async fn send(peers: Peers, ports: Arc<Ports>, url: String, report: Report) {
 
 impl IllnessApi for Ports {
     fn hear(&self, node: u64, report: Report) {
-        if report.cluster_id == Sink::cluster_id(self) {
+        if report.cluster_id == self.cluster_id() {
             self.condition().hear(node, report.illness);
         }
     }

@@ -20,7 +20,6 @@ use crate::cluster::election::{Election, peer};
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
 use crate::config::{NodeUrl, Resolved, Role, show_durability};
-use crate::replication::Sink;
 use crate::replication::replicas::{ReplicaStatus, Replicas};
 
 /// How long a disconnected replica is listed. A member is always listed.
@@ -96,7 +95,7 @@ impl Desk {
                 Some(_) => LeaseType::Raft,
                 None => LeaseType::Static,
             },
-            cluster_id: Sink::cluster_id(&*self.ports),
+            cluster_id: self.ports.cluster_id(),
             node: self.me.clone(),
             version: crate::base::version::text().to_owned(),
             protection: crate::api::status::Protection::of(&self.ports.dialer),
@@ -110,7 +109,7 @@ impl Desk {
             epoch: match &view {
                 Some(view) => view.epoch.max(self.ports.newest_epoch()),
                 None if is_primary => node.role.epoch.load(Ordering::Acquire),
-                None => self.ports.followed_epoch.load(Ordering::Acquire),
+                None => self.ports.epochs.followed.load(Ordering::Acquire),
             },
             illness: self.ports.condition().illness(),
             lag_ms: lag.map(i64::unsigned_abs),

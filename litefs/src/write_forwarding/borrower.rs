@@ -353,7 +353,7 @@ impl Borrower {
         let _changing = self.roles.changing.lock();
         let is_closed = borrowed.is_closed.load(Ordering::Acquire);
         ensure!(!is_closed, "the loan is over already");
-        let seen = ports.seen_epoch.read();
+        let seen = ports.epochs.seen.read();
         ensure!(
             *seen == borrowed.epoch && !ports.node.is_primary(),
             "the epoch of the loan is over"
@@ -599,7 +599,7 @@ impl Borrower {
         done.and_then(|()| {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.
-            let seen = self.roles.ports.seen_epoch.read();
+            let seen = self.roles.ports.epochs.seen.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
             ensure!(

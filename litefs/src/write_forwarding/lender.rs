@@ -42,7 +42,7 @@ pub(crate) struct Lender {
     /// A leaf lock.
     turns: Mutex<HashMap<DbName, Turns>>,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
-    /// it. Order: after `Ports::seen_epoch`, before `lent`.
+    /// it. Order: after `Epochs::seen`, before `lent`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
 }
@@ -64,7 +64,7 @@ impl Lender {
 
     fn leased_epoch(&self) -> Option<u64> {
         let ports = &self.roles.ports;
-        (self.leased_epoch)(*ports.seen_epoch.read()).filter(|_| ports.node.takes_writes())
+        (self.leased_epoch)(*ports.epochs.seen.read()).filter(|_| ports.node.takes_writes())
     }
 
     fn epoch(&self) -> Result<u64, NodeError> {
@@ -334,7 +334,7 @@ impl LoansApi for Lender {
         let pos = {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.
-            let seen = ports.seen_epoch.read();
+            let seen = ports.epochs.seen.read();
             let epoch = (self.leased_epoch)(*seen)
                 .ok_or_else(|| refused("this node is not the primary any more".into()))?;
             let _taking = self.taking.read();

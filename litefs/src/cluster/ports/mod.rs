@@ -1,32 +1,40 @@
-//! Connects the store to replication: the source on a primary, and the sink on a replica.
+//! Connects the store to replication.
+//!
+//! | type | job |
+//! |---|---|
+//! | [`StoreSource`] | the store as a primary sends it |
+//! | [`StoreSink`] | the store as a replica fills it |
+//! | [`Epochs`] | the epochs that decide which primary this node listens to |
+//! | [`Ports`] | what these share with the rest of `cluster` |
 
+mod epochs;
 mod sink;
 mod source;
 
-use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use ltx::Pos;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::decide::epochs;
+use super::decide::epochs::may_take;
 use crate::base::files::with_suffix;
 use crate::base::illness::Condition;
 use crate::base::lag::Lag;
 use crate::base::{DatabaseFilter, DbName};
-use crate::db::{Db, IncomingSnapshot, NodeContext};
-use crate::replication::Milestone;
+use crate::db::{Db, NodeContext};
+use crate::replication::SinkError;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
+
+pub(crate) use self::{epochs::Epochs, sink::StoreSink, source::StoreSource};
 
 /// The only epoch under a static lease.
 pub(crate) const STATIC_EPOCH: u64 = 1;
 
-/// The store of this node behind both ports.
+/// The store of this node, and its place in the cluster.
 pub(crate) struct Ports {
-    this: Weak<Ports>,
     pub(crate) dialer: crate::net::Dialer,
     pub(crate) node: Arc<NodeContext>,
     pub(crate) store: Arc<Store>,
@@ -34,27 +42,9 @@ pub(crate) struct Ports {
     pub(crate) data_dir: DataDir,
     condition: Arc<Condition>,
     cluster_id: Mutex<Option<String>>,
-    /// The highest epoch seen. A thread holds the read lock while it applies data of an epoch, so
-    /// nothing older arrives after a fence. Order: after `Roles::changing`, before `Lender::taking`
-    /// and the locks of the databases.
-    pub(crate) seen_epoch: RwLock<u64>,
-    /// Epoch of the primary that is followed.
-    pub(crate) followed_epoch: AtomicU64,
-    /// The newest accepted epoch: this node's disk has everything that its primary began with.
-    pub(crate) accepted_epoch: Arc<AtomicU64>,
-    is_accepting: Arc<AtomicBool>,
-    /// Announces each accepted epoch.
-    acceptance: watch::Sender<u64>,
+    pub(crate) epochs: Arc<Epochs>,
     /// Databases to follow.
     filter: DatabaseFilter,
-    /// Where the primary's histories have been, as it said before the snapshots that are to come.
-    histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
-    /// Snapshots that were broken off.
-    paused: Mutex<HashMap<DbName, IncomingSnapshot>>,
-    /// The voters that a recovery has shut out. A leaf lock.
-    expelled: Mutex<BTreeSet<u64>>,
-    /// There is a database that the primary has not heard of.
-    has_own: AtomicBool,
     /// Whether the node has had everything its primary had, once.
     pub(crate) ready: watch::Sender<bool>,
     pub(crate) is_connected: AtomicBool,
@@ -87,25 +77,16 @@ impl Ports {
         let cluster_id = data_dir.cluster_id()?;
         // Only a static primary starts with the role.
         let is_primary = node.is_primary();
-        Ok(Arc::new_cyclic(|this| Ports {
+        Ok(Arc::new(Ports {
             dialer,
-            this: this.clone(),
+            epochs: Arc::new(Epochs::read(store.clone(), data_dir.clone())),
             node,
             store,
             lag,
             condition: Arc::default(),
             cluster_id: Mutex::new(cluster_id),
-            seen_epoch: RwLock::new(data_dir.epoch()),
-            followed_epoch: AtomicU64::new(0),
-            accepted_epoch: Arc::new(AtomicU64::new(data_dir.accepted_epoch())),
-            is_accepting: Arc::default(),
-            acceptance: watch::Sender::new(0),
             data_dir: data_dir.clone(),
             filter,
-            histories: Mutex::default(),
-            paused: Mutex::default(),
-            expelled: Mutex::default(),
-            has_own: AtomicBool::new(false),
             ready: watch::Sender::new(is_primary),
             is_connected: AtomicBool::new(false),
             role: watch::Sender::new(RoleNow {
@@ -125,6 +106,56 @@ impl Ports {
         &self.condition
     }
 
+    /// Returns the id of this node's cluster, if it has one.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.cluster_id.lock().clone()
+    }
+
+    /// Records the id of this node's cluster on disk.
+    pub(crate) fn adopt_cluster_id(&self, id: &str) -> Result<(), SinkError> {
+        self.data_dir
+            .set_cluster_id(id)
+            .map_err(|e| SinkError::Io {
+                what: format!("{e:#}"),
+                source: std::io::Error::other("cluster id"),
+            })?;
+        *self.cluster_id.lock() = Some(id.to_owned());
+        Ok(())
+    }
+
+    /// Raises the highest epoch seen, on disk first. Fails if the epoch is over.
+    pub(crate) fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError> {
+        if *self.epochs.check(epoch)? == epoch {
+            return Ok(());
+        }
+        let mut seen = self.epochs.seen.write();
+        if !may_take(epoch, *seen) {
+            return Err(SinkError::StaleEpoch {
+                sent: epoch,
+                seen: *seen,
+            });
+        }
+        if epoch > *seen {
+            self.data_dir.set_epoch(epoch).map_err(|e| SinkError::Io {
+                what: format!("{e:#}"),
+                source: std::io::Error::other("epoch"),
+            })?;
+            *seen = epoch;
+            self.change_role(|role| role.epoch = role.epoch.max(epoch));
+        }
+        Ok(())
+    }
+
+    /// Returns the position of each database that has a transaction.
+    pub(crate) fn positions(&self) -> Vec<(DbName, Pos)> {
+        self.store
+            .all()
+            .iter()
+            .map(|db| (db.name().clone(), db.replica().pos_to_follow_from()))
+            .filter(|(_, pos)| pos.txid.0 > 0)
+            .collect()
+    }
+
     /// Returns whether `lease.databases` lets this node follow a database.
     pub(crate) fn follows(&self, db: &DbName) -> bool {
         self.filter.matches(db)
@@ -135,16 +166,6 @@ impl Ports {
         self.node
             .is_primary()
             .then(|| self.node.role.epoch.load(Ordering::Acquire))
-    }
-
-    /// Makes this node refuse streams to these nodes.
-    pub(crate) fn set_expelled(&self, nodes: BTreeSet<u64>) {
-        *self.expelled.lock() = nodes;
-    }
-
-    /// Returns a channel that announces each epoch that this node accepts as a replica.
-    pub(crate) fn watch_accepted(&self) -> watch::Receiver<u64> {
-        self.acceptance.subscribe()
     }
 
     /// Announces a change of the role.
@@ -200,24 +221,7 @@ impl Ports {
     /// Returns the newest epoch that this node has seen. It does not wait for a thread that raises
     /// the epoch, which can take as long as installing a snapshot, or as a disk hangs.
     pub(crate) fn newest_epoch(&self) -> u64 {
-        let seen = self.seen_epoch.try_read_recursive();
+        let seen = self.epochs.seen.try_read_recursive();
         seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
-    }
-
-    /// Records on disk that this node has accepted an epoch, unless it has seen a newer one.
-    ///
-    /// # Errors
-    /// Disk.
-    pub(crate) fn accept_epoch(&self, epoch: u64) -> anyhow::Result<bool> {
-        self.store.sync_logs()?;
-        // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
-        // that it accepted, and the answer must stay true.
-        let seen = self.seen_epoch.read();
-        if !epochs::may_accept(epoch, *seen) {
-            return Ok(false);
-        }
-        self.data_dir.set_accepted_epoch(epoch)?;
-        self.accepted_epoch.fetch_max(epoch, Ordering::AcqRel);
-        Ok(true)
     }
 }

@@ -1,73 +1,58 @@
 //! The replica's side: applies a stream to the store, unless its epoch is over.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use ltx::{PageSize, Pgno, Pos};
-use parking_lot::RwLockReadGuard;
+use parking_lot::Mutex;
 
-use super::Ports;
+use super::{Epochs, Ports};
 use crate::base::{DatabaseFilter, DbName, Permissions, chain};
-use crate::cluster::decide::epochs;
 use crate::db::log::Error as LogError;
 use crate::db::packed::unpack_alone;
 use crate::db::range::{Applied, LtxRange, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
-impl Ports {
-    /// Returns a database that the primary sends. The caller holds the guard from `check_epoch`.
+/// Applies what a primary sends to the store.
+pub(crate) struct StoreSink {
+    ports: Arc<Ports>,
+    /// Where the primary's histories have been, as it said before the snapshots that are to come.
+    histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
+    /// Snapshots that were broken off.
+    paused: Arc<Paused>,
+    /// There is a database that the primary has not heard of.
+    has_own: AtomicBool,
+}
+
+type Paused = Mutex<HashMap<DbName, IncomingSnapshot>>;
+
+impl StoreSink {
+    pub(crate) fn new(ports: Arc<Ports>) -> Arc<StoreSink> {
+        Arc::new(StoreSink {
+            ports,
+            histories: Mutex::default(),
+            paused: Arc::default(),
+            has_own: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns a database that the primary sends. The caller holds the guard from `Epochs::check`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
-        if self.store.has_broken() && self.store.why_broken(name.as_str()).is_some() {
-            let opened = self.store.open_broken(name);
+        if self.ports.store.has_broken() && self.ports.store.why_broken(name.as_str()).is_some() {
+            let opened = self.ports.store.open_broken(name);
             opened.map_err(|e| sink_error(name, e))?;
-            if !self.store.has_broken() {
-                let noted = self.data_dir.begin_session(false, true);
+            if !self.ports.store.has_broken() {
+                let noted = self.ports.data_dir.begin_session(false, true);
                 noted.map_err(|e| SinkError::Invalid(format!("{name}: {e:#}")))?;
             }
         }
-        self.store
+        self.ports
+            .store
             .get_or_create(name)
             .map_err(|e| sink_error(name, e))
-    }
-
-    fn check_epoch(&self, sent: u64) -> Result<RwLockReadGuard<'_, u64>, SinkError> {
-        let seen = self.seen_epoch.read();
-        match epochs::may_take(sent, *seen) {
-            true => Ok(seen),
-            false => Err(SinkError::StaleEpoch { sent, seen: *seen }),
-        }
-    }
-
-    /// Accepts an epoch in the background, so that the stream does not wait for the disk.
-    fn accept_soon(&self, epoch: u64) {
-        let accepted = self.accepted_epoch.load(Ordering::Acquire);
-        if accepted == epoch {
-            // Before a restart, perhaps, and the primary has not heard of it.
-            self.tell_accepted(epoch);
-        }
-        if accepted >= epoch || self.is_accepting.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let this = self.this.clone();
-        tokio::task::spawn_blocking(move || {
-            let Some(this) = this.upgrade() else { return };
-            match this.accept_epoch(epoch) {
-                Ok(true) => this.tell_accepted(epoch),
-                Ok(false) => {}
-                Err(error) => {
-                    let error = format!("{error:#}");
-                    tracing::warn!(epoch, error, "cannot record that this node has caught up");
-                }
-            }
-            this.is_accepting.store(false, Ordering::Release);
-        });
-    }
-
-    fn tell_accepted(&self, epoch: u64) {
-        self.acceptance
-            .send_if_modified(|told| std::mem::replace(told, epoch) != epoch);
     }
 }
 
@@ -96,80 +81,55 @@ fn sink_error(db: &DbName, error: DbError) -> SinkError {
     }
 }
 
-impl Sink for Ports {
+impl Sink for StoreSink {
     fn cluster_id(&self) -> Option<String> {
-        self.cluster_id.lock().clone()
+        self.ports.cluster_id()
     }
 
     fn adopt_cluster_id(&self, id: &str) -> Result<(), SinkError> {
-        self.data_dir
-            .set_cluster_id(id)
-            .map_err(|e| SinkError::Io {
-                what: format!("{e:#}"),
-                source: std::io::Error::other("cluster id"),
-            })?;
-        *self.cluster_id.lock() = Some(id.to_owned());
-        Ok(())
+        self.ports.adopt_cluster_id(id)
     }
 
     fn node_id(&self) -> u64 {
-        self.node.node_id
+        self.ports.node.node_id
     }
 
     fn epoch(&self) -> u64 {
-        self.newest_epoch()
+        self.ports.newest_epoch()
     }
 
     fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError> {
-        if *self.check_epoch(epoch)? == epoch {
-            return Ok(());
-        }
-        let mut seen = self.seen_epoch.write();
-        if !epochs::may_take(epoch, *seen) {
-            return Err(SinkError::StaleEpoch {
-                sent: epoch,
-                seen: *seen,
-            });
-        }
-        if epoch > *seen {
-            self.data_dir.set_epoch(epoch).map_err(|e| SinkError::Io {
-                what: format!("{e:#}"),
-                source: std::io::Error::other("epoch"),
-            })?;
-            *seen = epoch;
-            self.change_role(|role| role.epoch = role.epoch.max(epoch));
-        }
-        Ok(())
+        self.ports.observe_epoch(epoch)
     }
 
     fn positions(&self) -> Vec<(DbName, Pos)> {
-        self.store
-            .all()
-            .iter()
-            .map(|db| (db.name().clone(), db.replica().pos_to_follow_from()))
-            .filter(|(_, pos)| pos.txid.0 > 0)
-            .collect()
+        self.ports.positions()
     }
 
     fn take_new_damage(&self) -> bool {
-        self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
+        self.ports
+            .node
+            .role
+            .has_new_damage
+            .swap(false, Ordering::AcqRel)
     }
 
     fn asked_for_pages(&self) {
-        self.node
+        self.ports
+            .node
             .hooks
             .repairs
             .is_asked
             .store(true, Ordering::Release);
-        self.node.hooks.repairs.wake.notify_one();
+        self.ports.node.hooks.repairs.wake.notify_one();
     }
 
     fn filter(&self) -> DatabaseFilter {
-        self.filter.clone()
+        self.ports.filter.clone()
     }
 
     fn apply(&self, name: &DbName, batch: Batch) -> Result<Applied, SinkError> {
-        let _epoch = self.check_epoch(batch.sender_epoch)?;
+        let _epoch = self.ports.epochs.check(batch.sender_epoch)?;
         let db = self.db(name)?;
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .map_err(|e| sink_error(name, e))?;
@@ -177,16 +137,16 @@ impl Sink for Ports {
     }
 
     fn drop_db(&self, name: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
-        let _epoch = self.check_epoch(sender_epoch)?;
+        let _epoch = self.ports.epochs.check(sender_epoch)?;
         self.paused.lock().remove(name);
         let ended = Ended {
             pos: at,
             epoch: sender_epoch,
             when_ms: crate::base::clock::wall_ms(),
         };
-        let noted = self.store.note_ended(&[(name.clone(), ended)]);
+        let noted = self.ports.store.note_ended(&[(name.clone(), ended)]);
         noted.map_err(|e| sink_error(name, e))?;
-        if self.store.ended(name).is_some() {
+        if self.ports.store.ended(name).is_some() {
             return Ok(Applied {
                 pos: at,
                 durable: at,
@@ -206,8 +166,8 @@ impl Sink for Ports {
         unconfirmed: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
-        let _epoch = self.check_epoch(sender_epoch)?;
-        let Some(db) = self.store.get(name.as_str()) else {
+        let _epoch = self.ports.epochs.check(sender_epoch)?;
+        let Some(db) = self.ports.store.get(name.as_str()) else {
             return Ok(Applied::default());
         };
         db.replica()
@@ -222,8 +182,8 @@ impl Sink for Ports {
         sender_epoch: u64,
         permissions: Permissions,
     ) -> Result<(), SinkError> {
-        let _epoch = self.check_epoch(sender_epoch)?;
-        if !permissions.is_private() && self.store.get(name.as_str()).is_none() {
+        let _epoch = self.ports.epochs.check(sender_epoch)?;
+        if !permissions.is_private() && self.ports.store.get(name.as_str()).is_none() {
             return Ok(());
         }
         let db = self.db(name)?;
@@ -238,7 +198,7 @@ impl Sink for Ports {
     }
 
     fn page_checksums(&self, name: &DbName) -> Result<Option<Vec<u64>>, SinkError> {
-        let Some(db) = self.store.get(name.as_str()) else {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
             return Ok(None);
         };
         let (_, mut sums) = db.checksums();
@@ -265,7 +225,7 @@ impl Sink for Ports {
         name: &DbName,
         s: SnapshotStart,
     ) -> Result<Box<dyn SnapshotWriter>, SinkError> {
-        let epoch = self.check_epoch(s.sender_epoch)?;
+        let epoch = self.ports.epochs.check(s.sender_epoch)?;
         let db = self.db(name)?;
         drop(epoch);
         let page_size = PageSize::new(s.page_size).ok_or_else(|| {
@@ -293,7 +253,8 @@ impl Sink for Ports {
         };
         tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_delta, next = %s.next, "snapshot begins");
         Ok(Box::new(Writer {
-            ports: self.this.clone(),
+            epochs: self.ports.epochs.clone(),
+            paused: self.paused.clone(),
             sender_epoch: s.sender_epoch,
             db,
             writer: Some(writer),
@@ -301,15 +262,15 @@ impl Sink for Ports {
     }
 
     fn applied(&self, name: &DbName) -> Applied {
-        let Some(db) = self.store.get(name.as_str()) else {
-            let ended = self.store.ended(name).map(|ended| ended.pos);
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            let ended = self.ports.store.ended(name).map(|ended| ended.pos);
             return ended.map_or_else(Applied::default, |pos| Applied { pos, durable: pos });
         };
         // A pending commit may already be here, with no later record to trigger its
         // acknowledgement. Commits do not wait for a node without a vote, which never learns the
         // settings.
-        if self.node.role.is_candidate
-            && self.node.gate_of(name).is_some()
+        if self.ports.node.role.is_candidate
+            && self.ports.node.gate_of(name).is_some()
             && let Err(error) = db.replica().sync_applied()
         {
             tracing::warn!(db = %name, error = chain(&error), "not acknowledged as being on disk");
@@ -318,46 +279,58 @@ impl Sink for Ports {
     }
 
     fn heartbeat(&self, primary_ms: i64, caught_up: bool) {
-        self.lag.heard(primary_ms, caught_up);
+        self.ports.lag.heard(primary_ms, caught_up);
         if caught_up {
             // The primary may later create a database with the name of one that only this node has.
             if !self.has_own.load(Ordering::Acquire)
-                && self.node.role.was_primary.swap(false, Ordering::AcqRel)
-                && let Err(error) = self.data_dir.set_was_primary(false)
+                && self
+                    .ports
+                    .node
+                    .role
+                    .was_primary
+                    .swap(false, Ordering::AcqRel)
+                && let Err(error) = self.ports.data_dir.set_was_primary(false)
             {
                 tracing::warn!(
                     error = format!("{error:#}"),
                     "cannot forget that this node was primary"
                 );
             }
-            self.accept_soon(self.followed_epoch.load(Ordering::Acquire));
-            self.ready
+            self.ports
+                .epochs
+                .accept_soon(self.ports.epochs.followed.load(Ordering::Acquire));
+            self.ports
+                .ready
                 .send_if_modified(|ready| !std::mem::replace(ready, true));
         }
     }
 
     fn connected(&self, primary: &PrimaryInfo) {
         self.has_own.store(false, Ordering::Release);
-        self.followed_epoch.store(primary.epoch, Ordering::Release);
-        self.is_connected.store(true, Ordering::Release);
-        self.lag.set_primary(Some(primary.hostname.clone()));
-        self.change_role(|role| {
+        self.ports
+            .epochs
+            .followed
+            .store(primary.epoch, Ordering::Release);
+        self.ports.is_connected.store(true, Ordering::Release);
+        self.ports.lag.set_primary(Some(primary.hostname.clone()));
+        self.ports.change_role(|role| {
             if !role.is_primary {
                 role.followed = Some(primary.hostname.clone());
             }
         });
-        self.node.invalidate_name(".primary".as_ref());
-        self.node.hooks.repairs.wake.notify_one();
+        self.ports.node.invalidate_name(".primary".as_ref());
+        self.ports.node.hooks.repairs.wake.notify_one();
         tracing::info!(primary = %primary.hostname, epoch = primary.epoch, "following the primary");
     }
 
     fn disconnected(&self) {
-        self.is_connected.store(false, Ordering::Release);
+        self.ports.is_connected.store(false, Ordering::Release);
     }
 }
 
 struct Writer {
-    ports: Weak<Ports>,
+    epochs: Arc<Epochs>,
+    paused: Arc<Paused>,
     sender_epoch: u64,
     db: Arc<Db>,
     writer: Option<IncomingSnapshot>,
@@ -386,12 +359,7 @@ impl SnapshotWriter for Writer {
 
     fn finish(mut self: Box<Self>, end: Pos) -> Result<Applied, SinkError> {
         let name = self.db.name().clone();
-        let gone = || SinkError::Io {
-            what: format!("{name}: finish a snapshot"),
-            source: std::io::Error::other("the node stops"),
-        };
-        let ports = self.ports.upgrade().ok_or_else(gone)?;
-        let _epoch = ports.check_epoch(self.sender_epoch)?;
+        let _epoch = self.epochs.check(self.sender_epoch)?;
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
@@ -405,9 +373,8 @@ impl Drop for Writer {
     fn drop(&mut self) {
         if let Some(writer) = self.writer.take()
             && writer.is_of_use()
-            && let Some(ports) = self.ports.upgrade()
         {
-            ports.paused.lock().insert(self.db.name().clone(), writer);
+            self.paused.lock().insert(self.db.name().clone(), writer);
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The primary's side: reads ranges and snapshots from the store for a stream.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ltx::{Pgno, Pos};
+use parking_lot::Mutex;
 
 use super::Ports;
 use crate::base::{Changes, DbName, Permissions, chain};
@@ -13,7 +15,7 @@ use crate::cluster::decide::history::{self, Lead};
 use crate::db::log::ReadAfter;
 use crate::db::packed::Packing;
 use crate::db::range::{LtxRange, Wants};
-use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot, record_from_log};
+use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot};
 use crate::replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
 
 fn source_error(db: &DbName, error: DbError) -> SourceError {
@@ -26,21 +28,40 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
     }
 }
 
-impl Source for Ports {
+/// Reads the store for the replicas.
+pub(crate) struct StoreSource {
+    pub(crate) ports: Arc<Ports>,
+    /// The voters that a recovery has shut out. A leaf lock.
+    expelled: Mutex<BTreeSet<u64>>,
+}
+
+impl StoreSource {
+    pub(crate) fn new(ports: Arc<Ports>) -> Arc<StoreSource> {
+        let expelled = Mutex::default();
+        Arc::new(StoreSource { ports, expelled })
+    }
+
+    /// Makes this node refuse streams to these nodes.
+    pub(crate) fn set_expelled(&self, nodes: BTreeSet<u64>) {
+        *self.expelled.lock() = nodes;
+    }
+}
+
+impl Source for StoreSource {
     fn cluster_id(&self) -> String {
-        self.cluster_id.lock().clone().unwrap_or_default()
+        self.ports.cluster_id().unwrap_or_default()
     }
 
     fn node_id(&self) -> u64 {
-        self.node.node_id
+        self.ports.node.node_id
     }
 
     fn epoch(&self) -> Option<u64> {
-        self.primary_epoch()
+        self.ports.primary_epoch()
     }
 
     fn may_resume(&self, epoch: u64) -> bool {
-        self.newest_epoch() == epoch
+        self.ports.newest_epoch() == epoch
     }
 
     fn is_expelled(&self, node_id: u64) -> bool {
@@ -48,13 +69,13 @@ impl Source for Ports {
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
-        let all = self.store.all();
+        let all = self.ports.store.all();
         let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
         all.filter(|(_, pos)| pos.txid.0 > 0).collect()
     }
 
     fn changes(&self) -> Changes {
-        self.node.hub.subscribe()
+        self.ports.node.hub.subscribe()
     }
 
     fn read_after(
@@ -63,8 +84,8 @@ impl Source for Ports {
         after: Pos,
         max_bytes: usize,
     ) -> Result<Fetch, SourceError> {
-        let Some(db) = self.store.get(name.as_str()) else {
-            return Ok(match self.store.ended(name) {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            return Ok(match self.ports.store.ended(name) {
                 Some(ended) if ended.pos == after => Fetch::UpToDate,
                 Some(ended) => Fetch::Dropped { at: ended.pos },
                 None => Fetch::Unknown,
@@ -110,10 +131,7 @@ impl Source for Ports {
                         if let Some(last) = last.filter(|last| last.max_txid == r.meta.max_txid) {
                             r.meta.epoch = r.meta.epoch.max(last.epoch);
                         }
-                        LtxRange {
-                            meta: record_from_log(&r.meta),
-                            ltx: r.ltx,
-                        }
+                        LtxRange::from(r)
                     })
                     .collect();
                 Ok(Fetch::Records(records))
@@ -126,11 +144,11 @@ impl Source for Ports {
     }
 
     fn pack(&self, name: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
-        self.node.packed.shortest(name, record, packing)
+        self.ports.node.packed.shortest(name, record, packing)
     }
 
     fn note_far_replica(&self) {
-        self.node.packed.want();
+        self.ports.node.packed.want();
     }
 
     fn open_snapshot(
@@ -139,6 +157,7 @@ impl Source for Ports {
         request: SnapshotRequest,
     ) -> Result<Box<dyn SnapshotReader>, SourceError> {
         let db = self
+            .ports
             .store
             .get(name.as_str())
             .ok_or_else(|| SourceError::NotFound(name.clone()))?;
@@ -157,7 +176,7 @@ impl Source for Ports {
                 .map_err(|e| source_error(name, e))?;
         Ok(Box::new(Reader {
             name: name.clone(),
-            node: self.node.clone(),
+            node: self.ports.node.clone(),
             db,
             reader,
             first_pass: true,
@@ -165,18 +184,18 @@ impl Source for Ports {
     }
 
     fn wants(&self, db: &DbName) -> Wants {
-        let gate = self.node.gate_of(db);
+        let gate = self.ports.node.gate_of(db);
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
-            sync: gate.is_some() || self.node.role.has_doubts.load(Ordering::Acquire),
+            sync: gate.is_some() || self.ports.node.role.has_doubts.load(Ordering::Acquire),
             hides_last: gate.is_some_and(|gate| gate.hides(db)),
         }
     }
 
     fn decided(&self, name: &DbName, unconfirmed: Pos) -> Option<bool> {
-        let db = self.store.get(name.as_str())?;
+        let db = self.ports.store.get(name.as_str())?;
         let end = db.log().end_pos();
-        match self.node.gate_of(name) {
+        match self.ports.node.gate_of(name) {
             _ if unconfirmed.txid < end.txid => None, // the next record tells
             // While a log that could not be synced is opened again, it may lack its end for a
             // moment.
@@ -187,7 +206,7 @@ impl Source for Ports {
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {
-        let db = self.store.get(name.as_str())?;
+        let db = self.ports.store.get(name.as_str())?;
         db.files().permissions(db.published())
     }
 
@@ -412,7 +431,8 @@ mod tests {
                 replica_at,
                 ..SnapshotRequest::default()
             };
-            ports.open_snapshot(&name, request).unwrap().start()
+            let source = StoreSource::new(ports.clone());
+            source.open_snapshot(&name, request).unwrap().start()
         };
         assert_eq!(snapshot_for(shown), shown, "nobody needs it shown yet");
         let rival = Pos {
@@ -438,7 +458,7 @@ mod tests {
         let fetched = record(Pos::ZERO, &made.serialize("main").unwrap());
         let end = fetched.meta.post_pos();
         let sink = FetchSink {
-            ports: ports(tmp.path()),
+            sink: super::super::StoreSink::new(ports(tmp.path())),
             wanted: [(name.clone(), end)].into(),
             stream: tokio::sync::watch::Sender::new(
                 crate::cluster::decide::takeover::Stream::CaughtUp,

@@ -8,7 +8,7 @@ use tokio::sync::{broadcast, watch};
 use super::{Mounted, Opened};
 use crate::api::{Event, HttpDial};
 use crate::cluster::election::Election;
-use crate::cluster::ports::Ports;
+use crate::cluster::ports::{Ports, StoreSource};
 use crate::cluster::primary_programs::PrimaryPrograms;
 use crate::cluster::roles::Roles;
 use crate::cluster::standbys::Standbys;
@@ -30,6 +30,7 @@ pub(crate) struct Joined {
     pub(crate) roles: Arc<Roles>,
     /// `None` under a static lease.
     pub(crate) elected: Option<Elected>,
+    pub(super) source: Arc<StoreSource>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
     /// The address of the node that the receiver follows.
@@ -98,6 +99,7 @@ impl Joined {
         let _ = roles.loans.set(borrower.clone());
         let _ = store.loans.set(borrower.clone());
         Ok(Joined {
+            source: StoreSource::new(roles.ports.clone()),
             roles,
             elected,
             replicas,
@@ -129,7 +131,7 @@ impl Joined {
                 tokio::spawn(standbys.clone().run(election));
             }
             let receiver = Receiver::new(
-                ports.clone(),
+                self.roles.sink.clone(),
                 standbys,
                 ReceiveConfig {
                     hostname: ports.node.hostname.clone(),
@@ -146,7 +148,8 @@ impl Joined {
                     .send_replace(Some(config.lease.advertise_url.to_string()));
             }
         }
-        self.lease_guard = self.elected.as_ref().map(Elected::run).transpose()?;
+        let run = |elected: &Elected| elected.run(self.source.clone());
+        self.lease_guard = self.elected.as_ref().map(run).transpose()?;
         tokio::spawn(disk_watch::run(
             ports.data_dir.probe(),
             ports.condition().clone(),

@@ -54,10 +54,14 @@ impl Serving {
             limits: Limits::within(ports.node.memory.for_stream()),
             ..SendConfig::default()
         };
-        let sender = Sender::new(ports.clone(), replicas.clone(), send_config());
+        let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config());
         let for_winner = elected.as_ref().map(|_| {
             let readers = Replicas::new(ports.node.history.clone());
-            Sender::new(Arc::new(FetchSource(ports.clone())), readers, send_config())
+            Sender::new(
+                Arc::new(FetchSource(joined.source.clone())),
+                readers,
+                send_config(),
+            )
         });
         let api = Arc::new(Api {
             ports: ports.clone(),
