@@ -9,21 +9,23 @@
 //! cluster             elections, takeovers, handoffs, members, and quorum commits
 //! proxy, exec, doctor the HTTP proxy; the programs that litefs starts; the checks for traps
 //! api, mount          HTTP routes and their client; the FUSE volume
+//! cut_off             ends the writes of programs that SQLite's locks cannot stop
 //! replication, store  the stream between nodes; all databases of a node, and its data directory
 //! db, net             one database; dialing and listening
-//! encryption, survivors
+//! encryption
 //! security
 //! config
 //! base
 //! ```
-//! The crates `ltx` and `sqlite-format` have the file formats. `txlog` is the log of a database, and
-//! `disk` has the file operations that a crash can interrupt.
+//! The crates `ltx` and `sqlite-format` have the file formats. `txlog` is the log of a database,
+//! and `disk` has the file operations that a crash can interrupt.
 
 pub mod api;
 pub mod base;
 mod cluster;
 pub mod cmd;
 pub mod config;
+pub mod cut_off;
 pub mod db;
 #[cfg(test)]
 mod docs_tests;
@@ -39,7 +41,6 @@ pub mod proxy;
 pub mod replication;
 pub mod security;
 pub mod store;
-pub mod survivors;
 mod write_forwarding;
 
 /// Has a write to a connection that is gone fail, as it does in every Rust program but a test: there it ends all tests of the binary.

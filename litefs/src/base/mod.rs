@@ -13,6 +13,7 @@ pub mod history;
 pub mod illness;
 pub mod lag;
 pub(crate) mod memory;
+pub mod mounts;
 pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;

@@ -83,7 +83,7 @@ impl Election {
                     );
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
-                self.roles.holders.look(&left, &self.roles.data_dir);
+                self.roles.holders.look(&left);
                 let had_left = self
                     .roles
                     .has_old_writers
@@ -167,7 +167,7 @@ impl Election {
             tracing::warn!(db = %db.name(), %pos, "a commit is in doubt; the database is read-only until a quorum has it");
             doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);
         }
-        self.roles.holders.look(&locked, &self.roles.data_dir);
+        self.roles.holders.look(&locked);
         for db in self.ports.store.all() {
             // INV-ROLE-6: this epoch began with it.
             let unconfirmed = db.unconfirmed_pos().filter(|_| !db.is_writable());

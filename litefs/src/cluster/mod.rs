@@ -17,7 +17,6 @@ mod identity;
 mod joining;
 mod lease_guard;
 mod leaving;
-mod lock_holders;
 mod membership;
 mod neighbours;
 pub(crate) mod peers;

@@ -16,10 +16,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::decide::epochs;
 use super::lease_guard::Call;
-use super::lock_holders::Holders;
 use super::ports::{Ports, StoreSink};
 use super::primary_programs::PrimaryPrograms;
 use crate::base::{DbName, chain, parallel};
+use crate::cut_off::lock_holders::Holders;
 use crate::db::{Db, DbError, NodeContext, Standing};
 use crate::mount::watcher::Watcher;
 use crate::store::data_dir::DataDir;
@@ -92,6 +92,7 @@ impl Roles {
         ports: Arc<Ports>,
         watcher: Arc<Watcher>,
         programs: Arc<PrimaryPrograms>,
+        holders: Arc<Holders>,
     ) -> Arc<Roles> {
         Arc::new(Roles {
             data_dir: ports.data_dir.clone(),
@@ -106,7 +107,7 @@ impl Roles {
             has_old_writers: AtomicBool::new(false),
             complained_at: Mutex::default(),
             turns: AtomicU64::new(0),
-            holders: Arc::default(),
+            holders,
             closed: Mutex::default(),
             stops_lending: AtomicBool::new(false),
             loans: OnceLock::new(),
@@ -389,7 +390,7 @@ impl Roles {
                 return Err(error).context("a program does not end its write transaction");
             }
             if db.programs().removed_wal().is_some() {
-                self.holders.look(std::slice::from_ref(&db), &self.data_dir);
+                self.holders.look(std::slice::from_ref(&db));
             }
             missing = Some(db);
             hold += hold / 4;

@@ -14,7 +14,6 @@ use crate::base::disk::{Disk, RealDisk};
 use crate::base::history::History;
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
-use crate::survivors::Survivors;
 
 /// What a [`CommitGate`] needs of a database.
 pub trait LoggedDb {
@@ -162,8 +161,6 @@ pub struct MountState {
     pub own_threads: Mutex<HashSet<u32>>,
     /// Tells the next start that programs wrote to the kernel's cache. The guard holds its lock.
     pub cache_note: Option<crate::base::cache_note::CacheNote>,
-    /// Programs that outlived a former daemon.
-    pub survivors: Survivors,
 }
 
 /// Calls from the databases into the layers above them. Each is set once, during the start.

@@ -64,7 +64,7 @@ pub enum DbError {
     },
     /// Programs cannot be cut off from the files.
     #[error(transparent)]
-    CutOff(#[from] crate::survivors::CutOffError),
+    CutOff(log::BoxError),
     /// A borrower cannot send a transaction to the primary.
     #[error(
         "{}: a transaction that {why} cannot be sent to the primary: run it there",

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::survivors::{MountRecord, parse_mountinfo};
+use crate::base::mounts::{MountRecord, parse_mountinfo};
 
 /// How long a table of mounts counts. Reading one costs as much as an open.
 const FRESH: Duration = Duration::from_secs(1);

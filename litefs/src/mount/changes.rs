@@ -22,7 +22,7 @@ impl LiteVolume {
         match op {
             Op::Create { path } => {
                 if matches!(Role::of(path), Role::Journal(_)) {
-                    self.node.mount.survivors.journal_used(path, caller.pid);
+                    self.survivors.journal_used(path, caller.pid);
                 }
                 if let Role::Wal(main) | Role::Journal(main) = Role::of(path)
                     && !self.is_own(caller)
@@ -42,7 +42,7 @@ impl LiteVolume {
                 self.before_unlink(path, caller).inspect_err(|_| {
                     // The journal stays, and the program will try to remove it again.
                     if matches!(Role::of(path), Role::Journal(_)) {
-                        self.node.mount.survivors.journal_used(path, caller.pid);
+                        self.survivors.journal_used(path, caller.pid);
                     }
                 })?;
             }

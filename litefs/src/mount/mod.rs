@@ -42,10 +42,11 @@ use fuse::{
 
 use crate::base::chain;
 use crate::base::lag::Lag;
+use crate::base::mounts::MountRecord;
+use crate::cut_off::survivors::Survivors;
 use crate::db::{Db, DbError, NodeContext, is_same_file};
 use crate::mount::watcher::Watcher;
 use crate::store::Store;
-use crate::survivors::MountRecord;
 use names::{Role, VIRTUAL, is_real_file, strip_suffix};
 
 /// Handle of a program on a database that it may write.
@@ -73,6 +74,7 @@ pub struct LiteVolume {
     store: Arc<Store>,
     watcher: Arc<Watcher>,
     lag: Arc<Lag>,
+    survivors: Arc<Survivors>,
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
     bound_files: bound_files::BoundFiles,
@@ -86,6 +88,7 @@ impl LiteVolume {
         store: Arc<Store>,
         watcher: Arc<Watcher>,
         lag: Arc<Lag>,
+        survivors: Arc<Survivors>,
         list_virtual: bool,
     ) -> LiteVolume {
         LiteVolume {
@@ -93,6 +96,7 @@ impl LiteVolume {
             store,
             watcher,
             lag,
+            survivors,
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
@@ -208,7 +212,7 @@ impl LiteVolume {
         if self.owner(&main).is_none() {
             return Ok(());
         }
-        let Some(survivor) = self.node.mount.survivors.may_not_remove(path, caller.pid) else {
+        let Some(survivor) = self.survivors.may_not_remove(path, caller.pid) else {
             return Ok(());
         };
         tracing::error!(

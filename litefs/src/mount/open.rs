@@ -106,7 +106,7 @@ impl LiteVolume {
         }
         if request.writable && matches!(Role::of(request.path), Role::Journal(_)) {
             // This includes a leftover journal: its new writer removes it to end the transaction.
-            let survivors = &self.node.mount.survivors;
+            let survivors = &self.survivors;
             survivors.journal_used(request.path, request.caller.pid);
         }
         match Role::of(request.path) {

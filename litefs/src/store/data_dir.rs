@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::cache_note::CacheNote;
 use crate::base::disk::{Disk, RealDisk};
+use crate::base::mounts::MountRecord;
 use crate::db::Trust;
-use crate::survivors::MountRecord;
 
 /// Names of what is done to replace a small file of the node.
 pub mod steps {

@@ -18,8 +18,6 @@ pub(crate) const RETRY: Duration = Duration::from_millis(50);
 pub(crate) const RETRY_BEHIND: Duration = Duration::from_millis(500);
 /// How long the lease guard waits for write transactions in one round.
 pub(crate) const GUARD_GRACE: Duration = Duration::from_millis(100);
-/// How long a program may keep SQLite's lock between transactions once writes are revoked.
-pub(crate) const HOLDER_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a handoff waits for a moment without any write transaction.
 pub(crate) const REVOKE_ALL: Duration = Duration::from_secs(5);
 /// How long a handoff waits for the other node to catch up.

@@ -1,13 +1,13 @@
 //! Programs that keep SQLite's lock between transactions, or replace a database in place.
 //!
-//! The steps follow `cluster::lock_holders` and `db::primary::stand_in`.
+//! The steps follow `cut_off::lock_holders` and `db::primary::stand_in`.
 
 use super::client::Promise;
 use super::mutants::{Mutant, is_on};
 use super::store::{Copy, Lock};
 use super::world::{Id, World, us};
 use crate::base::DbName;
-use crate::cluster::decide::timing::HOLDER_PATIENCE;
+use crate::cut_off::lock_holders::HOLDER_PATIENCE;
 
 impl World {
     /// Returns a database that a program can begin to write now.

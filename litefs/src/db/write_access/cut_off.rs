@@ -19,9 +19,9 @@ use sqlite_format::wal_index::HEADER_LEN;
 use crate::base::disk::OpenMode;
 use crate::base::files::with_suffix;
 use crate::db::files::inspect::is_wal_mode;
+use crate::db::log::BoxError;
 use crate::db::status::CutOff;
 use crate::db::{DbError, Stamp, WriteAccess, steps};
-use crate::survivors::CutOffError;
 
 /// How a program locks all others out of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl WriteAccess<'_> {
     /// another WAL has the name, the unlinked one goes to `quarantine`.
     fn bring_back_wal(
         &self,
-        end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
+        end_writes: impl FnOnce(&File) -> Result<(), BoxError>,
     ) -> Result<(), DbError> {
         let Some(wal) = self.programs.removed_wal() else {
             return Ok(());
@@ -111,7 +111,7 @@ impl WriteAccess<'_> {
             inv.cut_off(&file);
             (inv.write_back(&file)).map_err(DbError::io("write back", &self.paths.wal))?;
         }
-        end_writes(&wal)?;
+        end_writes(&wal).map_err(DbError::CutOff)?;
         let is_free = std::fs::metadata(&self.paths.wal).map_or(true, |m| m.len() == 0);
         let to = match is_free {
             true => self.paths.wal.clone(),
@@ -200,8 +200,8 @@ impl WriteAccess<'_> {
     /// Those of `replace`; the programs go on as before then.
     pub fn cut_off(
         &self,
-        end_writes: impl FnOnce(&File) -> Result<(), CutOffError>,
-        replace: impl FnOnce() -> Result<(), CutOffError>,
+        end_writes: impl FnOnce(&File) -> Result<(), BoxError>,
+        replace: impl FnOnce() -> Result<(), BoxError>,
     ) -> Result<bool, DbError> {
         let names = ["", "-wal", "-shm", "-journal"]
             .map(|suffix| with_suffix(&self.paths.relative, suffix));
@@ -223,10 +223,9 @@ impl WriteAccess<'_> {
         std::thread::sleep(2 * fuse::KEEP_FILE_ATTRIBUTES);
         let replaced = (self.files.write_back())
             .and_then(|()| self.bring_back_wal(end_writes))
-            .and_then(|()| Ok(replace()?));
+            .and_then(|()| replace().map_err(DbError::CutOff));
         match &replaced {
             Ok(()) => {
-                self.node.mount.survivors.replaced(&self.paths.relative);
                 files.iter().for_each(fuse::KnownFile::replaced);
                 // SQLite then tries to rebuild the wal-index. It asks for the WAL's size, and gets
                 // an I/O error.

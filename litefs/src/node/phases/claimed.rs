@@ -7,11 +7,13 @@ use anyhow::Context;
 
 use crate::base::cache_note::CacheNote;
 use crate::base::chain;
+use crate::base::mounts::MountRecord;
 use crate::config::{Resolved, Role};
+use crate::cut_off::replace;
+use crate::cut_off::survivors::{self, Survivor};
 use crate::exec::{Signals, asks_to_stop};
 use crate::store::data_dir::DataDir;
 use crate::store::original;
-use crate::survivors::{self, MountRecord, Survivor};
 
 /// How often to look whether programs that are waited for have ended.
 const SURVIVOR_POLL: Duration = Duration::from_millis(200);
@@ -101,7 +103,7 @@ async fn cut_off_survivors(
     mut mounts: Vec<MountRecord>,
     signals: &mut Signals,
 ) -> anyhow::Result<Option<Outlived>> {
-    survivors::resume(&data_dir.fenced());
+    replace::resume(&data_dir.fenced());
     let files = data_dir.files();
     let mut waits = 0_u32;
     loop {
@@ -125,7 +127,7 @@ async fn cut_off_survivors(
             tokio::time::sleep(fuse::KEEP_FILE_ATTRIBUTES).await;
         }
         let may_write = config.lease.role != Role::Replica;
-        match survivors::cut_off(
+        match replace::cut_off(
             &found,
             &files,
             &data_dir.tmp(),
@@ -147,7 +149,7 @@ async fn cut_off_survivors(
                     programs: found,
                 }));
             }
-            Err(error @ survivors::CutOffError::CannotFreeze { .. }) => {
+            Err(error @ replace::CutOffError::CannotFreeze { .. }) => {
                 if waits.is_multiple_of(50) {
                     tracing::error!(
                         programs = list,

@@ -14,6 +14,7 @@ use crate::cluster::roles::Roles;
 use crate::cluster::standbys::Standbys;
 use crate::cluster::tasks::{Elected, Guard};
 use crate::config::{Resolved, Role};
+use crate::cut_off::lock_holders::Holders;
 use crate::node::{api, bare_dir, disk_watch, diverged, reports, upkeep};
 use crate::replication::receive::{ReceiveConfig, Receiver};
 use crate::replication::replicas::Replicas;
@@ -56,6 +57,7 @@ impl Joined {
             store,
             data_dir,
             dialer,
+            survivors,
         } = opened;
         let ports = Ports::new(
             node.clone(),
@@ -79,6 +81,7 @@ impl Joined {
             ports.clone(),
             mounted.watcher.clone(),
             PrimaryPrograms::new(&config.exec),
+            Holders::new(survivors.clone(), data_dir.clone()),
         );
         let elected = match config.lease.role.is_elected() {
             true => {

@@ -7,12 +7,12 @@ use anyhow::Context;
 use super::{Claimed, Opened};
 use crate::base::chain;
 use crate::base::lag::Lag;
+use crate::base::mounts::MountRecord;
 use crate::config::{Passthrough, Resolved, Role};
 use crate::db::NodeContext;
 use crate::mount::LiteVolume;
 use crate::mount::watcher::{Running, Watcher};
 use crate::store::data_dir::DataDir;
-use crate::survivors::MountRecord;
 
 pub(crate) struct Mounted {
     pub(super) lag: Arc<Lag>,
@@ -44,6 +44,7 @@ impl Mounted {
             store.clone(),
             watcher.clone(),
             lag.clone(),
+            opened.survivors.clone(),
             config.fuse.list_virtual,
         );
         let mount = || {

@@ -11,6 +11,7 @@ use crate::base::chain;
 use crate::base::history::History;
 use crate::cluster::ports::STATIC_EPOCH;
 use crate::config::{Passthrough, Resolved, Role};
+use crate::cut_off::survivors::Survivors;
 use crate::db::log::{LogOptions, ltx_meta};
 use crate::db::{MountState, NodeContext, NodeRole, Standing, Trust};
 use crate::net::{Dialer, LocalClients, listen};
@@ -23,6 +24,7 @@ pub(crate) struct Opened {
     pub(super) store: Arc<Store>,
     pub(super) data_dir: DataDir,
     pub(super) dialer: Dialer,
+    pub(super) survivors: Arc<Survivors>,
 }
 
 impl Opened {
@@ -53,9 +55,8 @@ impl Opened {
         let node = make_context(config, claimed, opens_as_primary, was_replica, key)?;
         let dialer = security::start(secrets, config, &node)?;
         let local = LocalClients::beside(&listener, &dialer)?;
-        node.mount
-            .survivors
-            .remember(&outlived.mounts, &outlived.programs);
+        let survivors = Arc::<Survivors>::default();
+        survivors.remember(&outlived.mounts, &outlived.programs);
         let was_cached = claimed.cache_note.is_set() && last_session.trust != Trust::CleanEnd;
         if was_cached {
             tracing::warn!(
@@ -100,6 +101,7 @@ impl Opened {
 
         Ok((
             Opened {
+                survivors,
                 node,
                 store,
                 data_dir,

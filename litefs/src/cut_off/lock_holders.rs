@@ -21,19 +21,23 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::decide::timing::HOLDER_PATIENCE;
+use super::replace::{self, CutOffError};
+use super::survivors::Survivors;
 use crate::base::{DbName, chain};
 use crate::db::Db;
 use crate::db::write_access::cut_off::{FileStamp, Hold};
 use crate::store::data_dir::DataDir;
-use crate::survivors::{self, CutOffError};
 
+/// How long a program may keep SQLite's lock between transactions once writes are revoked.
+pub(crate) const HOLDER_PATIENCE: Duration = Duration::from_secs(1);
 /// When it is tried again to cut off a program.
 const AGAIN: Duration = Duration::from_secs(10);
 
 /// Databases whose writes cannot be revoked, because a program keeps the lock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Holders {
+    survivors: Arc<Survivors>,
+    data_dir: DataDir,
     /// Order: before the locks of the databases.
     held: Mutex<HashMap<DbName, Held>>,
     /// One at a time is cut off: they share the file that names what is frozen.
@@ -89,9 +93,18 @@ impl Held {
 }
 
 impl Holders {
+    pub(crate) fn new(survivors: Arc<Survivors>, data_dir: DataDir) -> Arc<Holders> {
+        Arc::new(Holders {
+            survivors,
+            data_dir,
+            held: Mutex::default(),
+            cutting_off: Mutex::default(),
+        })
+    }
+
     /// Inspects the databases whose writes could not be revoked. `left` must list all of them. A
     /// separate thread cuts programs off.
-    pub(crate) fn look(self: &Arc<Self>, left: &[Arc<Db>], data_dir: &DataDir) {
+    pub(crate) fn look(self: &Arc<Self>, left: &[Arc<Db>]) {
         let mut held = self.held.lock();
         held.retain(|name, _| left.iter().any(|db| db.name() == name));
         for db in left {
@@ -105,21 +118,20 @@ impl Holders {
             let now = Instant::now();
             let this = held.entry(db.name().clone()).or_default();
             if this.saw(hold, now) {
-                let (db, data_dir) = (db.clone(), data_dir.clone());
-                let holders = self.clone();
+                let (db, holders) = (db.clone(), self.clone());
                 std::thread::spawn(move || {
                     let _one = holders.cutting_off.lock();
-                    cut_off(&db, &data_dir);
+                    cut_off(&db, &holders.data_dir, &holders.survivors);
                 });
             }
         }
     }
 }
 
-fn cut_off(db: &Db, data_dir: &DataDir) {
+fn cut_off(db: &Db, data_dir: &DataDir, survivors: &Survivors) {
     let began = Instant::now();
     let replace = |may_write| {
-        survivors::replace(
+        replace::replace(
             &db.paths().main,
             &data_dir.tmp(),
             &data_dir.fenced(),
@@ -127,14 +139,16 @@ fn cut_off(db: &Db, data_dir: &DataDir) {
         )
     };
     let is_committed_by_kernel = db.write_access().is_committed_by_kernel();
-    let end_writes = |file: &File| survivors::freeze(file, &db.paths().wal);
-    let done = db
-        .write_access()
-        .cut_off(end_writes, || match replace(true) {
-            // Its commits come to us, and are refused.
-            Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false),
-            done => done,
-        });
+    let end_writes = |file: &File| Ok(replace::freeze(file, &db.paths().wal)?);
+    let done = db.write_access().cut_off(end_writes, || {
+        match replace(true) {
+            // The daemon serves its commits, and refuses them.
+            Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false)?,
+            done => done?,
+        }
+        survivors.replaced(&db.paths().relative);
+        Ok(())
+    });
     match done {
         Ok(false) => {}
         Ok(true) => tracing::error!(

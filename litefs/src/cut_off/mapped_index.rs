@@ -13,8 +13,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use super::Survivor;
 use super::frozen::{IndexHeaders, refused_headers};
+use super::survivors::Survivor;
 
 /// Makes the wal-index that a program has open useless for transactions that begin from now on.
 pub(super) fn end(survivor: &Survivor) -> io::Result<()> {

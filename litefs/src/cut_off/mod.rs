@@ -1,0 +1,16 @@
+//! Cuts programs off from a database, when SQLite's locks cannot stop them from writing it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `survivors` | finds programs that have outlived a daemon |
+//! | `lock_holders` | finds programs that never release SQLite's lock |
+//! | `replace` | freezes their files, and puts copies in the places of those |
+//! | `frozen`, `mapped_index` | end their reads of the old files |
+//!
+//! `db::write_access::cut_off` keeps the role of a database unchanged meanwhile.
+
+mod frozen;
+pub(crate) mod lock_holders;
+mod mapped_index;
+pub mod replace;
+pub mod survivors;
