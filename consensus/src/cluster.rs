@@ -447,7 +447,8 @@ impl Cluster {
             Rpc::Transfer(rpc) => {
                 let is_successor = *rpc.to_node_id() == inner.node_id;
                 if is_successor {
-                    inner.distances.inherit(inner.promise.latest().timing.lease);
+                    let promised = inner.promise.latest().timing.lease;
+                    inner.distances.inherit(asked.unwrap_or(promised));
                 }
                 if request.is_drained && is_successor {
                     let next = rpc.from_leader().leader_id.term.saturating_add(1);

@@ -77,11 +77,11 @@ impl Cluster {
                 biased;
                 Some(()) = calls.next() => self.note_renewal(&mut renewed_at, interval.max(waited)),
                 () = TypeConfig::sleep_until(due) => {
+                    let timing = inner.distances.timing();
                     unanswered = match inner.leases.is_backed(&inner.metrics.borrow_watched()) {
                         true => Duration::ZERO,
-                        false => unanswered + interval,
+                        false => unanswered + interval.min(timing.heartbeat),
                     };
-                    let timing = inner.distances.timing();
                     if !is_silent(unanswered, &timing) {
                         let members = self.heartbeats(epoch).into_iter();
                         calls.extend(members.map(|(id, rpc)| self.send_heartbeat(id, rpc)));

@@ -152,8 +152,10 @@ impl Peer {
         let identity = self.network.identity.read().clone();
         let mut request = Request::new(&identity, self.to, is_voter, millis(configured), rpc);
         (request.asked_ms, request.place) = (epoch.map(|_| millis(asked)), self.place);
-        request.is_drained = matches!(request.rpc, Rpc::Transfer(_))
-            && self.network.is_drained.load(Ordering::Relaxed);
+        if matches!(request.rpc, Rpc::Transfer(_)) {
+            request.asked_ms = Some(millis(distances.timing().lease));
+            request.is_drained = self.network.is_drained.load(Ordering::Relaxed);
+        }
         let is_refused = self.network.told.lock().contains_key(&self.to);
         request.to_hostname = (is_refused || epoch.is_none()).then(|| member.hostname.clone());
         let request = wire::encode_request(&request)?;

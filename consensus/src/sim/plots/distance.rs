@@ -224,6 +224,18 @@ fn a_leader_at_rest_survives_the_same_stalls_and_is_replaced_almost_as_soon() {
 }
 
 #[test]
+fn a_successor_does_not_inherit_what_rest_has_added() {
+    across(&[Iad, Iad, Iad], None, 1, |world| async move {
+        world.cluster(1).set_resting(true);
+        world.sleep(ms(2000)).await;
+        let transfer = world.on(1, |c| async move { c.transfer_drained(2).await });
+        transfer.await.unwrap();
+        assert_eq!(world.leader_except(&[1]).await, 2);
+        assert_eq!(world.timing_of(2).lease, ms(540));
+    });
+}
+
+#[test]
 fn rest_and_work_in_turn_do_not_look_like_stalls() {
     across(THREE, None, 1, |world| async move {
         let before = world.timing_of(1).lease;
