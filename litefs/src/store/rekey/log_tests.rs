@@ -88,6 +88,9 @@ impl Dir {
         while let ReadAfter::Records(records) = log.read_after(at, 1).unwrap() {
             let meta = ltx_meta(&records[0].ltx).unwrap();
             assert_eq!(meta.min_txid, at.next());
+            let (mut decoder, mut page) = (ltx::Decoder::new(&records[0].ltx).unwrap(), [0; 512]);
+            decoder.next_page(&mut page).unwrap();
+            assert_eq!(page[..], PLAINTEXT.repeat(32));
             at = meta.max_txid;
         }
         at.0
