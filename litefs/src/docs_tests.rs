@@ -264,7 +264,7 @@ fn every_command_in_the_manual_is_understood() {
                 "LEVEL" => "strong",
                 word => word,
             });
-            let words: Vec<&str> = words.collect();
+            let words: Vec<&str> = words.take_while(|word| !word.starts_with('>')).collect();
             if words[1].chars().all(|c| c.is_uppercase()) {
                 continue;
             }

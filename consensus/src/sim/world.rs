@@ -66,8 +66,12 @@ impl Process {
             .as_ref()
             .map(|cluster| self.node.enter(|| cluster.timing()))
             .unwrap_or_default();
-        let (lease, time) = (timing.lease + self.rest, since.elapsed());
+        let time = since.elapsed();
         self.node.stood_still_for(time);
+        // It may have asked for a longer lease than it would now.
+        let held = (self.cluster.as_ref()).and_then(|cluster| self.node.enter(|| cluster.lease()));
+        let left = held.map(|held| held.until - self.node.enter(crate::runtime::now));
+        let lease = (timing.lease + self.rest).max(left.unwrap_or_default());
         if let Some(clock) = shown_by {
             self.node.advance(clock, time);
         }
