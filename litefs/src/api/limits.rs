@@ -142,18 +142,19 @@ impl Quota {
 
 /// One set of quotas.
 pub(super) struct Limits {
-    quotas: [Quota; RULES.len()],
+    quotas: Vec<Quota>,
     buffered: Arc<Semaphore>,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
+        let quotas = RULES.map(|rule| Quota {
+            places: Arc::new(Semaphore::new(rule.at_a_time)),
+            rate: Mutex::new(Rate::new(rule.per_second, Instant::now().into_std())),
+            rule,
+        });
         Limits {
-            quotas: RULES.map(|rule| Quota {
-                places: Arc::new(Semaphore::new(rule.at_a_time)),
-                rate: Mutex::new(Rate::new(rule.per_second, Instant::now().into_std())),
-                rule,
-            }),
+            quotas: quotas.into(),
             buffered: Arc::new(Semaphore::new(MAX_BUFFERED_LEN)),
         }
     }
