@@ -84,13 +84,13 @@ pub(super) fn find(
         .flag("write-forwarding")
         .is_some_and(|it| it.value == "sqlite");
     if forwards_writes {
-        let reason = "--write-forwarding; small queries and commits get about 25 times slower";
+        let reason = "--write-forwarding; small queries and commits get up to 20 times slower";
         reasons.say("writes", "on any node", reason);
     } else {
         reasons.warn(
             "Writes outside of requests fail on replicas, such as those of jobs and of each start. \
              If the program has such writes, use --runs-on primary, or --write-forwarding sqlite, \
-             which makes small queries about 25 times slower.",
+             which makes small queries about 20 times slower.",
         );
     }
     if framework.uses("solid_cache") {

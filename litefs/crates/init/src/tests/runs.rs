@@ -209,7 +209,7 @@ fn write_forwarding_is_on_only_when_asked_for() {
     assert!(!dir.read("litefs.yml").contains("write-forwarding"));
     assert!(
         dir.init("--write-forwarding sqlite")
-            .says("25 times slower")
+            .says("20 times slower")
     );
     dir.assert_has("litefs.yml", &["write-forwarding: sqlite"]);
 }
