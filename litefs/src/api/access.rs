@@ -3,52 +3,12 @@
 //! Every request is judged here before a handler or the proxy sees it. Only nodes may send a
 //! request that has no route.
 
-use std::fmt;
-
 use axum::http::{HeaderMap, HeaderName, Request, header};
 
 use super::NodeError;
-use super::routes::{self, Route};
+use super::routes::{self, Need, Route};
 use crate::net::Origin;
-use crate::security::{Role, Token};
-
-/// What a route asks of its caller. Nodes of the cluster may use every route.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
-    /// Any token, or any process of this machine. The route shows no content of a database.
-    Observer,
-    /// The same, or a removed node: it learns of its removal here.
-    ObserverOrRemoved,
-    /// A token with this role, or the node's owner.
-    Role(Role),
-    /// A node's certificate.
-    Node,
-    /// The same, even of a removed node. It may have been added again and elected meanwhile, and
-    /// only Raft can tell that to a node which was away.
-    NodeOrRemoved,
-}
-
-impl Need {
-    /// May see the content of databases.
-    pub const READ: Need = Need::Role(Role::Read);
-    /// May also replace databases.
-    pub const WRITE: Need = Need::Role(Role::Write);
-    /// May also change the cluster.
-    pub const ADMIN: Need = Need::Role(Role::Admin);
-}
-
-/// Uses the words of the manual.
-impl fmt::Display for Need {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Need::Observer => "local",
-            Need::ObserverOrRemoved => "local, or a removed node",
-            Need::Role(role) => return role.fmt(f),
-            Need::Node => "node",
-            Need::NodeOrRemoved => "node, or a removed node",
-        })
-    }
-}
+use crate::security::Token;
 
 /// The sender of a request.
 enum Caller {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
 use super::NodeError;
-use super::routes::{self, Content, Route};
+use super::routes::{self, Content, Kind, Route};
 use crate::net::Rate;
 
 /// How long a client may send nothing of a body, or read nothing of an answer.
@@ -35,29 +35,6 @@ const MAX_BUFFERED_LEN: usize = 256 << 20;
 #[derive(Clone)]
 pub(super) struct Place {
     _permit: Arc<OwnedSemaphorePermit>,
-}
-
-/// Requests that cost about the same.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// The response comes from memory.
-    Query,
-    /// The request waits for events, for any time.
-    Subscription,
-    /// The work grows with the number of databases.
-    Report,
-    /// A whole database goes in or out.
-    Copy,
-    /// An operator or a node changes the cluster.
-    Change,
-    /// A node forwards writes.
-    Loan,
-    /// Pages are checked or healed.
-    Repair,
-    /// The connection becomes a replication stream.
-    Stream,
-    /// An election waits for the response.
-    Election,
 }
 
 /// The limits of one kind.

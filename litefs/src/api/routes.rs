@@ -9,6 +9,8 @@
 //!
 //! The server takes only a [`Table`], so it cannot serve a route that has no [`Need`] or [`Kind`].
 
+use std::fmt;
+
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::handler::Handler;
@@ -17,8 +19,68 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
-pub use super::access::Need;
-pub use super::limits::Kind;
+use crate::security::Role;
+
+/// What a route asks of its caller. Nodes of the cluster may use every route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Any token, or any process of this machine. The route shows no content of a database.
+    Observer,
+    /// The same, or a removed node: it learns of its removal here.
+    ObserverOrRemoved,
+    /// A token with this role, or the node's owner.
+    Role(Role),
+    /// A node's certificate.
+    Node,
+    /// The same, even of a removed node. It may have been added again and elected meanwhile, and
+    /// only Raft can tell that to a node which was away.
+    NodeOrRemoved,
+}
+
+impl Need {
+    /// May see the content of databases.
+    pub const READ: Need = Need::Role(Role::Read);
+    /// May also replace databases.
+    pub const WRITE: Need = Need::Role(Role::Write);
+    /// May also change the cluster.
+    pub const ADMIN: Need = Need::Role(Role::Admin);
+}
+
+/// Uses the words of the manual.
+impl fmt::Display for Need {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Need::Observer => "local",
+            Need::ObserverOrRemoved => "local, or a removed node",
+            Need::Role(role) => return role.fmt(f),
+            Need::Node => "node",
+            Need::NodeOrRemoved => "node, or a removed node",
+        })
+    }
+}
+
+/// Requests that cost about the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// The response comes from memory.
+    Query,
+    /// The request waits for events, for any time.
+    Subscription,
+    /// The work grows with the number of databases.
+    Report,
+    /// A whole database goes in or out.
+    Copy,
+    /// An operator or a node changes the cluster.
+    Change,
+    /// A node forwards writes.
+    Loan,
+    /// Pages are checked or healed.
+    Repair,
+    /// The connection becomes a replication stream.
+    Stream,
+    /// An election waits for the response.
+    Election,
+}
 
 /// Everything about a route except its handler.
 #[derive(Debug, Clone)]

@@ -19,7 +19,7 @@ use crate::api::connection::{Connections, Guards};
 use crate::api::routes::tests::all;
 use crate::base::clock::wall_ms;
 use crate::net::{Clients, Dialer, Lobby, LocalClients};
-use crate::security::{Identity, Keys, Secrets, Security, Tokens, trusting};
+use crate::security::{Identity, Keys, Role, Secrets, Security, Tokens, trusting};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOBBY: usize = 8;
