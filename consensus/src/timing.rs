@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The lease in one data centre.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_millis(540);
-/// What a leader at rest adds to its lease and to the time between heartbeats, so that it survives
+/// A leader at rest adds this to its lease and to the time between heartbeats, so it survives
 /// the same stalls. With half of the lease or more, voters would write their promise to disk
 /// at each change between rest and work.
 pub(crate) const REST: Duration = Duration::from_millis(260);

@@ -21,7 +21,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 
 use crate::security::Role;
 
-/// What a route asks of its caller. Nodes of the cluster may use every route.
+/// The right that the caller of a route needs. Nodes of the cluster may use every route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// Any token, or any process of this machine. The route shows no content of a database.

@@ -15,7 +15,7 @@ use crate::base::history::History;
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
 
-/// What a [`CommitGate`] needs of a database.
+/// The part of a database that a [`CommitGate`] uses.
 pub trait LoggedDb {
     /// Returns the name.
     fn name(&self) -> &DbName;

@@ -1,4 +1,4 @@
-//! What remains of a dropped database. The log records the drop, and TXIDs continue if the database
+//! The remains of a dropped database. The log records the drop, and TXIDs continue if the database
 //! is created again.
 //!
 //! Once the log is no longer needed, `store::removed` keeps only its position. If the name is used

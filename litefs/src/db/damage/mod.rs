@@ -50,7 +50,7 @@ pub struct Damage {
     pub(super) known: Mutex<Known>,
 }
 
-/// What is known about damage.
+/// The known damage of one database.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) pages: BTreeMap<Pgno, Damaged>,

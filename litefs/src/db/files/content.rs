@@ -1,4 +1,4 @@
-//! What litefs knows about the pages and the files of a database, in either role.
+//! The known state of the pages and the files of a database, in either role.
 
 use std::time::Instant;
 

@@ -103,7 +103,7 @@ impl Writable {
     }
 }
 
-/// What the capture knows about the WAL of the programs.
+/// The state of the programs' WAL, as the capture last saw it.
 #[derive(Debug, Default)]
 pub(in crate::db) struct WalCapture {
     pub(super) file: Option<File>,

@@ -1,4 +1,4 @@
-//! What litefs knows about the programs that use a database. Requests of the mount change it
+//! The state of the programs that use a database. Requests of the mount change it
 //! without the lock of the database.
 //!
 //! | module | job |
