@@ -155,16 +155,11 @@ fn silent(evidence: &Evidence) -> Vec<Anomaly> {
 #[must_use]
 pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
     let mut all = silent(evidence);
-    // On a small machine, the turns between two rows can fill a whole window.
-    let counts = |op| match op {
-        Op::Write(_) => true,
-        Op::Turn(..) => evidence.faults.small.is_some(),
-        Op::Read => false,
-    };
     for db in evidence.finals.keys() {
+        // Turns count too: where commits are slow, those between two rows can fill a window.
         let written: Vec<Micros> = evidence
             .of(db)
-            .filter(|o| o.outcome == Outcome::Ok && counts(o.op))
+            .filter(|o| o.outcome == Outcome::Ok && o.op != Op::Read)
             .filter_map(|o| o.end)
             .collect();
         let is_written =
@@ -227,6 +222,17 @@ mod tests {
         assert_eq!(run(500, Outcome::Ok), 1);
         assert_eq!(run(2000, Outcome::Fail), 1);
         assert_eq!(run(1000 + RESUME, Outcome::Ok), 1);
+    }
+
+    #[test]
+    fn a_turn_is_a_write_and_a_read_is_none() {
+        let run = |op| {
+            let operation = write(1, 0, 2000, Outcome::Ok);
+            let mut run = evidence(vec![Operation { op, ..operation }], vec![holding(&[])]);
+            run.healed = 1000;
+            alive(&run).len()
+        };
+        assert_eq!([run(Op::Turn(0, 1)), run(Op::Read)], [0, 1]);
     }
 
     #[test]
