@@ -186,7 +186,7 @@ impl Roles {
                 return node.role.has_doubts.store(true, Ordering::Release);
             }
             match db.write_access().grant_writes() {
-                Ok(()) => self.watcher.written_at(&db.paths().relative),
+                Ok(()) => self.watcher.granted(db),
                 Err(error) => self.leave_closed(db, &error),
             }
         });
@@ -343,7 +343,7 @@ impl Roles {
                 continue;
             }
             db.write_access().grant_writes()?;
-            self.watcher.written_at(&db.paths().relative);
+            self.watcher.granted(db);
         }
         Ok(true)
     }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::range::Applied;
-use super::{Content, DbFiles, Published};
+use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
 
 /// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
@@ -26,6 +26,8 @@ pub struct Status {
     loan: AtomicU64,
     /// An [`Attention`].
     attention: AtomicU8,
+    /// The stamp of the file, while the database is untouched (`upkeep::untouched`).
+    pub(super) untouched: Mutex<Option<Stamp>>,
     pub(super) published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
     pub(super) durable: Mutex<Pos>,
@@ -65,6 +67,7 @@ impl Status {
             is_writable: is_writable.into(),
             loan: Loan::None.encode().into(),
             attention: AtomicU8::new(Attention::Awake as u8),
+            untouched: Mutex::default(),
             published: Mutex::default(),
             durable: Mutex::new(Pos::ZERO),
             cut_off: Mutex::default(),
@@ -126,6 +129,7 @@ impl Status {
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);
         self.wake();
+        self.touch();
         self.files.node.hub.publish(&self.files.name);
         self.report(&before, &now);
     }
@@ -167,6 +171,17 @@ impl Status {
     /// Makes each round of the upkeep look after this database, until it falls asleep.
     pub fn wake(&self) {
         self.set_attention(Attention::Awake);
+    }
+
+    /// Notes that a file of the database may be opened or changed.
+    pub fn touch(&self) {
+        *self.untouched.lock() = None;
+    }
+
+    /// Returns whether the files are known without a look at the disk (INV-ROLE-9).
+    #[must_use]
+    pub fn is_untouched(&self) -> bool {
+        self.untouched.lock().is_some()
     }
 
     pub(super) fn stir(&self) {

@@ -146,6 +146,29 @@ impl LiteVolume {
         }
     }
 
+    /// Notes that a file of a database is opened or changed (INV-ROLE-9).
+    fn touch(&self, path: &Path) {
+        let db = match Role::of(path) {
+            Role::Main => self.store.at(path),
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => self.store.at(&main),
+        };
+        db.inspect(|db| db.status().touch());
+    }
+
+    /// Like [`touch`](Self::touch), for the changes that need no open file.
+    fn touch_for(&self, op: &Op<'_>) {
+        match op {
+            Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
+                self.touch(path);
+            }
+            Op::Rename { from, to, .. } | Op::Link { from, to } => {
+                self.touch(from);
+                self.touch(to);
+            }
+            _ => {}
+        }
+    }
+
     fn is_primary_for(&self, op: &Op<'_>) -> bool {
         match op {
             Op::Create { path }
@@ -428,6 +451,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        self.touch(request.path);
         if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
             && let Some(db) = self.owner(&main)
         {
@@ -493,6 +517,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        self.touch_for(op);
         if let Op::Unlink { path } = op {
             self.commit_super_journal(path)?;
         }
@@ -545,6 +570,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn after(&self, op: &Op<'_>, _caller: Caller) {
+        self.touch_for(op);
         if let Op::Rename { to, .. } = op
             && self.may_appear(to)
         {

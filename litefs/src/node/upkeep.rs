@@ -13,6 +13,7 @@ use super::bare_dir::Below;
 use super::room;
 use crate::base::{DbName, chain, files, memory};
 use crate::db::{Attention, Db, LogLimit, NodeContext};
+use crate::mount::watcher::Watcher;
 use crate::replication::replicas::Replicas;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
@@ -97,6 +98,7 @@ struct Round {
 /// Runs the background jobs of a node, until the sender of `stopped` is dropped.
 pub(super) fn run(
     store: &Store,
+    watcher: &Watcher,
     pace: Option<Duration>,
     mut attendance: Attendance,
     mut below: Below,
@@ -114,7 +116,7 @@ pub(super) fn run(
         (tick, &mut || attendance.note()),
         (tick, &mut || store.settle_local()),
         (tick, &mut || below.look()),
-        (tick, &mut || dbs.borrow_mut().run_round()),
+        (tick, &mut || dbs.borrow_mut().run_round(watcher)),
         (TRIM, &mut memory::give_back),
     ];
     let mut jobs = jobs.map(|(period, run)| (Instant::now(), period, run));
@@ -197,7 +199,7 @@ impl<'a> Databases<'a> {
     }
 
     /// Compacts logs, enforces retention, closes idle databases of a replica, and saves checksums.
-    fn run_round(&mut self) {
+    fn run_round(&mut self, watcher: &Watcher) {
         let Databases {
             store,
             node,
@@ -210,9 +212,14 @@ impl<'a> Databases<'a> {
         let (mut is_written, mut is_any_removed) = (false, false);
         for db in &due {
             let noted = noted.entry(db.name().clone()).or_default();
-            is_written |= noted.seen != Some(db.pos());
+            let is_idle = noted.seen == Some(db.pos());
+            is_written |= !is_idle;
             is_any_removed |= db.published().page_count == 0;
             look_after(db, noted, *round);
+            if is_idle {
+                let watch = || watcher.file_opened(&db.paths().relative, false);
+                db.upkeep().note_untouched(watch);
+            }
         }
         if is_written && node.memory.is_short() {
             due.iter().for_each(|db| db.upkeep().release_buffers());

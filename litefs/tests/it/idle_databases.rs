@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use crate::election::count;
 use crate::harness::{Cluster, Node, Options, wait_for};
 
 /// A node treats more than a hundred databases as many.
@@ -119,6 +120,73 @@ fn a_former_primary_syncs_no_idle_database_when_the_role_returns() {
     cluster.assert_same("0.db");
     let sync_count = count_of(&steps, &[FILES_SYNC]) - before;
     assert!(sync_count < COUNT, "{sync_count} syncs");
+}
+
+/// Moves the role away and back, until that opens the files of fewer than three databases.
+fn hand_over_untouched(cluster: &Cluster) {
+    let mut inotify = inotify::Inotify::init().unwrap();
+    for node in &cluster.nodes {
+        let mask = inotify::WatchMask::OPEN;
+        inotify
+            .watches()
+            .add(node.data().join("files"), mask)
+            .unwrap();
+    }
+    wait_for("handoffs that leave idle databases alone", || {
+        cluster.promote(1);
+        cluster.promote(0);
+        let (mut buffer, mut opened) = ([0; 4096], BTreeSet::new());
+        while let Ok(events) = inotify.read_events(&mut buffer) {
+            opened.extend(events.filter_map(|event| Some(event.name?.to_owned())));
+        }
+        opened.len() < 3
+    });
+}
+
+fn untouched_databases_follow(options: &Options) {
+    const COUNT: usize = 12;
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, options);
+    cluster.promote(0);
+    fill(&cluster.nodes[0], COUNT);
+    let modes = ["delete", "wal", "memory", "off", "persist"];
+    let write = |node: &Node, index: usize| {
+        let sql = format!("PRAGMA journal_mode={}", modes[index]);
+        let db = node.open(&format!("{index}.db"));
+        db.execute_batch(&(sql + "; INSERT INTO t VALUES(1)"))
+            .unwrap();
+    };
+    (cluster.nodes.iter()).for_each(|node| wait_until_all_are_on(node, COUNT));
+    // The first primary has made the files, and the second has received them. Each handoff follows
+    // the commits at once, so that its revocation may be the first to see them.
+    for (from, to) in [(0, 2), (1, 2)] {
+        hand_over_untouched(&cluster);
+        cluster.promote(from);
+        (0..modes.len()).for_each(|index| write(&cluster.nodes[from], index));
+        cluster.promote(to);
+    }
+    for name in (0..modes.len()).map(|index| format!("{index}.db")) {
+        cluster.assert_same(&name);
+        assert_eq!(count(&cluster.nodes[2].open(&name)), 2, "{name}");
+    }
+    // A write past the mount is noticed too. `-pos` of a primary would capture it, so ask a replica.
+    let before = cluster.nodes[0].pos("9.db");
+    let file = rusqlite::Connection::open(cluster.nodes[2].data().join("files/9.db")).unwrap();
+    file.execute("INSERT INTO t VALUES(1)", []).unwrap();
+    wait_for("its capture", || cluster.nodes[0].pos("9.db") != before);
+}
+
+#[test]
+fn a_handoff_opens_no_untouched_database_and_misses_no_later_commit() {
+    untouched_databases_follow(&steady());
+}
+
+#[test]
+fn untouched_databases_follow_without_passthrough() {
+    untouched_databases_follow(&Options {
+        fuse_keys: ", passthrough: \"off\"".into(),
+        ..steady()
+    });
 }
 
 /// Returns how often the threads with these names have gone to sleep.

@@ -27,10 +27,12 @@ pub(in crate::db) enum Marker {
     DivergedSaved,
     /// litefs serves the journal that programs keep, so it sees each of their commits.
     Traced,
+    /// The database is private. Holds the permissions that the primary sent.
+    Private,
 }
 
 /// The markers with the names of their files, in the order of the enum.
-const FILES: [(Marker, &str); 7] = [
+const FILES: [(Marker, &str); 8] = [
     (Marker::Healing, "healing"),
     (Marker::Lent, "lent"),
     (Marker::HidesLast, "hides-last"),
@@ -38,10 +40,11 @@ const FILES: [(Marker, &str); 7] = [
     (Marker::Installing, "replacing"),
     (Marker::DivergedSaved, "giving-way"),
     (Marker::Traced, "traced"),
+    (Marker::Private, "permissions"),
 ];
 
 impl Marker {
-    fn file_name(self) -> &'static str {
+    pub(super) fn file_name(self) -> &'static str {
         FILES[self as usize].1
     }
 
@@ -70,7 +73,7 @@ impl SeenMarkers {
 }
 
 impl DbFiles {
-    fn marker_path(&self, marker: Marker) -> PathBuf {
+    pub(super) fn marker_path(&self, marker: Marker) -> PathBuf {
         self.paths.meta.join(marker.file_name())
     }
 
@@ -162,7 +165,7 @@ mod tests {
         assert_eq!(seen(dir.path()), 0);
         for (index, (marker, _)) in FILES.into_iter().enumerate() {
             std::fs::write(dir.path().join(marker.file_name()), "").unwrap();
-            assert_eq!(seen(dir.path()), (2 << index) - 1);
+            assert_eq!(seen(dir.path()), u8::MAX >> (7 - index));
         }
     }
 }

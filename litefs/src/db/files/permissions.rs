@@ -11,14 +11,11 @@ use std::path::Path;
 use super::owner::{give, ids};
 use crate::base::Permissions;
 use crate::base::files::{open_regular, with_suffix};
-use crate::db::{DbError, DbFiles, Published, steps};
-
-/// The file with the permissions that the primary sent, in the directory of the log.
-const STORED: &str = "permissions";
+use crate::db::{DbError, DbFiles, Marker, Published, steps};
 
 /// Returns the stored permissions. A damaged file counts as missing.
 fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
-    match fs::read(meta.join(STORED)) {
+    match fs::read(meta.join(Marker::Private.file_name())) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -106,7 +103,7 @@ impl DbFiles {
     /// Returns when the primary last announced this database as private, in ms since 1970.
     #[must_use]
     pub fn announced_ms(&self) -> Option<i64> {
-        let file = self.paths.meta.join(STORED).metadata().ok()?;
+        let file = self.marker_path(Marker::Private).metadata().ok()?;
         Some(file.mtime().saturating_add(1).saturating_mul(1000))
     }
 
@@ -132,18 +129,20 @@ impl DbFiles {
                 .is_ok_and(|dir| file.mode() & 0o666 != dir.mode() & 0o666)
         };
         (file.mode() & libc::S_IROTH != 0 || is_restricted_here())
-            && !self.paths.meta.join(STORED).exists()
+            && !self.is_marked(Marker::Private)
     }
 
     fn store_permissions(&self, permissions: Permissions, has_file: bool) -> io::Result<()> {
         let (disk, meta) = (&self.node.disk, &self.paths.meta);
-        let path = meta.join(STORED);
         match (stored(meta)?, permissions.is_private()) {
             (None, false) => return Ok(()),
             // Without a file they are written again, for `announced_ms`.
             (Some(stored), true) if stored == permissions && has_file => return Ok(()),
-            (Some(_), false) => disk.remove_file(steps::PERMISSIONS, &path)?,
+            (Some(_), false) => {
+                disk.remove_file(steps::PERMISSIONS, &self.marker_path(Marker::Private))?;
+            }
             (_, true) => {
+                let path = self.begin_marker(Marker::Private);
                 let tmp = path.with_extension("tmp");
                 disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&permissions)?)?;
                 return disk.rename(steps::PERMISSIONS, &tmp, &path);

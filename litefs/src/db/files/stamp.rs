@@ -66,6 +66,13 @@ impl Stamp {
 }
 
 impl DbFiles {
+    /// Returns the stamp of the database file, unless it has a WAL, a wal-index or a journal.
+    pub(in crate::db) fn stamp_if_alone(&self) -> Option<Stamp> {
+        let companions = [&self.paths.wal, &self.paths.shm, &self.paths.journal];
+        let is_alone = !companions.iter().any(|path| path.exists());
+        is_alone.then(|| self.stamp())?
+    }
+
     /// Waits until a write to the database file would change its stamp, for one tick at most.
     ///
     /// A program other than SQLite is opening the file. Its writes leave the change counter alone.

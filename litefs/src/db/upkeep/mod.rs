@@ -5,9 +5,11 @@
 //! | this one | repairs, compacts and shortens the log |
 //! | `burst` | resets a log that no replica needs |
 //! | `saved_state` | saves the position and the page checksums for the next start |
+//! | `untouched` | remembers the files of an idle database |
 
 mod burst;
 pub(super) mod saved_state;
+mod untouched;
 
 use std::sync::atomic::Ordering;
 

@@ -86,7 +86,7 @@ impl WriteAccess<'_> {
     /// fetched again first.
     pub fn grant_writes(&self) -> Result<(), DbError> {
         self.settle_files()?;
-        if !self.status.is_writable() {
+        if !self.status.is_writable() && !self.status.is_untouched() {
             self.put_journal_aside()?;
         }
         let mut locked = self.state.lock();

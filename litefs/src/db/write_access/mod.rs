@@ -88,7 +88,8 @@ impl WriteAccess<'_> {
         inner.cursor = inner.replica_wal().map(|wal| wal.cursor());
         // A file without captured pages may be a copy that is still to be captured.
         let is_all_in_file = inner.cursor.is_none() && inner.page_count > 0;
-        inner.stamp = self.files.stamp().filter(|_| is_all_in_file);
+        let untouched = *self.status.untouched.lock();
+        inner.stamp = (untouched.or_else(|| self.files.stamp())).filter(|_| is_all_in_file);
         let writable = Box::new(Writable::after(std::mem::take(&mut **inner)));
         let mut handles = self.replica.reader_state.handles.lock();
         handles.serving = Readers::None.serving();

@@ -50,16 +50,15 @@ impl WriteAccess<'_> {
     }
 
     fn is_at_rest_as_captured(&self, inner: &Inner) -> bool {
-        let companions = [&self.paths.wal, &self.paths.shm, &self.paths.journal];
+        let untouched = *self.status.untouched.lock();
         inner.page_count > 0
             && inner.trouble.is_none()
             && inner.in_doubt().is_none()
             && inner.pending().is_none()
             && !inner.file.is_replaced()
             && !inner.file.is_provisional()
-            && !companions.iter().any(|path| path.exists())
             && inner.stamp.is_some()
-            && inner.stamp == self.files.stamp()
+            && inner.stamp == untouched.or_else(|| self.files.stamp_if_alone())
     }
 
     /// Revokes writes after a failed open, if no program has the database open either. There is no

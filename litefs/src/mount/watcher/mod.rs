@@ -27,7 +27,7 @@ use parking_lot::{Condvar, Mutex};
 
 use self::marks::Marks;
 use crate::base::files::{open_regular, read_full};
-use crate::db::NodeContext;
+use crate::db::{Db, NodeContext};
 use crate::store::Store;
 
 /// The time from the first write of a commit to the first check.
@@ -155,6 +155,13 @@ impl Watcher {
     pub fn written_at(&self, main: &Path) {
         self.arm(&Look::Wal(main.to_owned()), false);
         self.arm(&Look::File(main.to_owned()), false);
+    }
+
+    /// Like [`written_at`](Self::written_at), after a grant. An untouched database has its mark.
+    pub fn granted(&self, db: &Db) {
+        if !db.status().is_untouched() {
+            self.written_at(&db.paths().relative);
+        }
     }
 
     /// Watches for the next write to a file that is or may become a database. `is_new` means that

@@ -168,9 +168,10 @@ impl Joined {
             written_ms: i64::MIN,
         };
         let below = bare_dir::Below::new(ports.node.clone());
+        let watcher = self.roles.watcher.clone();
         let thread = std::thread::Builder::new()
             .name("upkeep".into())
-            .spawn(move || upkeep::run(&store, pace, attendance, below, &stopped))?;
+            .spawn(move || upkeep::run(&store, &watcher, pace, attendance, below, &stopped))?;
         self.upkeep = Some((stop, thread));
         Ok(())
     }
