@@ -156,11 +156,11 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
-    /// A few of them within a time, for CI; the last line is "N passed, N failed, N skipped".
+    /// A few of them, for CI; the last line is "N passed, N failed, N skipped".
     Slice {
-        /// Seconds for all; what has no time left is skipped.
-        #[arg(long, default_value_t = 230)]
-        budget: u64,
+        /// How many runs; 12 meet every workload, and 30 are all.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
         #[command(flatten)]
         jobs: Jobs,
         #[command(flatten)]
@@ -291,7 +291,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             );
         }
         Command::Slice {
-            budget,
+            runs,
             jobs,
             common,
         } => {
@@ -300,7 +300,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
                 println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");
                 return Ok(true);
             }
-            return matrix::slice(&base, std::time::Duration::from_secs(*budget), jobs.jobs);
+            return matrix::slice(&base, *runs, jobs.jobs);
         }
     }
     Ok(true)

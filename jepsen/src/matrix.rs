@@ -203,7 +203,7 @@ const SMALL: [(&str, &str); 6] = [
     ("set+bank", "kill-primary"),
 ];
 
-/// A few minutes that meet every workload and most faults, first those that have found most: for CI.
+/// Runs that meet most faults. The first ones have found the most, and meet every workload.
 const SLICE: [(&str, &str); 29] = [
     ("set+bank", "none"),
     ("http", "kill-primary"),
@@ -236,7 +236,7 @@ const SLICE: [(&str, &str); 29] = [
     ("append+bank", "shatter"),
 ];
 
-/// The slice's run across regions. It comes first, so that it is never skipped for lack of time.
+/// The slice's run across regions. It comes first, so that `make test` has it.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -382,8 +382,6 @@ struct Table {
     counts: Counts,
     /// For each cell that failed: how to run it again, and then why it failed.
     again: Vec<String>,
-    /// How long the longest took.
-    longest: Duration,
 }
 
 impl Table {
@@ -405,13 +403,11 @@ impl Table {
         Table {
             counts: Counts::default(),
             again: Vec::new(),
-            longest: Duration::ZERO,
         }
     }
 
     /// Prints the line of a cell.
     fn add(&mut self, plan: &Plan, ran: &Ran, took: Duration) {
-        self.longest = self.longest.max(took);
         let head = format!(
             "{:<29} {:<27} {:<16} {:>2}",
             plan.workload.to_string(),
@@ -495,50 +491,44 @@ pub(crate) fn run(base: &Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
         cells.len(),
         base.seconds
     );
-    run_all(base, cells, jobs, Duration::MAX, false)
+    run_all(base, cells, jobs, false)
 }
 
 /// Runs so many of what ordinary machines and programs do. Returns whether all was well.
 pub(crate) fn everyday(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = EVERYDAY.map(|(workload, fault, durability)| cell(workload, fault, durability));
     let cells = cells.into_iter().cycle().take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+    run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
 /// Runs so many across regions. Returns whether all was well.
 pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = REGIONS.into_iter().cycle().take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+    run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
 /// Runs so many with the moves of a platform. Returns whether all was well.
 pub(crate) fn platform(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = PLATFORM.into_iter().cycle().take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+    run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
 /// Runs so many on small machines. Returns whether all was well.
 pub(crate) fn small(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = small_cells().cycle().take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, Duration::MAX, false)
+    run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
-/// Runs a few within a time, and once more what may have failed for a slow machine: CI's is shared. Returns whether all was well.
-pub(crate) fn slice(base: &Plan, budget: Duration, jobs: u8) -> Result<bool> {
+/// Runs the first `runs` of the slice, and repeats a run that a slow machine may have failed.
+/// Returns whether all was well.
+pub(crate) fn slice(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
-    let cells = [SLICE_FAR].into_iter().chain(cells);
-    run_all(base, (0..).zip(cells).collect(), jobs, budget, true)
+    let cells = [SLICE_FAR].into_iter().chain(cells).take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
-/// Runs cells, so many at the same time; those for which no time is left are skipped. Returns whether all was well.
-fn run_all(
-    base: &Plan,
-    cells: Vec<(u64, Cell)>,
-    jobs: u8,
-    budget: Duration,
-    twice: bool,
-) -> Result<bool> {
-    let begin = Instant::now();
+/// Runs cells, `jobs` at a time. Returns whether all was well.
+fn run_all(base: &Plan, cells: Vec<(u64, Cell)>, jobs: u8, twice: bool) -> Result<bool> {
     let table = Mutex::new(Table::new());
     let table = || table.lock().unwrap_or_else(PoisonError::into_inner);
     let cells = Mutex::new(cells.into_iter());
@@ -546,12 +536,8 @@ fn run_all(
     let work = || -> Result<()> {
         while let Some((number, cell)) = next() {
             let plan = cell.plan(base, number)?;
-            let is_late = begin.elapsed() + table().longest > budget;
             let started = Instant::now();
-            let mut ran = match is_late {
-                true => Ran::Skipped("no time is left".into()),
-                false => Ran::of(&plan)?,
-            };
+            let mut ran = Ran::of(&plan)?;
             if twice && ran.is_about_time() {
                 match &ran {
                     Ran::Failed(error) => println!("{cell}: {error:#}"),
@@ -622,7 +608,7 @@ mod tests {
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
         for workload in workload::ALL.iter().filter(|w| w.name() != "exclusive") {
-            let names = SLICE.iter().flat_map(|(names, _)| names.split('+'));
+            let names = SLICE[..11].iter().flat_map(|(names, _)| names.split('+'));
             assert!(
                 names.into_iter().any(|name| name == workload.name()),
                 "{}",

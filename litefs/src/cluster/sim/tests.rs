@@ -185,9 +185,9 @@ fn a_seed_replays() {
     }
 }
 
-/// Returns the first seed that notices a fault.
-fn found(mutants: &[Mutant], within: u64) {
-    match run_seeds(0, within, mutants) {
+/// Prints the first seed that notices a fault. The search begins at `first`, and wraps around.
+fn found(mutants: &[Mutant], first: u64, within: u64) {
+    match run_seeds(first, within - first, mutants).and_then(|_| run_seeds(0, first, mutants)) {
         Ok(_) => panic!("{mutants:?} is not found by {within} seeds"),
         Err(failure) => println!(
             "{:<38} seed {:>5} of {within}: {}",
@@ -209,15 +209,15 @@ fn faults_that_are_asked_for_are_found() {
         .split(',')
         .map(|name| named(name).expect("the name of a fault"))
         .collect();
-    found(&all, env("LITEFS_SIM_SEEDS").unwrap_or(2000));
+    found(&all, 0, env("LITEFS_SIM_SEEDS").unwrap_or(2000));
 }
 
 macro_rules! mutant_is_found {
-    ($($name:ident: $($mutant:ident)and+ within $within:literal,)*) => {
+    ($($name:ident: $($mutant:ident)and+ within $within:literal $(from $first:literal)?,)*) => {
         $(
             #[test]
             fn $name() {
-                found(&[$(Mutant::$mutant),+], $within);
+                found(&[$(Mutant::$mutant),+], 0 $(+ $first)?, $within);
             }
         )*
     };
@@ -240,9 +240,9 @@ mutant_is_found! {
     an_empty_disk_with_the_old_id_is_found: EmptyDiskKeepsId within 300,
     a_copy_that_keeps_its_epoch_is_found: CopyKeepsEpoch within 200,
     a_compacted_range_that_keeps_its_epoch_is_found: CompactedKeepsEpoch within 300,
-    voters_changed_without_a_barrier_are_found: NoBarrier within 500,
+    voters_changed_without_a_barrier_are_found: NoBarrier within 500 from 280,
     a_position_in_another_history_that_counts_is_found: AckByTxid within 500,
-    a_commit_after_the_fence_is_found: CommitAfterFence within 2000,
+    a_commit_after_the_fence_is_found: CommitAfterFence within 2000 from 1100,
     a_forgotten_acceptance_is_found: AcceptedForgotten within 300,
     a_database_reopened_after_the_fence_is_found: ReopenedAfterFence within 300,
     a_copy_that_is_not_acknowledged_is_found: CopyNotAcked within 1000,
