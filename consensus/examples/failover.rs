@@ -116,7 +116,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     nodes[&1].initialize("example".into()).await?;
     for id in 2..=3 {
-        nodes[&1].add_voter(id, member(id), None).await?;
+        nodes[&1].add_voter(id, member(id)).await?;
     }
 
     let (mut failovers, mut transfers) = (Vec::new(), Vec::new());

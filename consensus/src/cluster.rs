@@ -53,17 +53,6 @@ pub struct Options {
     pub transport: Arc<dyn Transport>,
 }
 
-impl fmt::Debug for Options {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Options")
-            .field("dir", &self.dir)
-            .field("node_id", &self.node_id)
-            .field("me", &self.me)
-            .field("ttl", &self.ttl)
-            .finish_non_exhaustive()
-    }
-}
-
 /// One node's part in its cluster; clones are the same.
 ///
 /// All methods must be called within a tokio runtime, except [`lease`](Cluster::lease),
@@ -706,8 +695,7 @@ impl ViewFeed {
                 .iter()
                 .map(|(id, m)| (*id, (m.clone(), false)));
             *self.members.write() = voters.chain(learners).collect();
-            let is_member = |id: &_| view.voters.contains_key(id) || view.learners.contains_key(id);
-            self.distances.keep(is_member);
+            self.distances.keep(|id| view.is_member(*id));
             let has_stopped = view.stopped.is_some();
             sender.send_if_modified(|last| {
                 let is_new = *last != view;

@@ -111,12 +111,6 @@ impl ClusterState {
         self.removed.contains(&node) || self.expelled.contains(&node)
     }
 
-    /// Says how many replicated commands this version does not know; it should be upgraded if there are any.
-    #[must_use]
-    pub fn unknown_count(&self) -> usize {
-        self.unknown.len()
-    }
-
     /// Does a command; one that is unknown is put aside.
     pub(crate) fn apply(&mut self, proposal: Proposal) -> Outcome {
         let outcome = proposal.check();
@@ -312,7 +306,7 @@ mod tests {
             state.apply(strange.clone()),
             Outcome::Unknown { version: 4 }
         );
-        assert_eq!((state.cluster_id.as_str(), state.unknown_count()), ("", 2));
+        assert_eq!((state.cluster_id.as_str(), state.unknown.len()), ("", 2));
 
         let text = serde_json::to_string(&state).unwrap();
         let mut state: ClusterState = serde_json::from_str(&text).unwrap();

@@ -23,48 +23,26 @@ const CATCH_UP: Duration = Duration::from_secs(10);
 type Change = ChangeMembers<NodeId, Member>;
 
 impl Cluster {
-    /// Adds a node that gets the log and does not vote, or changes what is known of one that is there.
-    ///
-    /// Returns once this is committed; the node need not be reachable.
+    /// Makes a node a voter, and keeps all other members.
     ///
     /// # Errors
-    /// `NotLeader`; `UrlInUse`; `ChangeInProgress`; `Unknown`.
-    pub async fn add_learner(&self, id: NodeId, member: Member) -> Result<(), Error> {
+    /// `UrlInUse`; else as [`set_members`](Cluster::set_members).
+    pub async fn add_voter(&self, id: NodeId, member: Member) -> Result<(), Error> {
         self.leading()?;
-        let view = self.view();
-        check_url(&view, id, &member, None)?;
-        match known(&view, id) {
-            Some(have) if *have == member => Ok(()),
-            Some(_) => self.update_members(BTreeMap::from([(id, member)])).await,
-            None => {
-                let nodes = BTreeMap::from([(id, member)]);
-                self.change(Change::AddNodes(nodes)).await
-            }
+        let View {
+            mut voters,
+            mut learners,
+            ..
+        } = self.view();
+        let mut others = voters
+            .iter()
+            .chain(&learners)
+            .filter(|(other, _)| **other != id);
+        if let Some((&id, _)) = others.find(|(_, other)| other.url == member.url) {
+            let url = member.url;
+            return Err(Error::UrlInUse { url, id });
         }
-    }
-
-    /// Adds a voter, maybe in the place of another: brings it up to date, then changes the voters in one go.
-    ///
-    /// # Errors
-    /// `NotLeader`; `NoQuorum` if the present voters could not agree to it; `NotCaughtUp`; `UrlInUse`;
-    /// `NotMember` for `replaces`; `RemoveLeader`; `ChangeInProgress`; `Unknown`.
-    pub async fn add_voter(
-        &self,
-        id: NodeId,
-        member: Member,
-        replaces: Option<NodeId>,
-    ) -> Result<(), Error> {
-        self.leading()?;
-        let view = self.view();
-        if let Some(old) = replaces.filter(|old| *old != id) {
-            self.check_removable(&view, old)?;
-        }
-        check_url(&view, id, &member, replaces)?;
-        let (mut voters, mut learners) = (view.voters, view.learners);
-        for gone in [Some(id), replaces].into_iter().flatten() {
-            voters.remove(&gone);
-            learners.remove(&gone);
-        }
+        learners.remove(&id);
         voters.insert(id, member);
         self.set_members(voters, learners).await
     }
@@ -91,8 +69,11 @@ impl Cluster {
         }
         self.confirm().await?;
         for (id, member) in voters.iter().chain(&learners) {
-            if known(&view, *id) != Some(member) {
-                self.set_node(&view, *id, member.clone()).await?;
+            let node = BTreeMap::from([(*id, member.clone())]);
+            match view.member(*id) {
+                Some(known) if known == member => {}
+                Some(_) => self.change(Change::SetNodes(node)).await?,
+                None => self.change(Change::AddNodes(node)).await?,
             }
         }
         for (id, member) in voters.iter().filter(|(id, _)| !view.stays(**id)) {
@@ -122,7 +103,12 @@ impl Cluster {
     pub async fn remove(&self, id: NodeId) -> Result<(), Error> {
         self.leading()?;
         let view = self.view();
-        self.check_removable(&view, id)?;
+        if !view.is_member(id) {
+            return Err(Error::NotMember { id, role: "member" });
+        }
+        if id == self.inner.node_id {
+            return Err(Error::RemoveLeader { id });
+        }
         self.confirm().await?;
         if view.learners.contains_key(&id) {
             return self.change(Change::RemoveNodes(BTreeSet::from([id]))).await;
@@ -154,7 +140,7 @@ impl Cluster {
     pub async fn update_members(&self, members: BTreeMap<NodeId, Member>) -> Result<(), Error> {
         self.leading()?;
         let view = self.view();
-        if let Some(id) = members.keys().find(|id| known(&view, **id).is_none()) {
+        if let Some(id) = members.keys().find(|id| !view.is_member(**id)) {
             let (id, role) = (*id, "member");
             return Err(Error::NotMember { id, role });
         }
@@ -166,25 +152,6 @@ impl Cluster {
         nodes.values_mut().for_each(|member| member.url.clear());
         nodes.extend(members);
         self.change(Change::SetNodes(nodes)).await
-    }
-
-    async fn set_node(&self, view: &View, id: NodeId, member: Member) -> Result<(), Error> {
-        let nodes = BTreeMap::from([(id, member)]);
-        self.change(match known(view, id) {
-            Some(_) => Change::SetNodes(nodes),
-            None => Change::AddNodes(nodes),
-        })
-        .await
-    }
-
-    fn check_removable(&self, view: &View, id: NodeId) -> Result<(), Error> {
-        if known(view, id).is_none() {
-            return Err(Error::NotMember { id, role: "member" });
-        }
-        if id == self.inner.node_id {
-            return Err(Error::RemoveLeader { id });
-        }
-        Ok(())
     }
 
     /// Makes a change of the members. It is seen through even if the caller loses interest.
@@ -216,11 +183,7 @@ impl Cluster {
             .map_err(stopped)?;
         let mut metrics = self.inner.metrics.clone();
         while *metrics.borrow_watched().membership_config.log_id() < now {
-            if metrics.changed().await.is_err() {
-                return Err(Error::Stopped {
-                    why: "it was shut down".to_owned(),
-                });
-            }
+            metrics.changed().await.map_err(|_| shut_down())?;
         }
         Ok(())
     }
@@ -244,14 +207,7 @@ impl Cluster {
                 }
             }
         };
-        match TypeConfig::timeout(CATCH_UP, arrived).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::NotCaughtUp {
-                id,
-                url: member.url.clone(),
-                waited: CATCH_UP,
-            }),
-        }
+        in_time(id, member, CATCH_UP, arrived).await
     }
 
     /// Waits until a member has the log up to an index.
@@ -268,11 +224,7 @@ impl Cluster {
                     return Ok(());
                 }
             }
-            if metrics.changed().await.is_err() {
-                return Err(Error::Stopped {
-                    why: "it was shut down".to_owned(),
-                });
-            }
+            metrics.changed().await.map_err(|_| shut_down())?;
         }
     }
 
@@ -312,16 +264,7 @@ impl Cluster {
         // A voter that is behind could not win.
         let waited = self.timing().promise;
         let target = self.inner.metrics.borrow_watched().last_log_index;
-        match TypeConfig::timeout(waited, self.has_log(to, target)).await {
-            Ok(result) => result?,
-            Err(_) => {
-                return Err(Error::NotCaughtUp {
-                    id: to,
-                    url: member.url.clone(),
-                    waited,
-                });
-            }
-        }
+        in_time(to, member, waited, self.has_log(to, target)).await?;
         (self.inner.network.is_drained).store(is_drained, Ordering::Relaxed);
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move { cluster.hand_over(epoch, to).await });
@@ -376,22 +319,19 @@ impl Cluster {
     }
 }
 
-fn known(view: &View, id: NodeId) -> Option<&Member> {
-    view.voters.get(&id).or_else(|| view.learners.get(&id))
+fn shut_down() -> Error {
+    let why = "it was shut down".to_owned();
+    Error::Stopped { why }
 }
 
-fn check_url(
-    view: &View,
+/// Gives a member the time `waited` to catch up.
+async fn in_time(
     id: NodeId,
     member: &Member,
-    replaces: Option<NodeId>,
+    waited: Duration,
+    caught_up: impl Future<Output = Result<(), Error>> + Send,
 ) -> Result<(), Error> {
-    let mut all = view.voters.iter().chain(&view.learners);
-    match all.find(|(other, m)| m.url == member.url && **other != id && replaces != Some(**other)) {
-        Some((other, _)) => Err(Error::UrlInUse {
-            url: member.url.clone(),
-            id: *other,
-        }),
-        None => Ok(()),
-    }
+    let url = member.url.clone();
+    let result = TypeConfig::timeout(waited, caught_up).await;
+    result.unwrap_or(Err(Error::NotCaughtUp { id, url, waited }))
 }

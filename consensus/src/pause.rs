@@ -81,7 +81,7 @@ struct Jumps {
 }
 
 /// What this node knows about pauses of its machine.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pauses {
     /// Taken before `jumps`, and held while a device is read. Commits never take it.
     clocks: Mutex<Clocks>,
@@ -90,10 +90,7 @@ pub(crate) struct Pauses {
 
 impl Pauses {
     pub(crate) fn new() -> Pauses {
-        let pauses = Pauses {
-            clocks: Mutex::default(),
-            jumps: Mutex::default(),
-        };
+        let pauses = Pauses::default();
         pauses.look();
         pauses
     }

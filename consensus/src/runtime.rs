@@ -46,11 +46,7 @@ pub(crate) fn suspended() -> std::time::Duration {
     use rustix::time::{ClockId, clock_gettime};
     use std::time::Duration;
 
-    let read = |clock| {
-        let time = clock_gettime(clock);
-        let secs = u64::try_from(time.tv_sec).unwrap_or_default();
-        Duration::new(secs, u32::try_from(time.tv_nsec).unwrap_or_default())
-    };
+    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     // In this order, so that being preempted in between makes it less, never more.
     let boot_time = read(ClockId::Boottime);
     boot_time.saturating_sub(read(ClockId::Monotonic))

@@ -125,10 +125,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let stored = self.snapshot.lock().await;
-        Ok(stored.as_ref().map(|snapshot| Snapshot {
-            meta: snapshot.meta.clone(),
-            snapshot: snapshot.data.clone(),
-        }))
+        Ok(stored.clone().map(for_raft))
     }
 }
 
@@ -142,15 +139,9 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             last_membership: applied.membership,
         };
         let data = serde_json::to_string(applied.state.as_ref())?;
-        self.store(StoredSnapshot {
-            meta: meta.clone(),
-            data: data.clone(),
-        })
-        .await?;
-        Ok(Snapshot {
-            meta,
-            snapshot: data,
-        })
+        let snapshot = StoredSnapshot { meta, data };
+        self.store(snapshot.clone()).await?;
+        Ok(for_raft(snapshot))
     }
 }
 
@@ -162,4 +153,9 @@ fn decode(meta: &SnapshotMeta, data: &str) -> io::Result<Applied> {
         membership: meta.last_membership.clone(),
         state: Arc::new(state),
     })
+}
+
+fn for_raft(stored: StoredSnapshot) -> Snapshot {
+    let (meta, snapshot) = (stored.meta, stored.data);
+    Snapshot { meta, snapshot }
 }

@@ -60,6 +60,18 @@ impl View {
             .is_some_and(|last| last.contains(&id))
     }
 
+    /// Returns a voter or a learner.
+    #[must_use]
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.voters.get(&id).or(self.learners.get(&id))
+    }
+
+    /// Says whether a node is a voter or a learner.
+    #[must_use]
+    pub fn is_member(&self, id: NodeId) -> bool {
+        self.member(id).is_some()
+    }
+
     pub(crate) fn new(
         metrics: &Metrics,
         applied: &Applied,

@@ -170,7 +170,7 @@ fn every_link_leads_to_a_page_and_a_heading_and_every_page_is_linked() {
 fn every_configuration_key_in_the_manual_exists() {
     let sections: BTreeSet<&str> = KEYS
         .iter()
-        .filter_map(|key| Some(key.path.split_once('.')?.0))
+        .filter_map(|key| Some(key.split_once('.')?.0))
         .collect();
     let mut unknown = Vec::new();
     for page in pages() {
@@ -185,11 +185,7 @@ fn every_configuration_key_in_the_manual_exists() {
             let is_a_file = Path::new(name)
                 .extension()
                 .is_some_and(|e| e == "md" || e == "rs" || e == "db" || e == "seg");
-            if sections.contains(section)
-                && is_a_key
-                && !is_a_file
-                && !KEYS.iter().any(|key| key.path == name)
-            {
+            if sections.contains(section) && is_a_key && !is_a_file && !KEYS.contains(&name) {
                 unknown.push(format!("{}: {name}", page.path.display()));
             }
         }
@@ -218,7 +214,7 @@ fn every_configuration_in_the_manual_is_valid() {
                 .unwrap_or_default();
             let is_ours = KEYS
                 .iter()
-                .any(|key| Some(key.path.split('.').next().unwrap()) == first.split(':').next());
+                .any(|key| Some(key.split('.').next().unwrap()) == first.split(':').next());
             if language != "yaml" || !is_ours {
                 continue;
             }
@@ -396,8 +392,8 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "pauses for 60 s",
-        "api/limits.rs",
-        "STALL: Duration = Duration::from_secs(60);",
+        "base/timeouts.rs",
+        "BODY_STALL: Duration = Duration::from_secs(60);",
     ),
     (
         "1000 bytes a second",
@@ -446,12 +442,12 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "waits five seconds for a majority",
-        "cluster/decide/timing.rs",
+        "base/timeouts.rs",
         "COMMIT_PATIENCE: Duration = Duration::from_secs(5);",
     ),
     (
         "a handoff waits five seconds",
-        "cluster/decide/timing.rs",
+        "base/timeouts.rs",
         "DRAIN: Duration = Duration::from_secs(5);",
     ),
     (
@@ -496,8 +492,8 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "takes a database back 3 seconds",
-        "write_forwarding/terms.rs",
-        "TTL: Duration = Duration::from_secs(3);",
+        "base/timeouts.rs",
+        "LOAN_TTL: Duration = Duration::from_secs(3);",
     ),
 ];
 

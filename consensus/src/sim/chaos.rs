@@ -428,7 +428,7 @@ impl Chaos {
         self.world.note(format!("{on} makes {id} a voter: {add}"));
         self.world.call(on, move |c| async move {
             let changed: Result<(), Error> = match add {
-                true => c.add_voter(id, member(id), None).await,
+                true => c.add_voter(id, member(id)).await,
                 false => c.remove(id).await,
             };
             changed.is_ok()

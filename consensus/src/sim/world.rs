@@ -360,11 +360,9 @@ impl World {
             .await
             .expect("initialized");
         for id in 2..=n {
-            self.on(1, move |c| async move {
-                c.add_voter(id, member(id), None).await
-            })
-            .await
-            .expect("a voter more");
+            self.on(1, move |c| async move { c.add_voter(id, member(id)).await })
+                .await
+                .expect("a voter more");
         }
         let voters: BTreeSet<NodeId> = (1..=n).collect();
         let knows = |w: &World, id: &NodeId| {

@@ -37,7 +37,7 @@ pub(crate) struct LogStore {
     memory: Arc<Mutex<Memory>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Memory {
     image: LogImage,
     /// Where the next record goes.
@@ -105,10 +105,7 @@ impl LogStore {
             memory: Arc::new(Mutex::new(Memory {
                 image,
                 file_len,
-                is_doubtful: false,
-                queue: Vec::new(),
-                is_writing: false,
-                unsynced: None,
+                ..Memory::default()
             })),
         }
     }

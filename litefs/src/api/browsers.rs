@@ -33,9 +33,8 @@ impl OwnNames {
     #[must_use]
     pub fn new<'a>(configured: impl IntoIterator<Item = &'a str>) -> OwnNames {
         let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
-        let uname = rustix::system::uname();
         let mut names: Vec<String> = configured.into_iter().map(normalize).collect();
-        names.push(normalize(&uname.nodename().to_string_lossy()));
+        names.push(normalize(&crate::config::os_hostname()));
         names.extend(names_in(&hosts).take(1000).map(normalize));
         OwnNames(names)
     }

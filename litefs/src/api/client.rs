@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyExt as _, BodyStream, Empty, Limited, StreamBody};
+use http_body_util::{BodyStream, Empty, StreamBody};
 use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, EXPECT, HOST, HeaderValue};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
 use crate::config::NodeUrl;
+use crate::net::read_body;
 use crate::net::{Dialer, Stream, send_once};
 
 /// How long a connection may take to be made.
@@ -206,54 +208,32 @@ impl Client {
     ///
     /// # Errors
     /// As [`Self::get`]; also an answer that is too large or of another shape.
-    pub async fn get_json<T: serde::de::DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<T, ClientError> {
-        let answer = self.get(path).await?;
-        self.read_json(Method::GET, path, answer, MAX_SMALL_BODY_LEN)
-            .await
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.json(Method::GET, path, MAX_SMALL_BODY_LEN).await
     }
 
     /// Sends a GET and reads the answer as JSON, which may be about all databases.
     ///
     /// # Errors
     /// As [`Self::get_json`].
-    pub async fn get_large_json<T: serde::de::DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<T, ClientError> {
-        let answer = self.get(path).await?;
-        self.read_json(Method::GET, path, answer, MAX_LARGE_BODY_LEN)
-            .await
+    pub async fn get_large_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.json(Method::GET, path, MAX_LARGE_BODY_LEN).await
     }
 
     /// Sends a POST without a body and reads the answer as JSON.
     ///
     /// # Errors
     /// As [`Self::get_json`].
-    pub async fn post_json<T: serde::de::DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<T, ClientError> {
-        let request = self.request(Method::POST, path, Empty::<Bytes>::new())?;
-        let answer = self.send(request).await?;
-        self.read_json(Method::POST, path, answer, MAX_SMALL_BODY_LEN)
-            .await
+    pub async fn post_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.json(Method::POST, path, MAX_SMALL_BODY_LEN).await
     }
 
     /// Like [`Self::post_json`], for an answer that may be about all databases.
     ///
     /// # Errors
     /// As [`Self::get_json`].
-    pub async fn post_large_json<T: serde::de::DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<T, ClientError> {
-        let request = self.request(Method::POST, path, Empty::<Bytes>::new())?;
-        let answer = self.send(request).await?;
-        self.read_json(Method::POST, path, answer, MAX_LARGE_BODY_LEN)
-            .await
+    pub async fn post_large_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.json(Method::POST, path, MAX_LARGE_BODY_LEN).await
     }
 
     /// Sends a POST that turns its connection over to a protocol, and returns the connection.
@@ -281,23 +261,21 @@ impl Client {
         request
             .headers_mut()
             .insert(RELAYED, HeaderValue::from_static("1"));
-        let answer = self.send(request).await?;
-        let body = Limited::new(answer.into_body(), MAX_SMALL_BODY_LEN);
-        let body = body.collect().await;
-        body.map(http_body_util::Collected::to_bytes)
-            .map_err(|e| self.exchange(Method::POST, path, e))
+        let body = read_body(self.send(request).await?, MAX_SMALL_BODY_LEN).await;
+        body.map_err(|error| self.exchange(Method::POST, path, error))
     }
 
-    async fn read_json<T: serde::de::DeserializeOwned>(
+    /// Sends a request without a body, and reads at most `max_len` bytes of JSON.
+    async fn json<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        answer: Response<Incoming>,
         max_len: usize,
     ) -> Result<T, ClientError> {
-        let body = Limited::new(answer.into_body(), max_len).collect().await;
-        let body = body.map_err(|e| self.exchange(method.clone(), path, e))?;
-        serde_json::from_slice(&body.to_bytes()).map_err(|e| self.exchange(method, path, e))
+        let request = self.request(method.clone(), path, Empty::<Bytes>::new())?;
+        let body = read_body(self.send(request).await?, max_len).await;
+        let read = body.and_then(|body| Ok(serde_json::from_slice(&body)?));
+        read.map_err(|error| self.exchange(method, path, error))
     }
 
     fn request<B>(&self, method: Method, path: &str, body: B) -> Result<Request<B>, ClientError> {
@@ -324,7 +302,15 @@ impl Client {
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
-        Err(self.refused(method, &path, response).await)
+        let status = response.status();
+        let body = read_body(response, MAX_SMALL_BODY_LEN).await;
+        Err(ClientError::Status {
+            method,
+            url: self.url.clone(),
+            path,
+            status,
+            body: String::from_utf8_lossy(&body.unwrap_or_default()).into_owned(),
+        })
     }
 
     /// Connects, and adds the token that goes with the connection.
@@ -338,27 +324,6 @@ impl Client {
             .within(CONNECT_TIMEOUT)
             .connect(&self.url.to_string())
             .await
-    }
-
-    async fn refused(
-        &self,
-        method: Method,
-        path: &str,
-        response: Response<Incoming>,
-    ) -> ClientError {
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_SMALL_BODY_LEN)
-            .collect()
-            .await;
-        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        let body = String::from_utf8_lossy(&body).into_owned();
-        ClientError::Status {
-            method,
-            url: self.url.clone(),
-            path: path.to_owned(),
-            status,
-            body,
-        }
     }
 
     fn exchange<E>(&self, method: Method, path: &str, source: E) -> ClientError
@@ -405,6 +370,7 @@ mod tests {
     use super::*;
     use axum::Router;
     use axum::routing;
+    use http_body_util::BodyExt as _;
 
     async fn serve(router: Router) -> Client {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -3,7 +3,6 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
@@ -18,17 +17,16 @@ use tokio::io::AsyncReadExt as _;
 
 use super::client::{Client, ClientError, RELAYED};
 use super::error::NodeError;
+use super::error::required;
 use super::routes::{Content, Kind, Need, Route, Table};
 use crate::base::illness::Illness;
+use crate::base::timeouts::HANDOFF_RESPONSE;
 use crate::config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
 use crate::net::Dialer;
 use crate::store::data_dir::Witnessed;
 
-/// How long the primary has for a request that is passed on to it: a handoff may be part of it.
-const RELAY: Duration = Duration::from_secs(30);
-
 /// A node as others see it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Peer {
     /// Its identity, 16 hex digits.
@@ -456,8 +454,7 @@ async fn recover(
     State(node): State<Node>,
     Query(query): Query<SurvivorsQuery>,
 ) -> Result<Json<serde_json::Value>, NodeError> {
-    let list = query.survivors.filter(|list| !list.is_empty());
-    let list = list.ok_or(NodeError::MissingParameter("survivors"))?;
+    let list = required(query.survivors, "survivors")?;
     let ids = list.split(',').map(|id| parse_id(id).map(show_id));
     node.recover(ids.collect::<Result<_, _>>()?).await?;
     Ok(Json(serde_json::json!({})))
@@ -499,8 +496,11 @@ async fn to_primary(
 
 async fn relay(dialer: &Dialer, url: &str, path: &str) -> Result<Response, NodeError> {
     let client = client_of(dialer, url)?;
-    let Ok(answer) = tokio::time::timeout(RELAY, client.relay(path)).await else {
-        return Err(no_answer(url, &format!("no answer within {RELAY:?}")));
+    let Ok(answer) = tokio::time::timeout(HANDOFF_RESPONSE, client.relay(path)).await else {
+        return Err(no_answer(
+            url,
+            &format!("no answer within {HANDOFF_RESPONSE:?}"),
+        ));
     };
     match answer {
         Ok(body) => Ok(as_json(StatusCode::OK, body)),
@@ -553,8 +553,7 @@ async fn add(
     State(node): State<Node>,
     Query(query): Query<UrlQuery>,
 ) -> Result<Json<Added>, NodeError> {
-    let url = query.url.filter(|url| !url.is_empty());
-    let url = url.ok_or(NodeError::MissingParameter("url"))?;
+    let url = required(query.url, "url")?;
     let url = url.parse::<NodeUrl>().map_err(|e| NodeError::BadValue {
         what: e.to_string(),
         remedy: "give the address that is lease.advertise-url of the node".to_owned(),

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::limits::Limits;
 use super::routes::Route;
 use super::{Forwarded, NodeError, OwnNames, access, browsers};
+use crate::net::as_last;
 use crate::net::trunk::{self, Pipe};
 use crate::net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
 use crate::security::Security;
@@ -297,12 +298,4 @@ fn no_room() -> Response {
         .headers_mut()
         .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     as_last(response)
-}
-
-/// Has the connection end after this answer.
-fn as_last(mut response: Response) -> Response {
-    response
-        .headers_mut()
-        .insert(header::CONNECTION, HeaderValue::from_static("close"));
-    response
 }

@@ -142,7 +142,23 @@ pub enum NodeError {
     },
 }
 
+/// Returns a query parameter that must be given, and must not be empty.
+pub(crate) fn required(value: Option<String>, name: &'static str) -> Result<String, NodeError> {
+    let value = value.filter(|value| !value.is_empty());
+    value.ok_or(NodeError::MissingParameter(name))
+}
+
 impl NodeError {
+    pub(crate) fn conflict(what: impl Into<String>, remedy: impl Into<String>) -> NodeError {
+        let (what, remedy) = (what.into(), remedy.into());
+        NodeError::Conflict { what, remedy }
+    }
+
+    pub(crate) fn io(what: impl Into<String>, source: io::Error) -> NodeError {
+        let what = what.into();
+        NodeError::Io { what, source }
+    }
+
     fn status(&self) -> StatusCode {
         match self {
             NodeError::MissingParameter(_)

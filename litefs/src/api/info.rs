@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeInfo {
-    /// The cluster's id; empty until one is known.
-    #[serde(rename = "clusterID", skip_serializing_if = "String::is_empty")]
-    pub cluster_id: String,
+    /// The cluster's id, once one is known.
+    #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
     /// Whether the node is the primary.
     pub is_primary: bool,
     /// Whether the node may be the primary.
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn fields_are_named_as_in_litefs() {
         let info = NodeInfo {
-            cluster_id: "LFSC0123456789ABCDEF".to_owned(),
+            cluster_id: Some("LFSC0123456789ABCDEF".to_owned()),
             is_primary: true,
             candidate: true,
             path: "/litefs".to_owned(),

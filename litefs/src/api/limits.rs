@@ -9,7 +9,6 @@ mod body;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
@@ -24,8 +23,6 @@ use super::NodeError;
 use super::routes::{self, Content, Kind, Route};
 use crate::net::Rate;
 
-/// How long a client may send nothing of a body, or read nothing of an answer.
-const STALL: Duration = Duration::from_secs(60);
 /// Bodies and answers up to this length are bounded by the number of requests alone.
 const SMALL_LEN: usize = 64 << 10;
 /// All longer bodies that are in memory have this many bytes together.
@@ -165,10 +162,9 @@ impl Limits {
             (response.into_response(), place)
         };
         let (response, place) = match kind.is_blocking() {
-            true => tokio::spawn(work).await.map_err(|error| NodeError::Io {
-                what: "handle a request".to_owned(),
-                source: error.into(),
-            })?,
+            true => tokio::spawn(work)
+                .await
+                .map_err(|error| NodeError::io("handle a request", error.into()))?,
             false => work.await,
         };
         Ok(answer::watched(response, place, connection))

@@ -11,6 +11,7 @@ use axum::extract::{Query, State};
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;
+use super::error::required;
 use super::routes::{Content, Kind, Need, Route, Table};
 use super::server::blocking;
 use crate::base::DbName;
@@ -106,11 +107,10 @@ struct LoanQuery {
 
 impl LoanQuery {
     fn read(self) -> Result<(DbName, String), NodeError> {
-        let given = |text: Option<String>, name| {
-            text.filter(|text| !text.is_empty())
-                .ok_or(NodeError::MissingParameter(name))
-        };
-        Ok((given(self.name, "name")?.parse()?, given(self.id, "id")?))
+        Ok((
+            required(self.name, "name")?.parse()?,
+            required(self.id, "id")?,
+        ))
     }
 }
 

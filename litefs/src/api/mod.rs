@@ -31,6 +31,7 @@ pub mod verify;
 pub use browsers::OwnNames;
 pub use error::NodeError;
 pub use events::Event;
+pub use info::{NodeInfo, PrimaryInfo};
 pub use metrics::{MetricKind, MetricsText};
-pub use server::{Export, Forwarded, NodeApi, NodeInfo, PrimaryHost, Server};
+pub use server::{Export, Forwarded, NodeApi, Server};
 pub use stream::HttpDial;

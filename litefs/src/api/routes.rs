@@ -223,7 +223,7 @@ impl Route {
 #[derive(Default)]
 pub struct Table {
     pub(super) routes: Vec<Route>,
-    router: Router,
+    pub(super) router: Router,
 }
 
 impl Table {
@@ -262,11 +262,6 @@ impl Table {
             self.router = (self.router).route_layer(from_fn_with_state(state, middleware));
         }
         self
-    }
-
-    /// Separates the declarations from the handlers, for the server.
-    pub(super) fn into_parts(self) -> (Vec<Route>, Router) {
-        (self.routes, self.router)
     }
 }
 

@@ -17,7 +17,7 @@ use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
 use ltx::Pos;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
@@ -29,7 +29,9 @@ use super::client::RELAYED;
 use super::cluster::relay_with;
 use super::connection::{Connections, Guards};
 use super::error::NodeError;
+use super::error::required;
 use super::events::{self, Event};
+use super::info::NodeInfo;
 use super::metrics::{LISTED_COUNT, MetricKind, MetricsText};
 use super::routes::{Content, Kind, Need, Route, Table};
 use super::stream::{TAKEOVER, accept};
@@ -61,33 +63,6 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 /// The header of an export that has the permission bits of its database, in octal.
 pub const MODE: &str = "litefs-mode";
-
-/// What `GET /info` says, in LiteFS's names.
-#[derive(Debug, Clone, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct NodeInfo {
-    /// Identity of the cluster.
-    #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
-    /// Whether this node is the primary.
-    pub is_primary: bool,
-    /// Whether it may become one.
-    pub candidate: bool,
-    /// Where the databases are mounted.
-    pub path: String,
-    /// The primary, if one is known; it may be this node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub primary: Option<PrimaryHost>,
-    /// Whether it serves current data: it is primary, or has caught up with one.
-    pub ready: bool,
-}
-
-/// The primary, as `/info` shows it.
-#[derive(Debug, Clone, Serialize)]
-pub struct PrimaryHost {
-    /// Its host name.
-    pub hostname: String,
-}
 
 /// Bytes of a database on their way out.
 pub struct Export {
@@ -203,7 +178,7 @@ impl Server {
         table: Table,
         shutdown: impl Future<Output = ()>,
     ) {
-        let (routes, router) = table.into_parts();
+        let Table { routes, router } = table;
         let server = self.clone();
         let router = router.fallback(async move |method: Method, uri: Uri| {
             let error = NodeError::NoEndpoint(format!("{method} {}", uri.path()));
@@ -332,8 +307,7 @@ struct DbQuery {
 
 impl DbQuery {
     fn db(self) -> Result<DbName, NodeError> {
-        let name = self.name.filter(|name| !name.is_empty());
-        Ok(name.ok_or(NodeError::MissingParameter("name"))?.parse()?)
+        Ok(required(self.name, "name")?.parse()?)
     }
 }
 
@@ -350,11 +324,9 @@ async fn export(
 /// Sends bytes as they are read.
 pub(super) fn stream_out(export: Export, kind: &'static str) -> Response {
     let (len, mode) = (export.len, export.mode);
-    let (chunks_in, chunks) = mpsc::channel(CHUNKS);
+    let (chunks_in, mut chunks) = mpsc::channel(CHUNKS);
     tokio::task::spawn_blocking(move || read_chunks(export.bytes, &chunks_in));
-    let body = stream::unfold(chunks, |mut chunks| async {
-        chunks.recv().await.map(|chunk| (chunk, chunks))
-    });
+    let body = stream::poll_fn(move |cx| chunks.poll_recv(cx));
     let mut response = Body::from_stream(body).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -428,11 +400,7 @@ async fn import_here(
         let _ = tokio::time::timeout(DRAIN, rest).await;
     }
     let pos = imported?;
-    Ok(Json(json!({
-        "txid": pos.txid.to_string(),
-        "checksum": pos.post_apply_checksum.to_string(),
-    }))
-    .into_response())
+    Ok(Json(pos_json(&pos)).into_response())
 }
 
 async fn import_from(
@@ -619,12 +587,6 @@ async fn debug_vars(State(server): State<Server>) -> Result<Json<Value>, NodeErr
 }
 
 fn vars(server: &Server) -> Value {
-    let pos_json = |pos: &Pos| {
-        json!({
-            "txid": pos.txid.to_string(),
-            "checksum": pos.post_apply_checksum.to_string(),
-        })
-    };
     let databases: serde_json::Map<String, Value> = server
         .node
         .databases()
@@ -662,13 +624,16 @@ fn vars(server: &Server) -> Value {
     json!({ "dbs": databases, "replicas": replicas })
 }
 
+fn pos_json(pos: &Pos) -> Value {
+    json!({
+        "txid": pos.txid.to_string(),
+        "checksum": pos.post_apply_checksum.to_string(),
+    })
+}
+
 pub(super) async fn blocking<T: Send + 'static>(
     f: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
-    tokio::task::spawn_blocking(f).await.unwrap_or_else(|e| {
-        Err(NodeError::Io {
-            what: "handle a request".to_owned(),
-            source: io::Error::other(e),
-        })
-    })
+    let done = tokio::task::spawn_blocking(f).await;
+    done.map_err(|e| NodeError::io("handle a request", io::Error::other(e)))?
 }

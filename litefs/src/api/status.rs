@@ -251,7 +251,7 @@ pub struct ReplicaSeen {
 }
 
 /// What a node is in its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
     /// It takes writes.
@@ -261,6 +261,7 @@ pub enum NodeRole {
     /// It follows: not a candidate, or not level yet.
     Follower,
     /// The node that was asked gets no answer from it.
+    #[default]
     Unreachable,
     /// It answers, and belongs to another cluster.
     Stranger,
@@ -327,8 +328,16 @@ pub struct Status {
     pub databases: Vec<DbRow>,
 }
 
+impl Status {
+    /// Says whether the cluster, or one of its databases, has this durability.
+    pub(crate) fn uses(&self, level: &str) -> bool {
+        let of_databases = self.databases.iter().map(|db| &db.durability);
+        (of_databases.chain([&self.durability])).any(|used| used.as_deref() == Some(level))
+    }
+}
+
 /// A node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeRow {
     /// Its identity, address and settings; what is not known is empty.

@@ -14,11 +14,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::Empty;
 use tokio::time::timeout;
 
 use super::error::NodeError;
 use super::upgrade;
+use crate::net::read_body;
 use crate::net::{Dialer, Stream, send_once};
 use crate::replication::conn::Conn;
 use crate::replication::message::PROTOCOL;
@@ -93,7 +94,7 @@ impl HttpDial {
             target: target.to_owned(),
             source,
         };
-        let (host, port) = parse_target(target)?;
+        let host = host_header(target)?;
         let connector = self.dialer.within(self.step_timeout);
         let stream = connector.connect(target).await.map_err(failed)?;
         stream.tune();
@@ -101,11 +102,12 @@ impl HttpDial {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(path);
         upgrade::name(request.headers_mut(), protocol);
+        request.headers_mut().insert(header::HOST, host);
         if self.is_takeover {
             let yes = HeaderValue::from_static("1");
             request.headers_mut().insert(TAKEOVER, yes);
         }
-        timeout(self.step_timeout, ask(stream, request, target, &host, port))
+        timeout(self.step_timeout, ask(stream, request, target))
             .await
             .unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
     }
@@ -113,31 +115,17 @@ impl HttpDial {
 
 async fn ask(
     stream: Stream,
-    mut request: Request<Empty<Bytes>>,
+    request: Request<Empty<Bytes>>,
     target: &str,
-    host: &str,
-    port: u16,
 ) -> Result<Conn, DialError> {
     let failed = |e: hyper::Error| DialError::Connect {
         target: target.to_owned(),
         source: io::Error::other(e),
     };
-    let address_error = |why: String| DialError::Address {
-        target: target.to_owned(),
-        why,
-    };
-    let authority = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
-    let host = HeaderValue::try_from(authority).map_err(|e| address_error(e.to_string()))?;
-    request.headers_mut().insert(header::HOST, host);
     let response = send_once(stream, request).await.map_err(failed)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), MAX_ERROR_BODY);
-        let body = body.collect().await.map(|b| b.to_bytes());
+        let body = read_body(response, MAX_ERROR_BODY).await;
         let body = body.unwrap_or_else(|_| Bytes::from_static(b"(no readable body)"));
         return Err(DialError::Refused {
             target: target.to_owned(),
@@ -149,8 +137,8 @@ async fn ask(
     Ok(Conn::from_upgraded(upgraded))
 }
 
-/// Reads `http://host:port`, as in `lease.advertise-url`.
-fn parse_target(target: &str) -> Result<(String, u16), DialError> {
+/// Checks the URL of a node, and returns its `HOST:PORT`.
+fn host_header(target: &str) -> Result<HeaderValue, DialError> {
     let wrong = |why: &str| DialError::Address {
         target: target.to_owned(),
         why: why.to_owned(),
@@ -162,8 +150,8 @@ fn parse_target(target: &str) -> Result<(String, u16), DialError> {
         return Err(wrong("only http:// is supported by this dialler"));
     }
     let host = uri.host().ok_or_else(|| wrong("no host"))?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    Ok((host.to_owned(), uri.port_u16().unwrap_or(80)))
+    let authority = format!("{host}:{}", uri.port_u16().unwrap_or(80));
+    HeaderValue::try_from(authority).map_err(|error| wrong(&error.to_string()))
 }
 
 #[cfg(test)]
@@ -172,10 +160,16 @@ mod tests {
 
     #[test]
     fn targets() {
-        let parse = |t: &str| parse_target(t).map_err(|e| e.to_string());
-        assert_eq!(parse("http://ams:20202"), Ok(("ams".to_owned(), 20202)));
-        assert_eq!(parse("http://[::1]:7/"), Ok(("::1".to_owned(), 7)));
-        assert_eq!(parse("http://ams"), Ok(("ams".to_owned(), 80)));
+        let parse = |t: &str| host_header(t).map_err(|e| e.to_string());
+        assert_eq!(
+            parse("http://ams:20202"),
+            Ok(HeaderValue::from_static("ams:20202"))
+        );
+        assert_eq!(
+            parse("http://[::1]:7/"),
+            Ok(HeaderValue::from_static("[::1]:7"))
+        );
+        assert_eq!(parse("http://ams"), Ok(HeaderValue::from_static("ams:80")));
         for bad in ["", "ams:20202", "https://ams:20202", "http://"] {
             let e = parse(bad).unwrap_err();
             assert!(e.contains(&format!("{bad:?}")), "{e}");

@@ -18,6 +18,7 @@ pub(crate) mod mutants;
 pub(crate) mod parallel;
 mod permissions;
 pub(crate) mod progress;
+pub(crate) mod timeouts;
 pub mod version;
 
 pub use changes::{ChangeHub, Changes};

@@ -23,6 +23,7 @@ const KEEP: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Asks DNS, and remembers the answers for a moment.
+#[derive(Default)]
 pub(crate) struct Resolver {
     known: Mutex<HashMap<NodeUrl, (Instant, Vec<NodeUrl>)>>,
     /// The one that is asked for services; the system's if there is none.
@@ -30,14 +31,6 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Makes a resolver that uses the system's name servers.
-    pub(crate) fn new() -> Resolver {
-        Resolver {
-            known: Mutex::default(),
-            services: None,
-        }
-    }
-
     /// Returns the URLs of the nodes behind a peer.
     ///
     /// # Errors
@@ -66,6 +59,13 @@ impl Resolver {
         let mut known = self.known.lock();
         known.insert(peer.clone(), (Instant::now(), nodes.clone()));
         Ok(nodes)
+    }
+
+    /// Returns the URLs of all nodes that these peers stand for. A name that fails is left out.
+    pub(crate) async fn urls(&self, peers: &[NodeUrl]) -> Vec<String> {
+        let found = futures_util::future::join_all(peers.iter().map(|peer| self.nodes(peer))).await;
+        let found = found.into_iter().flatten().flatten();
+        found.map(|url| url.to_string()).collect()
     }
 
     async fn services(&self, name: &str) -> anyhow::Result<Vec<NodeUrl>> {

@@ -31,7 +31,6 @@ use super::peers::Peers;
 use super::placement::Holds;
 use super::ports::Ports;
 use super::quorum::Quorum;
-use super::quorum_metrics::Measured;
 use super::roles::Roles;
 use super::roster::Roster;
 use super::takeover::EarlyFences;
@@ -39,6 +38,7 @@ use super::witness;
 use crate::api::cluster::{FenceRequest, Peer, show_id};
 use crate::api::{MetricKind, MetricsText};
 use crate::base::DbName;
+use crate::base::timeouts::ADMISSION;
 use crate::config::{Resolved, Role};
 use crate::replication::replicas::Replicas;
 
@@ -46,8 +46,6 @@ use crate::replication::replicas::Replicas;
 pub(super) const LOOK: Duration = Duration::from_millis(100);
 /// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// How long the primary may take to make a member of a node that has caught up.
-const ADMISSION: Duration = Duration::from_secs(30);
 pub(super) const POLL: Duration = Duration::from_millis(1);
 
 /// This node's part in elections.
@@ -61,7 +59,6 @@ pub(crate) struct Election {
     pub(crate) peers: Peers,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) quorum: Arc<Quorum>,
-    waits: Arc<Measured>,
     /// The address of the node that the receiver follows.
     pub(crate) target: watch::Sender<Option<String>>,
     /// The last epoch in which this node gave its role away, or began to.
@@ -90,8 +87,7 @@ impl Election {
         let ports = roles.ports.clone();
         let quorum = Quorum::new(ports.node.clone(), cluster.clone());
         replicas.set_listener(quorum.clone());
-        let waits = Measured::new(quorum.clone());
-        let _ = ports.node.hooks.gate.set(waits.clone());
+        let _ = ports.node.hooks.gate.set(quorum.clone());
         let listed_voters = Mutex::new(ports.data_dir.voters());
         Arc::new(Election {
             cluster,
@@ -103,7 +99,6 @@ impl Election {
             peers,
             replicas,
             quorum,
-            waits,
             target,
             given_up: AtomicU64::new(0),
             holds: Holds::default(),
@@ -208,7 +203,7 @@ impl Election {
                 f64::from(i32::try_from(margin).unwrap_or(0)),
             );
         }
-        self.waits.metrics(text);
+        self.quorum.waits.metrics(text);
     }
 
     /// Runs until the process ends.
@@ -338,7 +333,8 @@ impl Election {
     ///
     /// # Errors
     /// The disk fails. The addresses count all the same until the node stops.
-    pub(super) async fn remember_voters(&self, urls: Vec<String>) -> anyhow::Result<()> {
+    pub(super) async fn remember_voters(&self, mut urls: Vec<String>) -> anyhow::Result<()> {
+        urls.retain(|url| !url.is_empty());
         if std::mem::replace(&mut *self.listed_voters.lock(), urls.clone()) == urls {
             return Ok(());
         }
@@ -473,4 +469,9 @@ pub(crate) fn peer(id: NodeId, member: &Member) -> Peer {
         region: member.region.clone(),
         priority: member.priority,
     }
+}
+
+/// Describes members as the API shows them.
+pub(crate) fn peers_of(members: &BTreeMap<NodeId, Member>) -> Vec<Peer> {
+    members.iter().map(|(id, m)| peer(*id, m)).collect()
 }

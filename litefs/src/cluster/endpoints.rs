@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use consensus::View;
 
 use super::decide::timing::ELECTION_NEWS;
+use super::election::peers_of;
 use super::election::{Election, peer};
 use super::fence::write_reply;
 use super::identity::are_twins;
@@ -72,10 +73,7 @@ fn raft_error(error: consensus::Error) -> NodeError {
         consensus::Error::NoQuorum | consensus::Error::ChangeInProgress => {
             NodeError::NotReady(crate::base::chain(&error))
         }
-        _ => NodeError::Conflict {
-            what: crate::base::chain(&error),
-            remedy: "see `litefs status`".to_owned(),
-        },
+        _ => NodeError::conflict(crate::base::chain(&error), "see `litefs status`"),
     }
 }
 
@@ -204,27 +202,20 @@ impl Cluster {
     /// Refuses a node that has the id of a member which still runs elsewhere.
     async fn check_is_no_copy(&self, found: &Overview, view: &View) -> Result<(), NodeError> {
         let id = parse_id(&found.node.id)?;
-        let conflict = |what: String| NodeError::Conflict {
-            what,
-            remedy: NEW_NODE.to_owned(),
-        };
         let (name, url) = (&found.node.hostname, &found.node.url);
         if view.state.expelled.contains(&id) {
             let what = format!("`litefs cluster recover` has shut {name} at {url} out");
-            return Err(conflict(what));
+            return Err(NodeError::conflict(what, NEW_NODE));
         }
         if are_twins(found, &self.overview()) {
             let what = format!("{name} at {url} runs on a copy of the primary's data directory");
-            return Err(conflict(what));
+            return Err(NodeError::conflict(what, NEW_NODE));
         }
-        let Some(listed) = view.voters.get(&id).or(view.learners.get(&id)) else {
+        let Some(listed) = view.member(id) else {
             return Ok(());
         };
         let checked = self.election.check_is_no_copy(found, listed).await;
-        checked.map_err(|error| NodeError::Conflict {
-            what: format!("{error:#}"),
-            remedy: "then add it again".to_owned(),
-        })
+        checked.map_err(|error| NodeError::conflict(format!("{error:#}"), "then add it again"))
     }
 
     /// INV-COPY-1
@@ -257,9 +248,6 @@ impl ClusterApi for Cluster {
         let election = &self.election;
         let (view, node) = (election.cluster.view(), &election.ports.node);
         let me = peer(election.node_id(), &election.me);
-        let list = |members: &std::collections::BTreeMap<u64, consensus::Member>| {
-            members.iter().map(|(id, m)| peer(*id, m)).collect()
-        };
         let is_primary = node.is_known_as_primary();
         let primary = match &view.leader {
             _ if is_primary => Some(me.clone()),
@@ -276,8 +264,8 @@ impl ClusterApi for Cluster {
             accepted_epoch: election.ports.epochs.accepted(),
             primary,
             is_primary,
-            voters: list(&view.voters),
-            learners: list(&view.learners),
+            voters: peers_of(&view.voters),
+            learners: peers_of(&view.learners),
             is_changing: view.voter_sets.len() > 1,
             database_count: election.ports.database_count(),
             unheld: match is_primary {
@@ -462,7 +450,7 @@ impl ClusterApi for Cluster {
         Box::pin(async move {
             self.check_primary()?;
             let view = self.election.cluster.view();
-            if !view.voters.contains_key(&node) && !view.learners.contains_key(&node) {
+            if !view.is_member(node) {
                 if view.state.departed.iter().any(|(id, _)| *id == node) {
                     self.election.roster.joining.forget(node);
                     return self.mark(node, true).await;
@@ -485,7 +473,7 @@ impl ClusterApi for Cluster {
             let removing = tokio::spawn(async move {
                 let _review = election.roster.review.lock().await;
                 let view = election.cluster.view();
-                if !view.voters.contains_key(&node) && !view.learners.contains_key(&node) {
+                if !view.is_member(node) {
                     return Ok(()); // a review has dropped it meanwhile
                 }
                 if !view.voters.contains_key(&node) {
@@ -577,11 +565,7 @@ impl ClusterApi for Cluster {
 
     fn handoff(&self, to: Option<u64>) -> Answering<'_, Peer> {
         Box::pin(async move {
-            if !self.election.ports.node.is_primary() {
-                return Err(NodeError::NotPrimary {
-                    primary: self.election.ports.lag.primary_hostname(),
-                });
-            }
+            self.check_primary()?;
             match self.election.hand_over_unless_held(to).await {
                 Ok(Some(peer)) => Ok(peer),
                 Ok(None) => Err(NodeError::Conflict {
@@ -623,24 +607,19 @@ impl ClusterApi for Cluster {
                     remedy: "promote a candidate".to_owned(),
                 });
             }
-            let conflict = |what: String, remedy: &str| NodeError::Conflict {
-                what,
-                remedy: remedy.to_owned(),
-            };
             if !election.roster.identity.is_settled() {
                 let what = "this node has a new address, and may run on a copy of a volume";
-                return Err(conflict(what.to_owned(), "see its log"));
+                return Err(NodeError::conflict(what, "see its log"));
             }
             let view = election.cluster.view();
             let id = election.node_id();
-            let is_member = view.voters.contains_key(&id) || view.learners.contains_key(&id);
-            if !is_member || !election.is_candidate() {
+            if !view.is_member(id) || !election.is_candidate() {
                 let remedy = match self.election.is_candidate() {
                     true => "a node becomes a voter once it has caught up; see `litefs status`",
                     false => "it has `lease.candidate: false`; promote a candidate",
                 };
-                let what = "this node does not vote in its cluster".to_owned();
-                return Err(conflict(what, remedy));
+                let what = "this node does not vote in its cluster";
+                return Err(NodeError::conflict(what, remedy));
             }
             // `litefs run -promote` holds the role. It may be the very program that keeps failing.
             if !election.holds.any() {
@@ -648,7 +627,7 @@ impl ClusterApi for Cluster {
             }
             if let Some(illness) = election.ports.condition().illness() {
                 let what = format!("this node is ill: {}", illness.why);
-                return Err(conflict(what, illness.cause.remedy()));
+                return Err(NodeError::conflict(what, illness.cause.remedy()));
             }
             let Some((_, leader)) = view.leader else {
                 return Err(NodeError::NotReady("no primary is known".to_owned()));
@@ -659,11 +638,11 @@ impl ClusterApi for Cluster {
                 .handoff(&leader.url, election.node_id(), patience)
                 .await;
             handed.map_err(|error| match format!("{error:#}") {
-                why if why.contains(HELD) => conflict(
+                why if why.contains(HELD) => NodeError::conflict(
                     format!("{HELD}, on {}", leader.hostname),
                     "try again when it has ended",
                 ),
-                why => conflict(why, "see `litefs status`, and try again"),
+                why => NodeError::conflict(why, "see `litefs status`, and try again"),
             })?;
             let deadline = tokio::time::Instant::now() + PROMOTE;
             while !election.ports.node.is_known_as_primary() {

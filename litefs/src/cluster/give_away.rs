@@ -20,10 +20,11 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::decide::successor::Search;
-use super::decide::timing::{DRAIN, GUARD_GRACE, HANDOFF_PATIENCE};
+use super::decide::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
 use super::election::Election;
 use crate::api::cluster::{Overview, show_id};
 use crate::base::illness::{Cause, Illness};
+use crate::base::timeouts::DRAIN;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// The pause after a try that left the role here.

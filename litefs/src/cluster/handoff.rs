@@ -14,10 +14,11 @@ use consensus::{NodeId, View};
 use ltx::{Checksum, Pos};
 
 use super::decide::placement::{self, Voter};
-use super::decide::timing::{DRAIN, FENCE_PATIENCE, HANDOFF_PATIENCE, REVOKE_ALL};
+use super::decide::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
 use super::election::{Election, POLL, peer};
 use super::voters::{Occasion, Review};
 use crate::api::cluster::{Peer, show_id};
+use crate::base::timeouts::{DRAIN, REVOKE_ALL};
 use crate::db::range::Applied;
 
 /// How long the stream may take to send `Decided` for the last commit.

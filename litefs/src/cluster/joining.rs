@@ -15,7 +15,7 @@ use crate::config::NodeUrl;
 const FORGET: Duration = Duration::from_secs(10);
 
 /// The three mutexes are leaf locks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Joining {
     asked: Mutex<HashMap<NodeId, (Member, Instant)>>,
     pub(super) invitation: Mutex<Option<Invitation>>,
@@ -33,10 +33,8 @@ impl Joining {
             id: None,
         };
         Joining {
-            asked: Mutex::default(),
-            invitation: Mutex::default(),
-            arrived: tokio::sync::Notify::new(),
             named: Mutex::new(peers.iter().map(unknown).collect()),
+            ..Joining::default()
         }
     }
 
@@ -61,9 +59,8 @@ impl Joining {
 
     /// Returns the names of the nodes that keep asking for a vote.
     pub(super) fn waiting(&self, view: &View) -> Vec<String> {
-        let is_member = |id| view.voters.contains_key(id) || view.learners.contains_key(id);
         let requests = self.requests();
-        let waiting = requests.iter().filter(|(id, _)| !is_member(*id));
+        let waiting = requests.iter().filter(|(id, _)| !view.is_member(**id));
         waiting.map(|(_, member)| member.hostname.clone()).collect()
     }
 
@@ -100,8 +97,7 @@ impl Joining {
         };
         let id = parse_id(&request.node.id)?;
         let view = election.cluster.view();
-        let is_member = view.voters.contains_key(&id) || view.learners.contains_key(&id);
-        if !is_member && view.state.is_shut_out(id) {
+        if !view.is_member(id) && view.state.is_shut_out(id) {
             return Err(NodeError::Conflict {
                 what: format!("{} was removed from cluster {cluster_id}", member.hostname),
                 remedy: format!("stop it, or run `litefs cluster add {}`", member.url),

@@ -13,22 +13,14 @@ use super::decide::placement::{self, Voter};
 use super::election::{Election, LOOK};
 use super::voters::Occasion;
 use crate::api::cluster::parse_id;
+use crate::base::timeouts::{LAST_HANDOFF, NEWCOMERS};
 
-/// How long a node tries to give its role away.
-const ROLE: Duration = Duration::from_secs(10);
-/// How long it tries to give its vote away, besides the round trips.
+/// How long a node tries to give its vote away, besides the round trips.
 const VOTE: Duration = Duration::from_secs(5);
-
-/// How long it waits for new nodes to become members.
-const NEWCOMERS: Duration = Duration::from_secs(15);
 
 /// Returns whether the cluster has more members than it needs.
 fn has_spare_member(view: &View) -> bool {
     view.voters.len() + view.learners.len() > 3
-}
-
-fn is_member(view: &View, id: NodeId) -> bool {
-    view.voters.contains_key(&id) || view.learners.contains_key(&id)
 }
 
 impl Election {
@@ -42,7 +34,7 @@ impl Election {
         let newcomers = self.newcomers_of_cluster().await;
         if self.ports.node.is_primary() && self.cluster.view().voters.len() >= 2 {
             let handing = async { self.hand_over(self.staying_voter().await).await };
-            match tokio::time::timeout(ROLE, handing).await {
+            match tokio::time::timeout(LAST_HANDOFF, handing).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(
@@ -72,7 +64,7 @@ impl Election {
     pub(super) fn newcomers(&self) -> Vec<NodeId> {
         let (view, asked) = (self.cluster.view(), self.roster.joining.requests());
         (self.replicas.connected().into_iter())
-            .filter(|id| asked.contains_key(id) && !is_member(&view, *id))
+            .filter(|id| asked.contains_key(id) && !view.is_member(*id))
             .collect()
     }
 
@@ -92,7 +84,7 @@ impl Election {
     }
 
     async fn until_members(&self, ids: &[NodeId]) {
-        while !self.is_outsider() && ids.iter().any(|id| !is_member(&self.cluster.view(), *id)) {
+        while !self.is_outsider() && ids.iter().any(|id| !self.cluster.view().is_member(*id)) {
             tokio::time::sleep(LOOK).await;
         }
     }

@@ -147,7 +147,7 @@ impl Members {
         for other in &others {
             election.invite_if_moved(other).await;
             let id = parse_id(&other.node.id)?;
-            let Some(member) = view.voters.get(&id).or(view.learners.get(&id)) else {
+            let Some(member) = view.member(id) else {
                 continue;
             };
             let is_there_still = overviews.iter().any(|(url, found)| {
@@ -200,7 +200,7 @@ impl Members {
             self.followed_at = Instant::now();
         }
         let id = election.node_id();
-        let listed = view.voters.get(&id).or(view.learners.get(&id));
+        let listed = view.member(id);
         if !election.wants_vote() {
             let is_out = listed.is_none() || election.is_outsider();
             return Ok(is_connected && is_out && self.is_primary_there().await?);
@@ -223,8 +223,7 @@ impl Members {
     /// Keeps the voters beside Raft's files, so that the node finds them if those are lost.
     async fn remember_own_voters(&self, view: &View) -> anyhow::Result<()> {
         let urls = view.voters.values().map(|voter| voter.url.clone());
-        let urls = urls.filter(|url| !url.is_empty()).collect();
-        self.election.remember_voters(urls).await
+        self.election.remember_voters(urls.collect()).await
     }
 
     /// Says whether the node that this one follows is still the primary. Asks it now and then.
@@ -249,8 +248,7 @@ impl Members {
             return Ok(());
         }
         let urls = primary.voters.iter().map(|voter| voter.url.clone());
-        let urls = urls.filter(|url| !url.is_empty()).collect();
-        self.election.remember_voters(urls).await
+        self.election.remember_voters(urls.collect()).await
     }
 
     /// Follows the primary that the other nodes name, and asks it for this node's place.
@@ -288,7 +286,7 @@ impl Members {
             // A primary says that it is one only once a majority has its last commit. Beside a
             // witness, that majority may need this node: a new one, or one that has moved.
             let id = election.node_id();
-            let known = view.voters.get(&id).or(view.learners.get(&id));
+            let known = view.member(id);
             let is_needed = view.voters.is_empty() || known.is_some_and(|m| *m != election.me);
             let may_ask = election.wants_vote() && !election.is_outsider();
             return match is_needed && may_ask {

@@ -26,7 +26,7 @@ const STARTING: Duration = Duration::from_secs(30);
 
 /// Runs until the process ends.
 pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
-    let (resolver, mut suspects) = (Resolver::new(), Vec::new());
+    let (resolver, mut suspects) = (Resolver::default(), Vec::new());
     for round in (0..SELDOM).cycle() {
         crate::base::clock::next_second().await;
         if !election.ports.node.is_primary() {
@@ -44,10 +44,7 @@ pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
         let is_quiet = absent.is_empty() && suspects.is_empty();
         if round == 0 || election.roster.identity.uptime() < STARTING || !is_quiet {
             // `membership` reports a name that cannot be resolved.
-            let named = join_all(peers.iter().map(|peer| resolver.nodes(peer))).await;
-            let named = named.into_iter().flatten().flatten();
-            let named = named.map(|url| url.to_string());
-            let mut named: Vec<String> = named.collect();
+            let mut named = resolver.urls(&peers).await;
             let is_other = |member: &&&Member| !named.contains(&member.url);
             unnamed = departed.iter().filter(is_other).copied().collect();
             named.extend(unnamed.iter().map(|member| member.url.clone()));

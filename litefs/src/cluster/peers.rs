@@ -95,7 +95,7 @@ impl Peers {
     /// Returns a view in which members are where this node has met them.
     pub(crate) fn with_addresses(&self, mut view: View) -> View {
         self.moved.lock().retain(|id, moved| {
-            let listed = view.voters.get(id).or(view.learners.get(id));
+            let listed = view.member(*id);
             listed.is_some_and(|member| member.url == moved.listed || member.url.is_empty())
         });
         let leader = view.leader.iter_mut().map(|(id, member)| (&*id, member));
@@ -114,16 +114,13 @@ impl Peers {
     }
 
     pub(crate) async fn overview(&self, url: &str) -> anyhow::Result<Overview> {
-        let url = format!("{}/v1/cluster", base(url));
-        self.ask_for_json(Request::get(url), Bytes::new(), ASK)
-            .await
+        self.get(url, "/v1/cluster").await
     }
 
     /// Asks the primary whether a former member may join again without an operator.
     pub(crate) async fn may_return(&self, url: &str, id: NodeId) -> anyhow::Result<bool> {
-        let url = format!("{}/v1/cluster?node={}", base(url), show_id(id));
-        let overview: Overview = (self.ask_for_json(Request::get(url), Bytes::new(), ASK)).await?;
-        Ok(overview.may_return)
+        let path = format!("/v1/cluster?node={}", show_id(id));
+        Ok(self.get::<Overview>(url, &path).await?.may_return)
     }
 
     /// Has the primary review its members, which may take a change of the voters.
@@ -142,9 +139,8 @@ impl Peers {
 
     /// Asks a node for its own status only.
     pub(crate) async fn status(&self, url: &str, detail: Detail) -> anyhow::Result<NodeStatus> {
-        let url = format!("{}/v1/status?only=node&{}", base(url), detail.query());
-        self.ask_for_json(Request::get(url), Bytes::new(), ASK)
-            .await
+        let path = format!("/v1/status?only=node&{}", detail.query());
+        self.get(url, &path).await
     }
 
     pub(crate) async fn fence(
@@ -192,6 +188,11 @@ impl Peers {
         let url = format!("{}/handoff?node={}", base(url), show_id(to));
         self.ask_for_json(Request::post(url), Bytes::new(), patience)
             .await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, url: &str, path: &str) -> anyhow::Result<T> {
+        let head = Request::get(format!("{}{path}", base(url)));
+        self.ask_for_json(head, Bytes::new(), ASK).await
     }
 
     async fn post<T: DeserializeOwned>(

@@ -13,15 +13,12 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 
 use super::ports::RoleNow;
+use crate::base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
 use crate::config::ExecCommand;
 use crate::exec::Supervisor;
 use crate::proxy::InFlight;
 
-/// How long requests that the program is answering may take before it is asked to end.
-const REQUESTS: Duration = Duration::from_secs(2);
-/// How long the program has to write its buffers before a handoff.
-const GRACE: Duration = Duration::from_secs(10);
-/// How long it has once the role is lost. The next primary may already run its own.
+/// How long the program has to end once the role is lost. The next primary may already run its own.
 const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
 /// A program without `if-primary` gets requests again if it takes longer than this to end.
 const ENDING: Duration = Duration::from_secs(1);
@@ -95,7 +92,7 @@ impl PrimaryPrograms {
         let mut running_in = self.running_in.lock().await;
         self.finish_requests().await;
         if running_in.take().is_some() {
-            self.end(GRACE).await;
+            self.end(HANDOFF_GRACE).await;
         }
         Stopped {
             programs: self,
@@ -106,8 +103,8 @@ impl PrimaryPrograms {
     /// Returns how much longer a handoff may take because of the programs.
     pub(crate) fn handoff_delay(&self) -> Duration {
         match self.has_entries {
-            true => REQUESTS + GRACE,
-            false => REQUESTS,
+            true => RUNNING_REQUESTS + HANDOFF_GRACE,
+            false => RUNNING_REQUESTS,
         }
     }
 
@@ -115,7 +112,7 @@ impl PrimaryPrograms {
     async fn finish_requests(&self) {
         self.holds_requests.send_replace(true);
         // A stream of events never ends by itself.
-        let _ = tokio::time::timeout(REQUESTS, self.holds_requests.closed()).await;
+        let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
     }
 
     /// Finishes the running requests before a stopping node asks its programs to end.

@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::election::Election;
+use crate::base::timeouts::PROMOTE_AT_START;
 
-/// How long a voter asks in vain before it starts its programs as a replica.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// How long one handoff may take.
 const HANDOFF: Duration = Duration::from_secs(10);
 /// Pause after a refused handoff: each try holds up the primary's writers.
@@ -22,7 +21,7 @@ const POLL: Duration = Duration::from_millis(50);
 pub(crate) async fn take_role(election: Arc<Election>) {
     // The election owns the sender, so the wait cannot fail.
     let _ = election.ports.ready.subscribe().wait_for(|is| *is).await;
-    let mut deadline = Instant::now() + PATIENCE;
+    let mut deadline = Instant::now() + PROMOTE_AT_START;
     let mut why = "the role did not arrive".to_owned();
     let mut has_waited = false;
     while !election.ports.node.is_known_as_primary() {
@@ -40,7 +39,7 @@ pub(crate) async fn take_role(election: Arc<Election>) {
                 if !std::mem::replace(&mut has_waited, true) {
                     tracing::info!("lease.promote: waiting for the primary's setup commands");
                 }
-                deadline = Instant::now() + PATIENCE;
+                deadline = Instant::now() + PROMOTE_AT_START;
             }
             Err(error) => why = format!("{error:#}"),
         }
@@ -58,8 +57,7 @@ enum Answer {
 async fn ask(election: &Election) -> anyhow::Result<Answer> {
     let (me, peers) = (election.node_id(), &election.peers);
     let view = peers.with_addresses(election.cluster.view());
-    let is_member = view.voters.contains_key(&me) || view.learners.contains_key(&me);
-    anyhow::ensure!(is_member, "this node has no vote");
+    anyhow::ensure!(view.is_member(me), "this node has no vote");
     let (id, leader) = view.leader.context("no primary is known")?;
     if id == me {
         return Ok(Answer::Coming);

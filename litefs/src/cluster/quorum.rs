@@ -25,8 +25,10 @@ use super::decide::arrivals::{Arrivals, Wait};
 use super::decide::backlog::Backlog;
 use super::decide::epochs;
 use super::decide::members::is_commit_quorum;
-use super::decide::timing::{COMMIT_PATIENCE, COMMIT_POLL};
+use super::decide::timing::COMMIT_POLL;
+use super::quorum_metrics::WaitMetrics;
 use crate::base::DbName;
+use crate::base::timeouts::COMMIT_PATIENCE;
 use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
@@ -79,6 +81,7 @@ pub(crate) struct Quorum {
     /// Voters there will be, while they change.
     /// Order: after `known`, before Raft's view.
     coming: Mutex<Option<BTreeSet<NodeId>>>,
+    pub(super) waits: WaitMetrics,
 }
 
 impl Quorum {
@@ -93,6 +96,7 @@ impl Quorum {
             knows_settings: AtomicBool::new(false),
             begin: Instant::now(),
             coming: Mutex::default(),
+            waits: WaitMetrics::default(),
         })
     }
 
@@ -175,39 +179,9 @@ impl Quorum {
         }
         synced.is_ok()
     }
-}
 
-impl AckListener for Quorum {
-    fn greeted(&self, node_id: u64, epoch: u64, instance: u64) {
-        self.known.lock().acks.greeted(node_id, epoch, instance);
-    }
-
-    fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied) {
-        let mut known = self.known.lock();
-        known.acks.acked(node_id, epoch, db, applied.durable);
-        drop(known);
-        self.changed.of(db).notify_all();
-    }
-
-    fn sent(&self, node_id: u64, db: &DbName, len: u64) {
-        let now = self.begin.elapsed();
-        self.arrivals.lock().add(node_id, db, len, now);
-    }
-}
-
-impl CommitGate for Quorum {
-    fn waits(&self, db: &DbName) -> bool {
-        let view = self.view.borrow();
-        if view.is_current {
-            self.knows_settings.store(true, Ordering::Release);
-        }
-        // A WAL keeps its mode while it is open. So until the node knows the settings, programs
-        // must get a WAL whose commits can wait (INV-QUORUM-3).
-        view.state.durability_of(db.as_str()) != Durability::Async
-            || !self.knows_settings.load(Ordering::Acquire)
-    }
-
-    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
+    /// Waits until the commit may return to its program. Returns false if it is in doubt.
+    fn wait_for_majority(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let (base, snapshot_len) = db.base_and_len();
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
@@ -270,6 +244,44 @@ impl CommitGate for Quorum {
             }
             self.changed.of(db.name()).wait_for(&mut known, COMMIT_POLL);
         }
+    }
+}
+
+impl AckListener for Quorum {
+    fn greeted(&self, node_id: u64, epoch: u64, instance: u64) {
+        self.known.lock().acks.greeted(node_id, epoch, instance);
+    }
+
+    fn acked(&self, node_id: u64, epoch: u64, db: &DbName, applied: Applied) {
+        let mut known = self.known.lock();
+        known.acks.acked(node_id, epoch, db, applied.durable);
+        drop(known);
+        self.changed.of(db).notify_all();
+    }
+
+    fn sent(&self, node_id: u64, db: &DbName, len: u64) {
+        let now = self.begin.elapsed();
+        self.arrivals.lock().add(node_id, db, len, now);
+    }
+}
+
+impl CommitGate for Quorum {
+    fn waits(&self, db: &DbName) -> bool {
+        let view = self.view.borrow();
+        if view.is_current {
+            self.knows_settings.store(true, Ordering::Release);
+        }
+        // A WAL keeps its mode while it is open. So until the node knows the settings, programs
+        // must get a WAL whose commits can wait (INV-QUORUM-3).
+        view.state.durability_of(db.as_str()) != Durability::Async
+            || !self.knows_settings.load(Ordering::Acquire)
+    }
+
+    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
+        let began = Instant::now();
+        let has_majority = self.wait_for_majority(db, pos);
+        self.waits.add(began.elapsed(), has_majority);
+        has_majority
     }
 
     fn hides(&self, db: &DbName) -> bool {

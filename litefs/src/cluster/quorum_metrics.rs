@@ -1,35 +1,30 @@
 //! Measures how long commits wait for other nodes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-use ltx::Pos;
+use std::time::Duration;
 
 use crate::api::MetricsText;
-use crate::base::DbName;
-use crate::db::{CommitGate, LoggedDb};
 
 /// Upper bounds of the buckets, in milliseconds.
 const BOUNDS_MS: [f64; 13] = [
     0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0,
 ];
 
-/// A gate whose waits are counted.
-pub(crate) struct Measured {
-    gate: Arc<dyn CommitGate>,
+/// Counts how long commits wait for other nodes.
+#[derive(Default)]
+pub(crate) struct WaitMetrics {
     waits: Histogram,
     /// Commits that did not get their answer in time, or whose epoch ended.
     unanswered: AtomicU64,
 }
 
-impl Measured {
-    pub(crate) fn new(gate: Arc<dyn CommitGate>) -> Arc<Measured> {
-        Arc::new(Measured {
-            gate,
-            waits: Histogram::default(),
-            unanswered: AtomicU64::new(0),
-        })
+impl WaitMetrics {
+    /// Counts one wait, which ended with a majority or without one.
+    pub(crate) fn add(&self, time: Duration, has_majority: bool) {
+        self.waits.add(time);
+        if !has_majority {
+            self.unanswered.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn metrics(&self, text: &mut MetricsText) {
@@ -46,30 +41,6 @@ impl Measured {
              outcome was decided later.",
             self.unanswered.load(Ordering::Relaxed),
         );
-    }
-}
-
-impl CommitGate for Measured {
-    fn waits(&self, db: &DbName) -> bool {
-        self.gate.waits(db)
-    }
-
-    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
-        let began = Instant::now();
-        let has_answer = self.gate.wait(db, pos);
-        self.waits.add(began.elapsed());
-        if !has_answer {
-            self.unanswered.fetch_add(1, Ordering::Relaxed);
-        }
-        has_answer
-    }
-
-    fn hides(&self, db: &DbName) -> bool {
-        self.gate.hides(db)
-    }
-
-    fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
-        self.gate.has(db, pos)
     }
 }
 

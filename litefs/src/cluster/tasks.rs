@@ -21,7 +21,6 @@ use super::roles::Roles;
 use crate::api::cluster::ClusterApi;
 use crate::config::{Resolved, Role};
 use crate::replication::replicas::Replicas;
-use crate::security::Security;
 use crate::store::data_dir::DataDir;
 
 pub(crate) struct Elected {
@@ -47,21 +46,10 @@ impl Guard {
     }
 }
 
-/// Keeps the list of removed nodes current, until Raft stops.
-async fn follow_members(security: Arc<Security>, mut views: watch::Receiver<View>) {
+/// Calls `apply` with the view, now and after each change.
+async fn follow(mut views: watch::Receiver<View>, apply: impl Fn(&View)) {
     loop {
-        security.set_removed(removed(&views.borrow_and_update()));
-        if views.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Keeps the list of expelled nodes current, until Raft stops.
-async fn follow_expelled(source: Arc<StoreSource>, mut views: watch::Receiver<View>) {
-    loop {
-        let expelled = views.borrow_and_update().state.expelled.clone();
-        source.set_expelled(expelled);
+        apply(&views.borrow_and_update());
         if views.changed().await.is_err() {
             return;
         }
@@ -70,10 +58,9 @@ async fn follow_expelled(source: Arc<StoreSource>, mut views: watch::Receiver<Vi
 
 /// A node is marked before its removal, which may fail. The mark counts once it is no member.
 fn removed(view: &View) -> BTreeSet<u64> {
-    let is_member = |id: &u64| view.voters.contains_key(id) || view.learners.contains_key(id);
     (view.state.removed.union(&view.state.expelled))
         .copied()
-        .filter(|id| !is_member(id))
+        .filter(|id| !view.is_member(*id))
         .collect()
 }
 
@@ -111,7 +98,9 @@ impl Elected {
         let cluster = cluster.await.context("open the files of the election")?;
         cluster.expect_stalls(crate::base::cpu_quota::expected_stall());
         if let Some(security) = ports.dialer.security() {
-            tokio::spawn(follow_members(security.clone(), cluster.watch()));
+            let security = security.clone();
+            let shut_out = move |view: &View| security.set_removed(removed(view));
+            tokio::spawn(follow(cluster.watch(), shut_out));
         }
         let election = Election::new(cluster, config, identity, roles, peers, replicas, target);
         let has_setup = wants_role(config) && config.exec.len() > 1;
@@ -137,7 +126,7 @@ impl Elected {
         let election = self.election.clone();
         let peers = &self.config.lease.election.peers;
         let names_others = peers.iter().any(|peer| peer.to_string() != election.me.url);
-        let is_candidate = self.is_candidate();
+        let is_candidate = election.is_candidate();
         move || is_candidate && (names_others || election.cluster.view().voters.len() > 1)
     }
 
@@ -153,10 +142,6 @@ impl Elected {
         move || drop(setup.lock().take())
     }
 
-    fn is_candidate(&self) -> bool {
-        self.config.lease.role == Role::Candidate
-    }
-
     /// Begins to take part.
     pub(crate) fn run(&self, source: Arc<StoreSource>) -> anyhow::Result<Guard> {
         let (calls, called) = std::sync::mpsc::channel();
@@ -167,7 +152,8 @@ impl Elected {
             .spawn(move || election.guard(&called))?;
         tokio::spawn(self.election.clone().run());
         tokio::spawn(self.election.clone().tell_accepted());
-        tokio::spawn(follow_expelled(source, self.election.cluster.watch()));
+        let refuse_streams = move |view: &View| source.set_expelled(view.state.expelled.clone());
+        tokio::spawn(follow(self.election.cluster.watch(), refuse_streams));
         tokio::spawn(super::warnings::run(self.election()));
         let peers = self.config.lease.election.peers.clone();
         tokio::spawn(super::neighbours::run(self.election(), peers));
@@ -182,7 +168,7 @@ impl Elected {
         let members = Members {
             election: self.election.clone(),
             peers: self.config.lease.election.peers.clone(),
-            resolver: Resolver::new(),
+            resolver: Resolver::default(),
             started_at: std::time::Instant::now(),
             followed_at: std::time::Instant::now(),
             asked_at: std::time::Instant::now(),
@@ -190,14 +176,5 @@ impl Elected {
         };
         tokio::spawn(members.run());
         Ok(Guard { calls, thread })
-    }
-
-    /// Gives the role and the vote of this node away, where the cluster can do without them.
-    pub(crate) async fn leave(&self) {
-        self.election.leave().await;
-    }
-
-    pub(crate) async fn shutdown(&self) {
-        self.election.cluster.shutdown().await;
     }
 }

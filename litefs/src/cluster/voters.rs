@@ -18,9 +18,8 @@ use futures_util::future::join_all;
 use super::decide::seats::{self, Fitness, Node, Seat, Seats};
 use super::election::Election;
 use crate::api::cluster::{Overview, show_id};
+use crate::base::timeouts::VOTER_SILENCE;
 
-/// A member is absent after this silence, or after three leases if that is longer.
-const SILENCE: Duration = Duration::from_secs(3);
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -83,7 +82,7 @@ impl Election {
     }
 
     pub(super) fn is_absent(&self, id: NodeId) -> bool {
-        self.silence_of(id) > SILENCE.max(self.cluster.timing().lease * 3)
+        self.silence_of(id) > VOTER_SILENCE.max(self.cluster.timing().lease * 3)
     }
 
     /// Returns how many more voters may fail, as this primary sees it. A voter with an ill disk has
@@ -179,11 +178,10 @@ impl Election {
     /// Records the new addresses of members. Returns the newcomers, and why others must wait.
     async fn hear_requests(&self) -> anyhow::Result<(Newcomers, Vec<String>)> {
         let (view, me) = (self.cluster.view(), self.node_id());
-        let listed = |id: &NodeId| view.voters.get(id).or(view.learners.get(id));
         let mut asked = self.roster.joining.requests();
         asked.insert(me, self.me.clone());
         asked.retain(|id, member| {
-            let is_served = listed(id) == Some(member);
+            let is_served = view.member(*id) == Some(member);
             if is_served {
                 self.roster.joining.forget(*id);
             }
@@ -193,7 +191,7 @@ impl Election {
         let (mut changed, mut newcomers) = (BTreeMap::new(), Newcomers::new());
         let mut failures = Vec::new();
         for ((id, member), answer) in asked.into_iter().zip(answers) {
-            match (answer, listed(&id)) {
+            match (answer, view.member(id)) {
                 (Ok(overview), _) if overview.node.id != show_id(id) => {}
                 (Ok(overview), Some(known)) => {
                     match self.check_is_no_copy(&overview, known).await {
@@ -227,10 +225,9 @@ impl Election {
     }
 
     fn note_reverted(&self, review: &mut Review, view: &View) {
-        let listed = |id: &NodeId| view.voters.get(id).or(view.learners.get(id));
         let noticed = self.cluster.take_reverted().into_iter();
         for id in noticed.chain(self.replicas.take_reverted()) {
-            if let Some(member) = listed(&id)
+            if let Some(member) = view.member(id)
                 && review.reverted.insert(id)
             {
                 tracing::warn!(
@@ -241,7 +238,7 @@ impl Election {
                 );
             }
         }
-        review.reverted.retain(|id| listed(id).is_some());
+        review.reverted.retain(|id| view.is_member(*id));
     }
 
     /// Asks all members that are not absent.

@@ -8,13 +8,12 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
 use std::os::fd::FromRawFd as _;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::Arc;
 use std::{io, mem, ptr};
 
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::process::{Pid, PidfdFlags, Signal};
+use rustix::process::{Pid, PidfdFlags};
 
 use crate::exec::{ExecError, FORWARDED};
 
@@ -27,12 +26,10 @@ use crate::exec::{ExecError, FORWARDED};
 /// The program cannot be started, or waited for.
 pub(super) fn run(command: &[OsString]) -> Result<i32, ExecError> {
     let (program, args) = command.split_first().expect("clap requires a command");
-    let name = || program.to_string_lossy().into_owned();
+    let name = program.to_string_lossy();
+    let failed = |source| ExecError::start(&name, source);
     // From before the program starts, so that no signal is lost.
-    let (signals, before) = take_signals().map_err(|source| ExecError::Start {
-        program: name(),
-        source: Arc::new(source),
-    })?;
+    let (signals, before) = take_signals().map_err(failed)?;
     let parent = rustix::process::getpid();
     let mut starting = Command::new(program);
     starting.args(args);
@@ -40,23 +37,12 @@ pub(super) fn run(command: &[OsString]) -> Result<i32, ExecError> {
     unsafe {
         starting.pre_exec(move || {
             libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
-            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-            match rustix::process::getppid() == Some(parent) {
-                true => Ok(()),
-                false => Err(io::ErrorKind::NotConnected.into()),
-            }
+            crate::exec::keeper::die_with(parent)
         });
     }
-    let mut child = starting.spawn().map_err(|source| ExecError::Start {
-        program: name(),
-        source: Arc::new(source),
-    })?;
-    let status = wait(&mut child, &signals).map_err(|source| ExecError::Wait {
-        program: name(),
-        source: Arc::new(source),
-    })?;
-    let by_signal = || status.signal().map(|signal| 128 + signal);
-    Ok(status.code().or_else(by_signal).unwrap_or(1))
+    let mut child = starting.spawn().map_err(failed)?;
+    let status = wait(&mut child, &signals).map_err(|source| ExecError::wait(&name, source))?;
+    Ok(crate::exec::exit_code(status))
 }
 
 /// Passes signals on until the program ends.

@@ -127,17 +127,15 @@ struct PreferArgs {
     output: Output,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    super::block_on(async {
-        match &args.command {
-            Command::List(args) => list(args).await,
-            Command::Add(args) => add(args).await,
-            Command::Remove(args) => remove(args).await,
-            Command::Recover(args) => super::recover::run(args).await,
-            Command::Durability(args) => durability(args).await,
-            Command::Prefer(args) => prefer(args).await,
-        }
-    })
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    match &args.command {
+        Command::List(args) => list(args).await,
+        Command::Add(args) => add(args).await,
+        Command::Remove(args) => remove(args).await,
+        Command::Recover(args) => super::recover::run(args).await,
+        Command::Durability(args) => durability(args).await,
+        Command::Prefer(args) => prefer(args).await,
+    }
 }
 
 async fn list(args: &ListArgs) -> anyhow::Result<i32> {

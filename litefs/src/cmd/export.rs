@@ -39,11 +39,7 @@ pub(super) struct Args {
     output: Output,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    super::block_on(export(args))
-}
-
-async fn export(args: &Args) -> anyhow::Result<i32> {
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     if args.path.is_dir() {
         anyhow::bail!("{} is a directory: name a file in it", args.path.display());
     }
@@ -64,7 +60,7 @@ async fn export(args: &Args) -> anyhow::Result<i32> {
 async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u64> {
     let request = path_with_query("/export", "name", &args.name);
     let bar = progress::spinner("exporting");
-    let (head, mut body) = client.get(&request).await?.into_parts();
+    let (head, body) = client.get(&request).await?.into_parts();
     if let Some(len) = body.size_hint().exact() {
         progress::count_bytes(&bar, len);
     }
@@ -75,15 +71,27 @@ async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u
     );
     // Another user may have a leftover open. If it stays, `create` reports it.
     let _ = std::fs::remove_file(path);
+    let file = create(path, mode).await?;
+    let source = format!("{}{request}", client.url());
+    save(body, &source, file, path, |len| bar.set_position(len)).await
+}
+
+/// Writes a body from the URL `source` into the file at `path`, and syncs it. Returns its length.
+pub(super) async fn save(
+    mut body: hyper::body::Incoming,
+    source: &str,
+    mut file: tokio::fs::File,
+    path: &Path,
+    on_progress: impl Fn(u64),
+) -> anyhow::Result<u64> {
     let context = || format!("write {}", path.display());
-    let mut file = create(path, mode).await.with_context(context)?;
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
-        let frame = frame.with_context(|| format!("read {}{request}", client.url()))?;
+        let frame = frame.with_context(|| format!("read {source}"))?;
         if let Some(data) = frame.data_ref() {
             file.write_all(data).await.with_context(context)?;
             bytes += data.len() as u64;
-            bar.set_position(bytes);
+            on_progress(bytes);
         }
     }
     file.flush().await.with_context(context)?;
@@ -102,10 +110,11 @@ fn mode_of_copy(of_database: Option<u32>, of_old_file: Option<u32>) -> u32 {
 }
 
 /// Creates a file that does not exist yet.
-pub(super) async fn create(path: &Path, mode: u32) -> io::Result<tokio::fs::File> {
+pub(super) async fn create(path: &Path, mode: u32) -> anyhow::Result<tokio::fs::File> {
     let mut options = tokio::fs::File::options();
     options.write(true).create_new(true).mode(mode);
-    options.open(path).await
+    let file = options.open(path).await;
+    file.with_context(|| format!("write {}", path.display()))
 }
 
 /// Puts the finished file in place of `path`, durably.
@@ -206,7 +215,7 @@ mod tests {
             std::fs::write(with_suffix(&path, suffix), "old").unwrap();
         }
         assert_eq!(
-            export(&args("dir/my app.db", path.clone()).await)
+            run(&args("dir/my app.db", path.clone()).await)
                 .await
                 .unwrap(),
             0
@@ -226,7 +235,7 @@ mod tests {
             for suffix in ["", "-wal"] {
                 std::fs::write(with_suffix(&path, suffix), "old").unwrap();
             }
-            let error = export(&args(name, path.clone()).await)
+            let error = run(&args(name, path.clone()).await)
                 .await
                 .unwrap_err()
                 .to_string();

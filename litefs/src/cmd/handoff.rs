@@ -12,11 +12,10 @@ use super::status::{self, label};
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::Peer;
 use crate::api::status::{Detail, LeaseType, Status};
+use crate::base::timeouts::HANDOFF_RESPONSE;
 
 /// How long until the other node takes writes.
 const OPEN: Duration = Duration::from_secs(10);
-/// How long a node has for the handoff itself.
-const HANDOFF: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(5);
 
 /// Give the primary's role to another node.
@@ -46,42 +45,38 @@ pub(super) struct PromoteArgs {
     output: Output,
 }
 
-pub(super) fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
-    super::block_on(async {
-        let client = Client::new(args.node.url.clone());
-        let before = status::ask_for(&client, Detail::Nodes).await?;
-        check_elected(&before)?;
-        let path = match &args.to {
-            None => "/handoff".to_owned(),
-            Some(name) => {
-                let to = status::find(&before, name)?;
-                if before.primary.as_ref() == Some(&to.node.id) {
-                    let text = format!("{} is the primary already", label(&to.node));
-                    return Ok(args.output.done(text, &unchanged(&before)));
-                }
-                if !to.votes && !to.stands_by {
-                    bail!(
-                        "{} does not vote in this cluster: name a voter",
-                        label(&to.node)
-                    );
-                }
-                path_with_query("/handoff", "node", &to.node.id)
+pub(super) async fn handoff(args: &HandoffArgs) -> anyhow::Result<i32> {
+    let client = Client::new(args.node.url.clone());
+    let before = status::ask_for(&client, Detail::Nodes).await?;
+    check_elected(&before)?;
+    let path = match &args.to {
+        None => "/handoff".to_owned(),
+        Some(name) => {
+            let to = status::find(&before, name)?;
+            if before.primary.as_ref() == Some(&to.node.id) {
+                let text = format!("{} is the primary already", label(&to.node));
+                return Ok(args.output.done(text, &unchanged(&before)));
             }
-        };
-        change(&client, &path, &before, args.output).await
-    })
+            if !to.votes && !to.stands_by {
+                bail!(
+                    "{} does not vote in this cluster: name a voter",
+                    label(&to.node)
+                );
+            }
+            path_with_query("/handoff", "node", &to.node.id)
+        }
+    };
+    change(&client, &path, &before, args.output).await
 }
 
-pub(super) fn promote(args: &PromoteArgs) -> anyhow::Result<i32> {
-    super::block_on(async {
-        let client = Client::new(args.node.url.clone());
-        let before = status::ask_for(&client, Detail::Nodes).await?;
-        if before.primary.as_ref() == Some(&before.asked) {
-            return Ok((args.output).done("this node is the primary already", &unchanged(&before)));
-        }
-        check_elected(&before)?;
-        change(&client, "/promote", &before, args.output).await
-    })
+pub(super) async fn promote(args: &PromoteArgs) -> anyhow::Result<i32> {
+    let client = Client::new(args.node.url.clone());
+    let before = status::ask_for(&client, Detail::Nodes).await?;
+    if before.primary.as_ref() == Some(&before.asked) {
+        return Ok((args.output).done("this node is the primary already", &unchanged(&before)));
+    }
+    check_elected(&before)?;
+    change(&client, "/promote", &before, args.output).await
 }
 
 fn unchanged(status: &Status) -> serde_json::Value {
@@ -107,9 +102,11 @@ async fn change(
     output: Output,
 ) -> anyhow::Result<i32> {
     let began = Instant::now();
-    let asked = tokio::time::timeout(HANDOFF, client.post_json::<Peer>(path)).await;
+    let asked = tokio::time::timeout(HANDOFF_RESPONSE, client.post_json::<Peer>(path)).await;
     let Ok(to) = asked else {
-        bail!("no answer within {HANDOFF:?}: `litefs status` shows which node is the primary");
+        bail!(
+            "no answer within {HANDOFF_RESPONSE:?}: `litefs status` shows which node is the primary"
+        );
     };
     let to = to?;
     let handed = began.elapsed();

@@ -42,11 +42,7 @@ pub(super) struct Args {
     output: Output,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    super::block_on(import(args))
-}
-
-async fn import(args: &Args) -> anyhow::Result<i32> {
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let context = || format!("read {}", args.path.display());
     let bar = progress::spinner("importing");
     let whole = WithCompanions::of(&args.path).with_context(context)?;
@@ -251,7 +247,7 @@ mod tests {
                 name: "my app.db".to_owned(),
                 path: path.clone(),
             };
-            assert_eq!(import(&args).await.unwrap(), 0);
+            assert_eq!(run(&args).await.unwrap(), 0);
             assert_eq!(databases.lock()["my app.db"], content);
         }
     }
@@ -292,7 +288,7 @@ mod tests {
                 name: name.to_owned(),
                 path: dir.path().join("primary/dbs").join(name).join("database"),
             };
-            assert_eq!(import(&args).await.unwrap(), 0);
+            assert_eq!(run(&args).await.unwrap(), 0);
             let taken = dir.path().join(name);
             std::fs::write(&taken, &databases.lock()[name]).unwrap();
             let taken = rusqlite::Connection::open(&taken).unwrap();
@@ -343,10 +339,10 @@ mod tests {
             name: "db".to_owned(),
             path: path.clone(),
         };
-        let error = import(&args).await.unwrap_err().to_string();
+        let error = run(&args).await.unwrap_err().to_string();
         assert_eq!(error, format!("read {}", path.display()));
         std::fs::write(&path, "").unwrap();
-        let error = import(&args).await.unwrap_err().to_string();
+        let error = run(&args).await.unwrap_err().to_string();
         assert!(
             error.ends_with("/import?name=db: 400 Bad Request: not a database"),
             "{error}"

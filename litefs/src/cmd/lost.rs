@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Subcommand;
 use http_body_util::BodyExt as _;
-use tokio::io::AsyncWriteExt as _;
+use serde::de::DeserializeOwned;
 
 use super::NodeArgs;
+use super::table::dash;
 use crate::api::client::Client;
 use crate::api::diverged::{Detail, Listing, Summary};
 use crate::api::events::rfc3339;
@@ -70,12 +71,8 @@ enum Command {
     },
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    super::block_on(run_command(&args.command))
-}
-
-async fn run_command(command: &Command) -> anyhow::Result<i32> {
-    match command {
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    match &args.command {
         Command::List { node, json } => {
             let client = Client::new(node.url.clone());
             print(&client, "/v1/lost", *json, |listing: &Listing| {
@@ -139,7 +136,12 @@ async fn text_of(client: &Client, path: &str) -> anyhow::Result<bytes::Bytes> {
         .to_bytes())
 }
 
-async fn print<T: serde::de::DeserializeOwned>(
+fn parse<T: DeserializeOwned>(client: &Client, path: &str, text: &[u8]) -> anyhow::Result<T> {
+    let read = serde_json::from_slice(text);
+    read.with_context(|| format!("unexpected answer from {}{path}", client.url()))
+}
+
+async fn print<T: DeserializeOwned>(
     client: &Client,
     path: &str,
     json: bool,
@@ -150,8 +152,7 @@ async fn print<T: serde::de::DeserializeOwned>(
         println!("{}", String::from_utf8_lossy(&text));
         return Ok(());
     }
-    let read = serde_json::from_slice(&text);
-    show(&read.with_context(|| format!("unexpected answer from {}{path}", client.url()))?);
+    show(&parse(client, path, &text)?);
     Ok(())
 }
 
@@ -167,9 +168,7 @@ async fn export(client: &Client, id: &str, output: Option<&Path>) -> anyhow::Res
 
 async fn export_ltx(client: &Client, id: &str, output: Option<&Path>) -> anyhow::Result<()> {
     let entry = entry_path(id)?;
-    let text = text_of(client, &entry).await?;
-    let detail: Detail = serde_json::from_slice(&text)
-        .with_context(|| format!("unexpected answer from {}{entry}", client.url()))?;
+    let detail: Detail = parse(client, &entry, &text_of(client, &entry).await?)?;
     if detail.records.is_empty() {
         anyhow::bail!(
             "{id} has no transactions: the log did not have them{}; try without --ltx",
@@ -202,37 +201,16 @@ fn suffix(why: Option<&str>) -> String {
 
 /// Writes an answer to a new file and syncs it; returns its length.
 async fn download(client: &Client, request: &str, path: &Path) -> anyhow::Result<u64> {
-    let mut body = client.get(request).await?.into_body();
-    let context = || format!("write {}", path.display());
-    // What is there may be another copy of the same: it is not written over.
-    let file = super::export::create(path, super::export::PRIVATE).await;
-    let mut file = file.with_context(context)?;
-    let write = async {
-        let mut bytes = 0;
-        while let Some(frame) = body.frame().await {
-            let frame = frame.with_context(|| format!("read {}{request}", client.url()))?;
-            if let Some(data) = frame.data_ref() {
-                file.write_all(data).await.with_context(context)?;
-                bytes += data.len() as u64;
-            }
-        }
-        file.flush().await.with_context(context)?;
-        file.sync_all().await.with_context(context)?;
-        Ok(bytes)
-    };
-    let written = write.await;
+    let body = client.get(request).await?.into_body();
+    // An existing file may be another copy of the same entry, so it is not overwritten.
+    let file = super::export::create(path, super::export::PRIVATE).await?;
+    let source = format!("{}{request}", client.url());
+    let written = super::export::save(body, &source, file, path, |_| {}).await;
     if written.is_err() {
         // The error is what matters.
         let _ = std::fs::remove_file(path);
     }
     written
-}
-
-fn shown(text: &str) -> &str {
-    match text {
-        "" => "-",
-        text => text,
-    }
 }
 
 fn lost_count(summary: &Summary) -> String {
@@ -260,31 +238,20 @@ fn table(lost: &[Summary]) -> String {
         "LAST",
         "BYTES",
     ];
-    let mut rows = vec![head.map(str::to_owned)];
-    rows.extend(lost.iter().map(|summary| {
+    let rows = Vec::from_iter(lost.iter().map(|summary| {
         let entry = &summary.entry;
         [
             entry.id.clone(),
-            shown(&entry.database).to_owned(),
+            dash(&entry.database),
             rfc3339(entry.when_ms),
             entry.reason.to_string(),
             lost_count(summary),
             entry.fork.as_deref().unwrap_or("?").to_owned(),
-            shown(&entry.last).to_owned(),
+            dash(&entry.last),
             summary.disk_bytes.to_string(),
         ]
     }));
-    let width = |i: usize| rows.iter().map(|row| row[i].chars().count()).max();
-    let widths: Vec<usize> = (0..head.len()).filter_map(width).collect();
-    let mut text = String::new();
-    for row in &rows {
-        let cells = row.iter().zip(&widths);
-        let line: String = cells
-            .map(|(cell, width)| format!("{cell:width$}  "))
-            .collect();
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
+    let mut text = super::table::table(head, &rows);
     for summary in lost {
         if let Some(problem) = &summary.problem {
             text.push_str(&format!("{}: {problem}\n", summary.entry.id));
@@ -308,17 +275,17 @@ fn describe(detail: &Detail) -> String {
     let logged = &entry.transactions;
     let mut lines = vec![
         ("id", entry.id.clone()),
-        ("database", shown(&entry.database).to_owned()),
+        ("database", dash(&entry.database)),
         ("when", rfc3339(entry.when_ms)),
         ("reason", entry.reason.to_string()),
         (
             "node",
-            format!("{} {}", shown(&entry.hostname), entry.node_id),
+            format!("{} {}", dash(&entry.hostname), entry.node_id),
         ),
         ("lost", format!("{} transactions", lost_count(summary))),
         (
             "last",
-            format!("{} in epoch {}", shown(&entry.last), entry.epoch),
+            format!("{} in epoch {}", dash(&entry.last), entry.epoch),
         ),
         (
             "common up to",

@@ -119,16 +119,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Init(args) => init::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Run(args) => run::run(&args),
-        Command::Export(args) => export::run(&args),
-        Command::Import(args) => import::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Cluster(args) => cluster::run(&args),
-        Command::Handoff(args) => handoff::handoff(&args),
-        Command::Promote(args) => handoff::promote(&args),
+        Command::Export(args) => block_on(export::run(&args)),
+        Command::Import(args) => block_on(import::run(&args)),
+        Command::Status(args) => block_on(status::run(&args)),
+        Command::Cluster(args) => block_on(cluster::run(&args)),
+        Command::Handoff(args) => block_on(handoff::handoff(&args)),
+        Command::Promote(args) => block_on(handoff::promote(&args)),
         Command::Bench(args) => bench::run(&args),
-        Command::Lost(args) => lost::run(&args),
+        Command::Lost(args) => block_on(lost::run(&args)),
         Command::Verify(args) => verify::run(&args),
-        Command::Wait(args) => wait::run(&args),
+        Command::Wait(args) => block_on(wait::run(&args)),
         Command::Secret(args) => secret::run(&args),
         Command::Token(args) => token::run(&args),
         Command::Version(args) => version::run(&args),
@@ -165,10 +165,14 @@ pub(crate) fn check(words: &[&str]) -> Result<(), clap::Error> {
 
 /// Runs a command that only asks a node: one thread is enough.
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    runtime()?.block_on(command)
+}
+
+/// Builds a runtime on the calling thread.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?
-        .block_on(command)
+        .build()
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! `litefs mount`: runs a node.
 
+use super::node_process::open_log;
 use crate::config::{self, Env, Overrides, Resolved};
-use crate::exec::{Signals, asks_to_stop};
+use crate::exec::Signals;
 use anyhow::Context as _;
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Mount the directory, join the cluster, and run programs.
@@ -15,30 +15,14 @@ pub(super) struct Args {
     /// Config file to use instead of searching for one.
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
-    /// Do not replace environment variables in the config file.
-    #[arg(long)]
-    no_expand_env: bool,
-    /// Do not unmount an existing mount at the directory.
-    #[arg(long)]
-    skip_unmount: bool,
-    /// Log every request to the mount.
-    #[arg(long = "fuse.debug")]
-    fuse_debug: bool,
-    /// Log at debug level: the node's decisions.
-    #[arg(long)]
-    debug: bool,
-    /// Log at trace level: every step.
-    #[arg(long)]
-    tracing: bool,
+    #[command(flatten)]
+    overrides: Overrides,
     /// For `litefs dev`: append the log to this file, apart from the program's output.
     #[arg(long, hide = true)]
     log_file: Option<PathBuf>,
     /// For `litefs dev`: dial other nodes from this address.
     #[arg(long, hide = true)]
     dial_from: Option<std::net::IpAddr>,
-    /// Program to run instead of `exec` of the config file.
-    #[arg(last = true, value_name = "CMD")]
-    command: Vec<OsString>,
 }
 
 /// Reads the configuration and hands it to `node`; returns the exit code.
@@ -47,14 +31,8 @@ pub(super) fn run(
     node: impl FnOnce(Resolved) -> anyhow::Result<i32>,
 ) -> anyhow::Result<i32> {
     let env = Env::from_process();
-    let config = config::load(args.config.as_deref(), &args.overrides(), &env)?;
-    let log_file = args.log_file.as_ref().map(|path| {
-        let file = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(path);
-        file.with_context(|| format!("open {}", path.display()))
-    });
+    let config = config::load(args.config.as_deref(), &args.overrides, &env)?;
+    let log_file = args.log_file.as_deref().map(open_log);
     crate::logging::init(&config, log_file.transpose()?)?;
     if let Some(address) = args.dial_from {
         crate::net::SOURCE.get_or_init(|| address);
@@ -69,31 +47,15 @@ pub(super) fn run(
     }
 }
 
-impl Args {
-    fn overrides(&self) -> Overrides {
-        Overrides {
-            no_expand_env: self.no_expand_env,
-            fuse_debug: self.fuse_debug,
-            debug: self.debug,
-            tracing: self.tracing,
-            skip_unmount: self.skip_unmount,
-            command: self.command.clone(),
-        }
-    }
-}
-
 /// Waits to be told to stop, so that one can look around after a failure (`exit-on-error: false`).
 fn stay_up(error: &anyhow::Error) -> anyhow::Result<()> {
     tracing::error!(
         error = format!("{error:#}"),
         "node failed; exit-on-error is false, staying up"
     );
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
+    super::block_on(async {
         let mut signals = Signals::install().context("install signal handlers")?;
-        while !asks_to_stop(signals.recv().await) {}
+        signals.until_stop().await;
         Ok(())
     })
 }
@@ -102,6 +64,7 @@ fn stay_up(error: &anyhow::Error) -> anyhow::Result<()> {
 mod tests {
     use super::super::{Command, parse};
     use super::*;
+    use std::ffi::OsString;
 
     fn args(line: &str) -> Args {
         let words = line.split(' ').map(OsString::from);
@@ -117,11 +80,16 @@ mod tests {
             "litefs mount -config=/x.yml -no-expand-env -skip-unmount=true -fuse.debug -debug=false -tracing -- app -config y",
         );
         assert_eq!(all.config, Some("/x.yml".into()));
-        assert!(all.no_expand_env && all.skip_unmount && all.fuse_debug && all.tracing);
-        assert!(!all.debug);
-        assert_eq!(all.command, ["app", "-config", "y"]);
+        assert!(all.overrides.no_expand_env && all.overrides.skip_unmount);
+        assert!(all.overrides.fuse_debug && all.overrides.tracing);
+        assert!(!all.overrides.debug);
+        assert_eq!(all.overrides.command, ["app", "-config", "y"]);
         let none = args("litefs mount");
-        assert!(none.config.is_none() && none.command.is_empty() && !none.no_expand_env);
+        assert!(
+            none.config.is_none()
+                && none.overrides.command.is_empty()
+                && !none.overrides.no_expand_env
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A node that runs as a child of this command, for `litefs dev` and `litefs bench`.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -23,9 +24,7 @@ pub(super) fn is_interrupted() -> bool {
 
 /// Lets a signal end the waits of this command, which then stops its nodes in order.
 pub(super) fn stop_on_signals() -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = crate::cmd::runtime()?;
     let mut signals = runtime.block_on(async { Signals::install() })?;
     std::thread::spawn(move || {
         runtime.block_on(async {
@@ -58,6 +57,12 @@ pub(super) fn wait_until(
         std::thread::sleep(POLL);
     }
     Ok(())
+}
+
+/// Opens the log of a node for appending.
+pub(super) fn open_log(path: &Path) -> anyhow::Result<File> {
+    let file = File::options().create(true).append(true).open(path);
+    file.with_context(|| format!("open {}", path.display()))
 }
 
 /// The process of a node, while it has one, and its mount point.

@@ -5,7 +5,6 @@ use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -18,11 +17,10 @@ use crate::api::client::{Client, ClientError};
 use crate::api::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, Peer};
 use crate::api::info::NodeInfo;
 use crate::base::files::with_suffix;
+use crate::base::timeouts::HANDOFF_RESPONSE;
 use crate::exec::ExecError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the handoff of the primary's role may take.
-const PROMOTE: Duration = Duration::from_secs(30);
 /// How long the node may take to say whether it still has the role.
 const LAST_LOOK: Duration = Duration::from_secs(5);
 
@@ -191,7 +189,7 @@ async fn wait_for_lock_file(path: PathBuf) {
 async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
     let promoted = loop {
-        match tokio::time::timeout(PROMOTE, client.post_json::<Peer>("/promote")).await {
+        match tokio::time::timeout(HANDOFF_RESPONSE, client.post_json::<Peer>("/promote")).await {
             Ok(Err(ClientError::Status { body, .. }))
                 if body.contains(HELD) && began.elapsed() < limit => {}
             promoted => break promoted,
@@ -205,7 +203,7 @@ async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> a
             primary.as_deref().unwrap_or("unknown")
         ),
         Ok(Err(error)) => Err(anyhow::Error::from(error).context("-promote")),
-        Err(_) => bail!("-promote: no answer within {PROMOTE:?}: see `litefs status`"),
+        Err(_) => bail!("-promote: no answer within {HANDOFF_RESPONSE:?}: see `litefs status`"),
     }
 }
 
@@ -242,10 +240,7 @@ fn not_ready(client: &Client, limit: Duration, last: Option<ClientError>) -> any
 fn exec(command: &[OsString]) -> ExecError {
     let (program, args) = command.split_first().expect("clap requires a command");
     let source = std::process::Command::new(program).args(args).exec();
-    ExecError::Start {
-        program: program.to_string_lossy().into_owned(),
-        source: Arc::new(source),
-    }
+    ExecError::start(&program.to_string_lossy(), source)
 }
 
 impl Args {
@@ -263,6 +258,7 @@ mod tests {
     use super::*;
     use crate::api::info::PrimaryInfo;
     use axum::{Json, Router, routing};
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn args(line: &str) -> Args {

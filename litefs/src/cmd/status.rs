@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::NodeArgs;
+use super::table::dash;
 use super::table::table;
 use crate::api::client::Client;
 use crate::api::cluster::Peer;
@@ -38,15 +39,13 @@ pub(super) struct Args {
     all: bool,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    super::block_on(async {
-        let status = ask(&Client::new(args.node.url.clone())).await?;
-        match args.json {
-            true => println!("{}", serde_json::to_string_pretty(&status)?),
-            false => print!("{}", show(&status, args.all)),
-        }
-        Ok(0)
-    })
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    let status = ask(&Client::new(args.node.url.clone())).await?;
+    match args.json {
+        true => println!("{}", serde_json::to_string_pretty(&status)?),
+        false => print!("{}", show(&status, args.all)),
+    }
+    Ok(0)
 }
 
 /// Asks a node for the whole cluster.
@@ -256,12 +255,7 @@ fn warnings(status: &Status) -> Vec<String> {
                 .iter()
                 .map(|url| format!("{url} (no answer)")),
         );
-        let mut levels = status
-            .databases
-            .iter()
-            .map(|db| &db.durability)
-            .chain([&status.durability]);
-        if !waiting.is_empty() && levels.any(|level| level.as_deref() == Some("quorum")) {
+        if !waiting.is_empty() && status.uses("quorum") {
             let text = "one node is the whole majority, so a `quorum` commit is only on its disk";
             warnings.push(text.to_owned());
         }
@@ -423,13 +417,6 @@ fn standing(copy: &DbCopy, status: &Status) -> String {
         (Some(0), _) => "level".to_owned(),
         (Some(n), None) => format!("{n} tx"),
         (Some(n), Some(ms)) => format!("{n} tx, {ms} ms"),
-    }
-}
-
-fn dash(text: &str) -> String {
-    match text.is_empty() {
-        true => "-".to_owned(),
-        false => text.to_owned(),
     }
 }
 

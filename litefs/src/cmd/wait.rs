@@ -40,25 +40,23 @@ pub(super) struct Args {
     output: Output,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     if let Some(pos) = &args.pos {
         check_pos(&args.db, pos).context("-pos")?;
     }
-    super::block_on(async {
-        let client = Client::new(args.node.url.clone());
-        let level = args.consistency.map(|level| level.to_string());
-        let path = wait_path(
-            args.db.as_str(),
-            args.pos.as_deref().map(str::trim),
-            level.as_deref(),
-            args.timeout,
-        );
-        let asked = client.get_json::<Waited>(&path);
-        let Ok(waited) = tokio::time::timeout(args.timeout + GRACE, asked).await else {
-            bail!("{} does not answer: see its log", args.node.url);
-        };
-        let position = waited?.position;
-        let json = json!({"position": position});
-        Ok(args.output.done(position.unwrap_or_default(), &json))
-    })
+    let client = Client::new(args.node.url.clone());
+    let level = args.consistency.map(|level| level.to_string());
+    let path = wait_path(
+        args.db.as_str(),
+        args.pos.as_deref().map(str::trim),
+        level.as_deref(),
+        args.timeout,
+    );
+    let asked = client.get_json::<Waited>(&path);
+    let Ok(waited) = tokio::time::timeout(args.timeout + GRACE, asked).await else {
+        bail!("{} does not answer: see its log", args.node.url);
+    };
+    let position = waited?.position;
+    let json = json!({"position": position});
+    Ok(args.output.done(position.unwrap_or_default(), &json))
 }

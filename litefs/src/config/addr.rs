@@ -70,7 +70,7 @@ impl FromStr for ListenAddr {
 impl fmt::Display for ListenAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = self.host.as_deref().unwrap_or_default();
-        write!(f, "{}:{}", Bracketed(host), self.port)
+        f.write_str(&authority(host, self.port))
     }
 }
 
@@ -105,7 +105,7 @@ impl NodeUrl {
     /// `HOST:PORT`, as in the `Host` header.
     #[must_use]
     pub fn authority(&self) -> String {
-        format!("{}:{}", Bracketed(&self.host), self.port)
+        authority(&self.host, self.port)
     }
 }
 
@@ -156,16 +156,11 @@ fn unbracket(host: &str) -> Option<&str> {
     }
 }
 
-/// Shows an IPv6 address in brackets, anything else as it is.
-struct Bracketed<'a>(&'a str);
-
-impl fmt::Display for Bracketed<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.contains(':') {
-            write!(f, "[{}]", self.0)
-        } else {
-            f.write_str(self.0)
-        }
+/// Returns `HOST:PORT`, with an IPv6 address in brackets.
+fn authority(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
     }
 }
 

@@ -28,11 +28,7 @@ impl Env {
         let vars = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        let os_hostname = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
-        Self::new(vars, os_hostname)
+        Self::new(vars, os_hostname())
     }
 
     /// Builds an environment from its parts.
@@ -70,6 +66,12 @@ impl Env {
     fn value(&self, name: &str) -> &str {
         self.get(name).unwrap_or(self.unset)
     }
+}
+
+/// Returns the host name that the kernel has.
+pub(crate) fn os_hostname() -> String {
+    let uname = rustix::system::uname();
+    uname.nodename().to_string_lossy().into_owned()
 }
 
 /// Replaces every variable and expression of `text`.

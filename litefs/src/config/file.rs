@@ -8,6 +8,7 @@ use super::scalar::{Flag, Number};
 use super::size::ByteSize;
 use super::{ConfigError, keys};
 use serde::Deserialize;
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{self, Deserializer, SeqAccess, Visitor};
 
 /// The whole file.
@@ -143,10 +144,7 @@ pub(crate) struct Proxy {
 
 /// `proxy.db`: one name, or a list of names and patterns.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Names {
-    One(String),
-    Several(Vec<String>),
-}
+pub(crate) struct Names(pub(crate) Vec<String>);
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -181,6 +179,16 @@ pub(crate) struct ExecLine {
     pub(crate) if_candidate: bool,
     #[serde(deserialize_with = "flag")]
     pub(crate) if_primary: bool,
+}
+
+impl ExecLine {
+    /// Returns an entry that runs on every node.
+    pub(crate) fn of(cmd: &str) -> ExecLine {
+        ExecLine {
+            cmd: cmd.to_owned(),
+            ..ExecLine::default()
+        }
+    }
 }
 
 impl File {
@@ -273,19 +281,16 @@ impl<'de> Visitor<'de> for NamesVisitor {
     }
 
     fn visit_str<E: de::Error>(self, name: &str) -> Result<Names, E> {
-        Ok(Names::One(name.to_owned()))
+        let name = (!name.is_empty()).then(|| name.to_owned());
+        Ok(Names(Vec::from_iter(name)))
     }
 
     fn visit_u64<E: de::Error>(self, name: u64) -> Result<Names, E> {
-        Ok(Names::One(name.to_string()))
+        Ok(Names(vec![name.to_string()]))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Names, A::Error> {
-        let mut names = Vec::new();
-        while let Some(name) = list.next_element()? {
-            names.push(name);
-        }
-        Ok(Names::Several(names))
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Names, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list)).map(Names)
     }
 }
 
@@ -302,19 +307,11 @@ impl<'de> Visitor<'de> for ExecVisitor {
         if cmd.trim().is_empty() {
             return Ok(Exec::default());
         }
-        Ok(Exec(vec![ExecLine {
-            cmd: cmd.to_owned(),
-            if_candidate: false,
-            if_primary: false,
-        }]))
+        Ok(Exec(vec![ExecLine::of(cmd)]))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Exec, A::Error> {
-        let mut lines = Vec::new();
-        while let Some(line) = list.next_element()? {
-            lines.push(line);
-        }
-        Ok(Exec(lines))
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Exec, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list)).map(Exec)
     }
 }
 
@@ -472,20 +469,16 @@ mod tests {
     #[test]
     fn every_listed_key_exists() {
         for key in keys::KEYS {
-            let text = match key.path.strip_prefix("exec.") {
+            let text = match key.strip_prefix("exec.") {
                 Some(word) => format!("exec: [{{{word}: }}]"),
                 None => {
-                    let words: Vec<_> = key.path.split('.').collect();
+                    let words: Vec<_> = key.split('.').collect();
                     format!("{}: {}", words.join(": {"), "}".repeat(words.len() - 1))
                 }
             };
             // `cmd` alone must not be empty; every other key may be.
             if let Err(error) = File::parse(&text) {
-                assert!(
-                    !error.to_string().contains("unknown"),
-                    "{}: {error}",
-                    key.path
-                );
+                assert!(!error.to_string().contains("unknown"), "{key}: {error}");
             }
         }
     }

@@ -1,117 +1,88 @@
 //! Every key of the config file, once; and the nearest of them to a key that does not exist.
 
-use Support::{Full, Ignored, Ours, Refused};
-
-/// What a key does in this version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Support {
-    /// A key of LiteFS, with its meaning.
-    Full,
-    /// A key of LiteFS that has no effect here.
-    Ignored,
-    /// A key of LiteFS that is refused where it would switch something on.
-    Refused,
-    /// A key LiteFS does not have.
-    Ours,
-}
-
-/// One key of the config file.
-#[derive(Debug, Clone, Copy)]
-pub struct Key {
-    /// Dotted path.
-    pub path: &'static str,
-    /// What it does in this version.
-    pub support: Support,
-}
-
-const fn key(path: &'static str, support: Support) -> Key {
-    Key { path, support }
-}
-
-/// All keys, in the order of docs/reference/configuration.md.
-pub const KEYS: &[Key] = &[
-    key("exec", Full),
-    key("exec.cmd", Full),
-    key("exec.if-candidate", Full),
-    key("exec.if-primary", Ours),
-    key("exit-on-error", Full),
-    key("skip-sync", Full),
-    key("strict-verify", Ignored),
-    key("memory", Ours),
-    key("data.dir", Full),
-    key("data.compress", Ignored),
-    key("data.retention", Full),
-    key("data.retention-monitor-interval", Full),
-    key("data.retention-size", Ours),
-    key("data.retain-without-replicas", Ours),
-    key("data.segment-size", Ours),
-    key("data.encryption-key-file", Ours),
-    key("fuse.dir", Full),
-    key("fuse.allow-other", Full),
-    key("fuse.list-virtual", Full),
-    key("fuse.debug", Full),
-    key("fuse.passthrough", Ours),
-    key("fuse.replica-wal", Full),
-    key("fuse.threads", Ours),
-    key("http.addr", Full),
-    key("http.snapshot-timeout", Ignored),
-    key("security.secret-file", Ours),
-    key("security.secret-env", Ours),
-    key("security.tokens-file", Ours),
-    key("security.allow-plaintext", Ours),
-    key("lease.type", Full),
-    key("lease.hostname", Full),
-    key("lease.advertise-url", Full),
-    key("lease.candidate", Full),
-    key("lease.databases", Full),
-    key("lease.reconnect-delay", Full),
-    key("lease.promote", Full),
-    key("lease.peers", Ours),
-    key("lease.ttl", Ours),
-    key("lease.region", Ours),
-    key("lease.priority", Ours),
-    key("lease.witness", Ours),
-    key("lease.if-copied", Ours),
-    key("lease.demote-delay", Ignored),
-    key("lease.consul.url", Ignored),
-    key("lease.consul.key", Ignored),
-    key("lease.consul.ttl", Ignored),
-    key("lease.consul.lock-delay", Ignored),
-    key("durability", Ours),
-    key("write-forwarding", Ours),
-    key("log.format", Full),
-    key("log.timestamp", Full),
-    key("log.debug", Full),
-    key("doctor.ignore", Ours),
-    key("proxy.target", Full),
-    key("proxy.addr", Full),
-    key("proxy.db", Full),
-    key("proxy.max-lag", Full),
-    key("proxy.debug", Full),
-    key("proxy.passthrough", Full),
-    key("proxy.always-forward", Full),
-    key("proxy.session-cookies", Ours),
-    key("proxy.retry-on-primary", Ours),
-    key("proxy.primary-redirect-timeout", Full),
-    key("proxy.read-timeout", Full),
-    key("proxy.write-timeout", Full),
-    key("proxy.read-header-timeout", Full),
-    key("proxy.idle-timeout", Full),
-    key("proxy.consistency", Ours),
-    key("proxy.wait-timeout", Ours),
-    key("proxy.redirect", Ours),
-    key("proxy.served-by", Ours),
-    key("backup.type", Refused),
-    key("backup.path", Ignored),
-    key("backup.url", Ignored),
-    key("backup.cluster", Ignored),
-    key("backup.auth-token", Ignored),
-    key("tracing.path", Refused),
-    key("tracing.enabled", Ignored),
-    key("tracing.max-size", Ignored),
-    key("tracing.max-count", Ignored),
-    key("tracing.compress", Ignored),
+/// The dotted paths of all keys, in the order of docs/reference/configuration.md.
+pub const KEYS: &[&str] = &[
+    "exec",
+    "exec.cmd",
+    "exec.if-candidate",
+    "exec.if-primary",
+    "exit-on-error",
+    "skip-sync",
+    "strict-verify",
+    "memory",
+    "data.dir",
+    "data.compress",
+    "data.retention",
+    "data.retention-monitor-interval",
+    "data.retention-size",
+    "data.retain-without-replicas",
+    "data.segment-size",
+    "data.encryption-key-file",
+    "fuse.dir",
+    "fuse.allow-other",
+    "fuse.list-virtual",
+    "fuse.debug",
+    "fuse.passthrough",
+    "fuse.replica-wal",
+    "fuse.threads",
+    "http.addr",
+    "http.snapshot-timeout",
+    "security.secret-file",
+    "security.secret-env",
+    "security.tokens-file",
+    "security.allow-plaintext",
+    "lease.type",
+    "lease.hostname",
+    "lease.advertise-url",
+    "lease.candidate",
+    "lease.databases",
+    "lease.reconnect-delay",
+    "lease.promote",
+    "lease.peers",
+    "lease.ttl",
+    "lease.region",
+    "lease.priority",
+    "lease.witness",
+    "lease.if-copied",
+    "lease.demote-delay",
+    "lease.consul.url",
+    "lease.consul.key",
+    "lease.consul.ttl",
+    "lease.consul.lock-delay",
+    "durability",
+    "write-forwarding",
+    "log.format",
+    "log.timestamp",
+    "log.debug",
+    "doctor.ignore",
+    "proxy.target",
+    "proxy.addr",
+    "proxy.db",
+    "proxy.max-lag",
+    "proxy.debug",
+    "proxy.passthrough",
+    "proxy.always-forward",
+    "proxy.session-cookies",
+    "proxy.retry-on-primary",
+    "proxy.primary-redirect-timeout",
+    "proxy.read-timeout",
+    "proxy.write-timeout",
+    "proxy.read-header-timeout",
+    "proxy.idle-timeout",
+    "proxy.consistency",
+    "proxy.wait-timeout",
+    "proxy.redirect",
+    "proxy.served-by",
+    "backup.type",
+    "backup.path",
+    "backup.url",
+    "backup.cluster",
+    "backup.auth-token",
+    "tracing.path",
+    "tracing.enabled",
+    "tracing.max-size",
+    "tracing.max-count",
+    "tracing.compress",
 ];
 
 /// Finds the first key of `document`, in its order, that is not in [`KEYS`]; gives its dotted path.
@@ -146,25 +117,19 @@ pub(crate) fn nearest(path: &str) -> Option<&'static str> {
     };
     let sections = KEYS
         .iter()
-        .map(|key| section(key.path))
+        .map(|key| section(key))
         .filter(|section| !section.is_empty());
-    let (distance, _, best) = KEYS
-        .iter()
-        .map(|key| key.path)
-        .chain(sections)
-        .map(near)
-        .min()?;
+    let (distance, _, best) = KEYS.iter().copied().chain(sections).map(near).min()?;
     (distance <= 1.max(last_word(path).len() / 3)).then_some(best)
 }
 
 fn is_key(path: &str) -> bool {
-    KEYS.iter().any(|key| key.path == path)
+    KEYS.contains(&path)
 }
 
 fn is_section(path: &str) -> bool {
-    let below = |key: &Key| {
-        key.path
-            .strip_prefix(path)
+    let below = |key: &&str| {
+        key.strip_prefix(path)
             .is_some_and(|rest| rest.starts_with('.'))
     };
     KEYS.iter().any(below)

@@ -35,10 +35,11 @@ pub use consistency::{Consistency, ConsistencyError};
 pub use durability::{DURABILITY_REMEDY, DurabilityError, parse_durability, show_durability};
 pub(crate) use duration::GoDuration;
 pub(crate) use encoding::decode as decode_text;
+pub(crate) use env::os_hostname;
 pub use env::{Env, expand};
 pub use error::ConfigError;
 pub use if_copied::IfCopied;
-pub use keys::{KEYS, Key, Support};
+pub use keys::KEYS;
 pub use path_pattern::PathPattern;
 pub use proxy::{Proxy, ProxyRouting, ProxyTarget, ProxyTimeouts, Redirect};
 pub use replica_wal::WalPolicy;
@@ -49,19 +50,25 @@ pub use resolved::{
 pub use security::{SecretSource, Security};
 
 /// Command-line flags that override or complete the file.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct Overrides {
-    /// `-no-expand-env`: take the file's text as it is.
+    /// Do not replace environment variables in the config file.
+    #[arg(long)]
     pub no_expand_env: bool,
-    /// `-fuse.debug`: as `fuse.debug: true`.
-    pub fuse_debug: bool,
-    /// `-debug`: as `log.debug: true`, and stronger than `RUST_LOG`.
-    pub debug: bool,
-    /// `-tracing`: log every step, stronger than `RUST_LOG`.
-    pub tracing: bool,
-    /// `-skip-unmount`: leave a mount found at `fuse.dir` alone.
+    /// Do not unmount an existing mount at the directory.
+    #[arg(long)]
     pub skip_unmount: bool,
-    /// `-- CMD ARGS`: replaces `exec`; empty means not given.
+    /// Log every request to the mount.
+    #[arg(long = "fuse.debug")]
+    pub fuse_debug: bool,
+    /// Log at debug level: the node's decisions.
+    #[arg(long)]
+    pub debug: bool,
+    /// Log at trace level: every step.
+    #[arg(long)]
+    pub tracing: bool,
+    /// Program to run instead of `exec` of the config file.
+    #[arg(last = true, value_name = "CMD")]
     pub command: Vec<std::ffi::OsString>,
 }
 

@@ -280,12 +280,7 @@ fn statuses(statuses: Option<Vec<u16>>) -> Result<Vec<u16>, ConfigError> {
 }
 
 fn databases(names: Option<file::Names>) -> Result<(DatabaseFilter, Option<DbName>), ConfigError> {
-    let names = match names {
-        None => Vec::new(),
-        Some(file::Names::One(name)) if name.is_empty() => Vec::new(),
-        Some(file::Names::One(name)) => vec![name],
-        Some(file::Names::Several(names)) => names,
-    };
+    let names = names.map(|names| names.0).unwrap_or_default();
     if names.is_empty() {
         return Err(ConfigError::setting(
             "proxy.db",
@@ -293,19 +288,28 @@ fn databases(names: Option<file::Names>) -> Result<(DatabaseFilter, Option<DbNam
             "name one as in the mount (app.db), or several ([app.db, \"tenants/*\"])",
         ));
     }
-    let parse = |text: &String| {
-        text.parse::<DbPattern>().map_err(|_| {
-            let problem = format!("{text:?} is empty, too long, or not relative to the mount");
-            let remedy = "write names relative to the mount, such as app.db or tenants/*";
-            ConfigError::setting("proxy.db", problem, remedy)
-        })
-    };
-    let patterns = names.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let filter = database_filter("proxy.db", &names)?;
     let only = match names.as_slice() {
         [name] if !name.contains(['*', '?']) => name.parse().ok(),
         _ => None,
     };
-    Ok((DatabaseFilter::new(patterns), only))
+    Ok((filter, only))
+}
+
+/// Reads the patterns of databases that `key` lists.
+pub(super) fn database_filter(
+    key: &'static str,
+    names: &[String],
+) -> Result<DatabaseFilter, ConfigError> {
+    let parse = |text: &String| {
+        text.parse::<DbPattern>().map_err(|_| {
+            let problem = format!("{text:?} is empty, too long, or not relative to the mount");
+            let remedy = "write names relative to the mount, such as app.db or tenants/*";
+            ConfigError::setting(key, problem, remedy)
+        })
+    };
+    let patterns = names.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(DatabaseFilter::new(patterns))
 }
 
 #[cfg(test)]

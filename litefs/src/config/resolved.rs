@@ -1,5 +1,6 @@
 //! The configuration as the code uses it: typed, defaulted, checked.
 
+use super::proxy::database_filter;
 use super::{
     ConfigError, DURABILITY_REMEDY, DatabaseFilter, ListenAddr, NodeUrl, Overrides, file,
     parse_durability,
@@ -403,15 +404,10 @@ impl Lease {
             let remedy = "write peers: [\"http://CANDIDATE:20202\"] under lease";
             return Err(ConfigError::setting("lease.peers", problem, remedy));
         }
-        let peers = peers
-            .iter()
-            .map(|peer| {
-                peer.parse::<NodeUrl>()
-                    .map_err(|error| address("lease.peers", &error))
-            })
-            .collect::<Result<_, ConfigError>>()?;
+        let node_url = |key, url: &str| url.parse::<NodeUrl>().map_err(|e| address(key, &e));
+        let peers = peers.iter().map(|peer| node_url("lease.peers", peer));
         let election = Election {
-            peers,
+            peers: peers.collect::<Result<_, _>>()?,
             ttl: match file.ttl.and_then(|ttl| ttl.positive()) {
                 Some(ttl) if !TTL_RANGE.contains(&ttl) => {
                     let problem = "it must be between 200ms and 1m";
@@ -427,14 +423,9 @@ impl Lease {
             if_copied: super::IfCopied::parse(file.if_copied.as_deref())?,
         };
         let hostname = file.hostname.filter(|hostname| !hostname.is_empty());
-        let url = match file.advertise_url.filter(|url| !url.is_empty()) {
-            Some(url) => Some(
-                url.parse::<NodeUrl>()
-                    .map_err(|error| address("lease.advertise-url", &error))?,
-            ),
-            None => None,
-        };
-        let (hostname, advertise_url) = match (role, hostname, url) {
+        let url = file.advertise_url.filter(|url| !url.is_empty());
+        let url = url.map(|url| node_url("lease.advertise-url", &url));
+        let (hostname, advertise_url) = match (role, hostname, url.transpose()?) {
             (_, Some(hostname), Some(url)) => (hostname, url),
             (Role::Primary | Role::Candidate | Role::Follower | Role::Witness, hostname, url) => {
                 let hostname = hostname.unwrap_or_else(|| os_hostname.to_owned());
@@ -444,7 +435,7 @@ impl Lease {
             (Role::Replica, None, Some(url)) => (url.host().to_owned(), url),
             (Role::Replica, _, None) => return Err(primary_unnamed()),
         };
-        let databases = database_filter(file.databases.unwrap_or_default())?;
+        let databases = database_filter("lease.databases", &file.databases.unwrap_or_default())?;
         check_filter(role, &databases)?;
         Ok(Self {
             role,
@@ -599,21 +590,6 @@ fn check_filter(role: Role, databases: &DatabaseFilter) -> Result<(), ConfigErro
     Ok(())
 }
 
-fn database_filter(patterns: Vec<String>) -> Result<DatabaseFilter, ConfigError> {
-    let parse = |text: String| {
-        text.parse().map_err(|_| {
-            let problem = format!("{text:?} is empty, too long, or not relative to the mount");
-            let remedy = "write names relative to the mount, such as app.db or tenants/*";
-            ConfigError::setting("lease.databases", problem, remedy)
-        })
-    };
-    let patterns = patterns
-        .into_iter()
-        .map(parse)
-        .collect::<Result<_, ConfigError>>()?;
-    Ok(DatabaseFilter::new(patterns))
-}
-
 /// Splits command lines as a shell would. The command after `--` comes split, unless it is one
 /// word with blanks that names no file: `litefs mount -- "npm start"`.
 fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecCommand>, ConfigError> {
@@ -622,12 +598,7 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
         && cmd.contains(char::is_whitespace)
         && !Path::new(cmd).exists()
     {
-        let line = file::ExecLine {
-            cmd: cmd.to_owned(),
-            if_candidate: false,
-            if_primary: false,
-        };
-        return Ok(vec![exec_command(&line)?]);
+        return Ok(vec![exec_command(&file::ExecLine::of(cmd))?]);
     }
     if !overrides.command.is_empty() {
         return Ok(vec![ExecCommand {
@@ -742,20 +713,11 @@ fn check_dirs_are_apart(fuse: &Path, data: &Path) -> Result<(), ConfigError> {
 /// answer.
 fn place(dir: &Path) -> PathBuf {
     let dir = without_dots(dir);
-    let mut missing = PathBuf::new();
-    let mut at = dir.as_path();
-    while let (Some(parent), Some(name)) = (at.parent(), at.file_name()) {
-        missing = if missing.as_os_str().is_empty() {
-            name.into()
-        } else {
-            Path::new(name).join(missing)
-        };
-        if let Ok(real) = parent.canonicalize() {
-            return real.join(missing);
-        }
-        at = parent;
-    }
-    dir
+    let real = dir.ancestors().skip(1).find_map(|parent| {
+        let missing = dir.strip_prefix(parent).ok()?;
+        Some(parent.canonicalize().ok()?.join(missing))
+    });
+    real.unwrap_or(dir)
 }
 
 fn without_dots(path: &Path) -> PathBuf {

@@ -365,9 +365,9 @@ fn the_manual_has_a_row_for_every_key() {
     let manual = include_str!("../../../docs/reference/configuration.md");
     for key in KEYS {
         assert!(
-            manual.contains(&format!("| `{}` |", key.path)),
+            manual.contains(&format!("| `{}` |", key)),
             "no row for {}",
-            key.path
+            key
         );
     }
 }

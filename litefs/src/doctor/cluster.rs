@@ -170,10 +170,6 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
     };
     let mut trips: Vec<u64> = holders.clone().filter_map(trip).collect();
     trips.sort_unstable();
-    let uses = |level: &str| {
-        let of_databases = status.databases.iter().map(|db| &db.durability);
-        (of_databases.chain([&status.durability])).any(|used| used.as_deref() == Some(level))
-    };
     let near =
         "Keep three candidates near each other, and give far nodes `lease.candidate: false`.";
     // The primary is one of its majority.
@@ -181,7 +177,7 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
         .checked_sub(1)
         .and_then(|i| trips.get(i));
     let quorum = to_majority
-        .filter(|ms| **ms >= FAR_MS && uses("quorum"))
+        .filter(|ms| **ms >= FAR_MS && status.uses("quorum"))
         .map(|ms| {
             let rate = 1000 / ms;
             let problem = format!(
@@ -199,7 +195,8 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
         .map(|row| lag_ms(status, row).unwrap_or(0))
         .min()
         .unwrap_or(0);
-    let is_exposed = |trip: &&u64| (**trip >= FAR_MS || lag_ms >= EXPOSED_MS) && uses("async");
+    let is_exposed =
+        |trip: &&u64| (**trip >= FAR_MS || lag_ms >= EXPOSED_MS) && status.uses("async");
     let loss = trips.first().filter(is_exposed).map(|trip| {
         let ms = lag_ms.max(trip / 2);
         let problem = format!(

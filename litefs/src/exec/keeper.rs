@@ -161,7 +161,7 @@ fn start(command: &[OsString]) -> io::Result<std::process::Child> {
 
 /// Asks the kernel to kill the calling process when the thread that forked it ends: should somebody
 /// kill the keeper.
-fn die_with(parent: Pid) -> io::Result<()> {
+pub(crate) fn die_with(parent: Pid) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     // The parent may have died before the line above.
     match getppid() == Some(parent) {

@@ -48,7 +48,7 @@ impl Kept {
             keeper.env_remove(name);
         }
         if std::env::var_os("HOSTNAME").is_none() {
-            keeper.env("HOSTNAME", crate::config::Env::from_process().os_hostname());
+            keeper.env("HOSTNAME", crate::config::os_hostname());
         }
         let prepare = move || {
             for fd in inherited.into_iter().flatten() {
@@ -102,13 +102,8 @@ impl Kept {
     /// It cannot be started.
     pub(super) fn wait_started(&self) -> io::Result<i32> {
         let mut state = self.state.lock();
-        loop {
-            match state.started.take() {
-                Some(started) => return started,
-                None if state.is_gone => return Err(lost()),
-                None => self.changed.wait(&mut state),
-            }
-        }
+        (self.changed).wait_while(&mut state, |s| s.started.is_none() && !s.is_gone);
+        state.started.take().ok_or_else(lost)?
     }
 
     /// Waits for the program to end. What it has started may go on.
@@ -117,13 +112,8 @@ impl Kept {
     /// The keeper was killed.
     pub(super) fn wait_ended(&self) -> io::Result<ExitStatus> {
         let mut state = self.state.lock();
-        loop {
-            match state.ended {
-                Some(status) => return Ok(status),
-                None if state.is_gone => return Err(lost()),
-                None => self.changed.wait(&mut state),
-            }
-        }
+        (self.changed).wait_while(&mut state, |s| s.ended.is_none() && !s.is_gone);
+        state.ended.ok_or_else(lost)
     }
 
     /// Has a signal sent to the program, if it has not ended.

@@ -74,6 +74,18 @@ pub enum ExecError {
     Supervisor,
 }
 
+impl ExecError {
+    pub(crate) fn start(program: &str, source: io::Error) -> ExecError {
+        let (program, source) = (program.to_owned(), Arc::new(source));
+        ExecError::Start { program, source }
+    }
+
+    pub(crate) fn wait(program: &str, source: io::Error) -> ExecError {
+        let (program, source) = (program.to_owned(), Arc::new(source));
+        ExecError::Wait { program, source }
+    }
+}
+
 /// What to run, and how.
 pub struct Programs {
     /// The programs, in their order.
@@ -165,18 +177,9 @@ impl Supervisor {
     /// # Errors
     /// If a program could not be started or waited for.
     pub async fn wait(&self) -> Result<i32, ExecError> {
-        let mut progress = self.progress.clone();
-        loop {
-            match progress.borrow_and_update().clone() {
-                Progress::Ended(code) => return Ok(code),
-                Progress::Failed(error) => return Err(error),
-                Progress::Idle => std::future::pending::<()>().await,
-                Progress::Busy => {}
-            }
-            progress
-                .changed()
-                .await
-                .map_err(|_| ExecError::Supervisor)?;
+        match self.settled().await? {
+            Some(code) => Ok(code),
+            None => std::future::pending().await,
         }
     }
 
@@ -246,14 +249,17 @@ impl Supervisor {
 
     /// As [`Self::wait`], but with 0 once nothing is left in the background.
     async fn wait_or_idle(&self) -> Result<i32, ExecError> {
+        Ok(self.settled().await?.unwrap_or(0))
+    }
+
+    /// Waits until no program runs. Returns the exit code, or `None` if the node goes on without one.
+    async fn settled(&self) -> Result<Option<i32>, ExecError> {
         let mut progress = self.progress.clone();
-        let settled = progress
-            .wait_for(|progress| !matches!(progress, Progress::Busy))
-            .await;
-        match settled.map_err(|_| ExecError::Supervisor)?.clone() {
-            Progress::Ended(code) => Ok(code),
+        let settled = progress.wait_for(|progress| !matches!(progress, Progress::Busy));
+        match settled.await.map_err(|_| ExecError::Supervisor)?.clone() {
+            Progress::Ended(code) => Ok(Some(code)),
             Progress::Failed(error) => Err(error),
-            Progress::Busy | Progress::Idle => Ok(0),
+            Progress::Busy | Progress::Idle => Ok(None),
         }
     }
 }
@@ -372,10 +378,7 @@ impl Runner {
     /// Runs a program to its end; nothing if we were told to stop before it started.
     fn run_once(&self, command: &ExecCommand) -> Result<Option<i32>, ExecError> {
         let name = program(command);
-        let failed = |source| ExecError::Start {
-            program: name.clone(),
-            source: Arc::new(source),
-        };
+        let failed = |source| ExecError::start(&name, source);
         let mut current = self.shared.current.lock();
         if current.is_ending() {
             return Ok(None);
@@ -391,10 +394,8 @@ impl Runner {
         }
         let ended = started.map(|_| kept.wait_ended());
         self.shared.current.lock().program = None;
-        let status = ended.map_err(failed)?.map_err(|source| ExecError::Wait {
-            program: name.clone(),
-            source: Arc::new(source),
-        })?;
+        let ended = ended.map_err(failed)?;
+        let status = ended.map_err(|source| ExecError::wait(&name, source))?;
         let code = exit_code(status);
         tracing::info!(program = %name, code, "program ended");
         if code != 0 {
@@ -407,7 +408,7 @@ impl Runner {
 }
 
 /// The exit code as a shell gives it.
-fn exit_code(status: ExitStatus) -> i32 {
+pub(crate) fn exit_code(status: ExitStatus) -> i32 {
     status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal))

@@ -54,4 +54,9 @@ impl Signals {
         })
         .await
     }
+
+    /// Waits for a signal that asks to stop, and ignores the others.
+    pub async fn until_stop(&mut self) {
+        while !super::asks_to_stop(self.recv().await) {}
+    }
 }

@@ -84,3 +84,15 @@ where
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await
 }
+
+/// Reads the whole body of a response.
+///
+/// # Errors
+/// The body breaks off, or is longer than `max_len`.
+pub async fn read_body(
+    response: Response<Incoming>,
+    max_len: usize,
+) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+    let body = Limited::new(response.into_body(), max_len);
+    Ok(body.collect().await?.to_bytes())
+}

@@ -15,8 +15,8 @@ mod rate;
 mod stream;
 pub mod trunk;
 
-pub use admit::{Admitted, Origin, admit, admit_local, begins_with_http2};
-pub use client::{NODE_IDLE, Pool, pool_builder, send_once};
+pub use admit::{Admitted, Origin, admit, admit_local, as_last, begins_with_http2};
+pub use client::{NODE_IDLE, Pool, pool_builder, read_body, send_once};
 pub use dial::{Connector, Dialer};
 pub(crate) use dial::{SOURCE, use_builtin_resolvers};
 pub use listen::{Clients, Slot, listen};

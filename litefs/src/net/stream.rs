@@ -14,9 +14,7 @@ use tokio_rustls::TlsStream;
 use crate::security::Session;
 
 /// Unsent bytes that the kernel may hold. Live records wait behind no more than this.
-const NOTSENT_LOWAT: libc::c_int = 256 << 10;
-const VALUE_LEN: libc::socklen_t = 4;
-const _: () = assert!(size_of::<libc::c_int>() == VALUE_LEN as usize);
+const NOTSENT_LOWAT: u32 = 256 << 10;
 
 /// A connection to or from a node.
 pub enum Stream {
@@ -125,18 +123,7 @@ pub fn tune(tcp: &TcpStream) {
     // `/events` may be silent for hours. Only these probes find a client that has vanished.
     let probes = socket2::TcpKeepalive::new().with_time(std::time::Duration::from_secs(15));
     let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&probes);
-    let value: libc::c_int = NOTSENT_LOWAT;
-    // SAFETY: the descriptor is open during the call; pointer and length are those of `value`.
-    // The standard library, tokio and rustix have no call for this option.
-    unsafe {
-        libc::setsockopt(
-            tcp.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_NOTSENT_LOWAT,
-            (&raw const value).cast(),
-            VALUE_LEN,
-        );
-    }
+    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(NOTSENT_LOWAT);
 }
 
 /// Returns the kernel's measurements of a connection.

@@ -14,7 +14,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{broadcast, watch};
 
 use crate::api::{
-    Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryHost,
+    Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryInfo,
 };
 use crate::base::{DbName, chain};
 use crate::cluster::election::Election;
@@ -70,10 +70,7 @@ impl Api {
             .write(true)
             .create_new(true)
             .open(&path);
-        let file = file.map_err(|source| NodeError::Io {
-            what: format!("create {}", path.display()),
-            source,
-        })?;
+        let file = file.map_err(|e| NodeError::io(format!("create {}", path.display()), e))?;
         Ok((path, file))
     }
 }
@@ -124,15 +121,12 @@ impl Drop for Remove {
     }
 }
 
-fn sqlite_error(what: String) -> impl FnOnce(rusqlite::Error) -> NodeError {
-    move |e| match e.sqlite_error_code() {
+fn sqlite_error(what: String, source: rusqlite::Error) -> NodeError {
+    match source.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
-            NodeError::Locked { what, source: e }
+            NodeError::Locked { what, source }
         }
-        _ => NodeError::Io {
-            what,
-            source: std::io::Error::other(e),
-        },
+        _ => NodeError::io(what, std::io::Error::other(source)),
     }
 }
 
@@ -194,7 +188,7 @@ impl NodeApi for Api {
             path: self.mount.display().to_string(),
             primary: self
                 .primary_hostname()
-                .map(|hostname| PrimaryHost { hostname }),
+                .map(|hostname| PrimaryInfo { hostname }),
             ready: is_primary || *self.ports.ready.borrow(),
         }
     }
@@ -226,27 +220,24 @@ impl NodeApi for Api {
         let (path, file) = self.tmp()?;
         let remove = Remove(path.clone());
         let what = || format!("export {name}");
+        let sqlite = |error| sqlite_error(what(), error);
         let from = Connection::open_with_flags(
             &db.paths().mounted,
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         )
-        .map_err(sqlite_error(what()))?;
-        from.busy_timeout(BUSY_TIMEOUT)
-            .map_err(sqlite_error(what()))?;
-        let mut to = Connection::open(&path).map_err(sqlite_error(what()))?;
+        .map_err(sqlite)?;
+        from.busy_timeout(BUSY_TIMEOUT).map_err(sqlite)?;
+        let mut to = Connection::open(&path).map_err(sqlite)?;
         to.pragma_update(None, "synchronous", "off")
-            .map_err(sqlite_error(what()))?;
-        let header = begin_reading(&from, &db).map_err(sqlite_error(what()))?;
-        copy(&from, &mut to).map_err(sqlite_error(what()))?;
+            .map_err(sqlite)?;
+        let header = begin_reading(&from, &db).map_err(sqlite)?;
+        copy(&from, &mut to).map_err(sqlite)?;
         drop(to);
         drop(remove);
         let len = header
             .map_or(Ok(()), |header| restore_header(&file, &header))
             .and_then(|()| file.metadata())
-            .map_err(|source| NodeError::Io {
-                what: what(),
-                source,
-            })?
+            .map_err(|source| NodeError::io(what(), source))?
             .len();
         self.ports.data_dir.note_export();
         Ok(Export {
@@ -271,10 +262,8 @@ impl NodeApi for Api {
             });
         }
         let what = || format!("import {name}");
-        let io = |source| NodeError::Io {
-            what: what(),
-            source,
-        };
+        let sqlite = |error| sqlite_error(what(), error);
+        let io = |source| NodeError::io(what(), source);
         let bad = |why: String| NodeError::BadDatabase {
             db: name.clone(),
             why,
@@ -292,8 +281,8 @@ impl NodeApi for Api {
                 .map_err(io)?;
         }
         drop(file);
-        let from = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY)
-            .map_err(sqlite_error(what()))?;
+        let from =
+            Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).map_err(sqlite)?;
         let check: String = from
             .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
             .map_err(|e| bad(e.to_string()))?;
@@ -309,35 +298,33 @@ impl NodeApi for Api {
             let made = File::create(&target).map_err(io)?;
             owner::as_directory(&made, dir).map_err(io)?;
         }
-        let mut to = Connection::open(&target).map_err(sqlite_error(what()))?;
-        to.busy_handler(Some(wait_for_writer))
-            .map_err(sqlite_error(what()))?;
+        let mut to = Connection::open(&target).map_err(sqlite)?;
+        to.busy_handler(Some(wait_for_writer)).map_err(sqlite)?;
         let mut is_wal = header.is_wal();
         if existed {
             let mode: String = to
                 .query_row("PRAGMA journal_mode", [], |row| row.get(0))
-                .map_err(sqlite_error(what()))?;
+                .map_err(sqlite)?;
             is_wal |= mode == "wal";
             let size: u32 = to
                 .query_row("PRAGMA page_size", [], |row| row.get(0))
-                .map_err(sqlite_error(what()))?;
+                .map_err(sqlite)?;
             if size != header.page_size.get() {
                 // No WAL can change it.
                 to.query_row("PRAGMA journal_mode=delete", [], |_| Ok(()))
-                    .map_err(sqlite_error(what()))?;
+                    .map_err(sqlite)?;
             }
         }
-        copy(&from, &mut to).map_err(sqlite_error(what()))?;
+        copy(&from, &mut to).map_err(sqlite)?;
         if is_wal {
             to.query_row("PRAGMA journal_mode=wal", [], |_| Ok(()))
-                .map_err(sqlite_error(what()))?;
+                .map_err(sqlite)?;
         }
         drop(to);
         let db = self.find(name)?;
-        db.primary().capture_wal().map_err(|e| NodeError::Io {
-            what: chain(&e),
-            source: std::io::Error::other("capture"),
-        })?;
+        db.primary()
+            .capture_wal()
+            .map_err(|e| NodeError::io(chain(&e), std::io::Error::other("capture")))?;
         if self.leased_epoch() != leased_epoch {
             return Err(NodeError::Conflict {
                 what: format!("the primary changed during the import of {name}"),

@@ -138,10 +138,9 @@ impl DivergedApi for Diverged {
                 len: Some(ltx.len() as u64),
                 bytes: Box::new(Cursor::new(ltx)),
             }),
-            (None, Err(LogError::Io { path, source, .. })) => Err(NodeError::Io {
-                what: format!("read {}", path.display()),
-                source,
-            }),
+            (None, Err(LogError::Io { path, source, .. })) => {
+                Err(NodeError::io(format!("read {}", path.display()), source))
+            }
             (None, read) => Err(NodeError::NotKept {
                 what: match read {
                     Err(error) => chain(&error),

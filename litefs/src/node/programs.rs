@@ -1,20 +1,17 @@
 //! Runs the programs of `exec` once they may start, until it is time to stop.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 
 use super::first_sync;
 use super::phases::Joined;
 use crate::base::illness::ProgramEvent;
+use crate::base::timeouts::EXEC_GRACE;
 use crate::cluster::roles::Roles;
 use crate::cluster::tasks::Elected;
 use crate::config::Resolved;
 use crate::exec::{Programs, Signals, Supervisor, asks_to_stop};
-
-/// How long programs have to end after they were asked to.
-const EXEC_GRACE: Duration = Duration::from_secs(30);
 
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
 pub(super) async fn run(
@@ -82,26 +79,21 @@ async fn supervise(
 ) -> anyhow::Result<i32> {
     let (roles, ports) = (&joined.roles, &joined.roles.ports);
     front.start().await?;
-    let mut waiting = std::pin::pin!(first_sync::until_programs_may_start(config, joined));
-    loop {
-        tokio::select! {
-            () = &mut waiting => break,
-            signal = signals.recv() => if asks_to_stop(signal) { return Ok(0); },
-        }
+    tokio::select! {
+        () = first_sync::until_programs_may_start(config, joined) => {}
+        () = signals.until_stop() => return Ok(0),
     }
     front.programs_start();
     super::announcer::ready(ports);
     if config.exec.is_empty() {
-        while !asks_to_stop(signals.recv().await) {}
+        signals.until_stop().await;
         return Ok(0);
     }
     let has_caught_up = *ports.ready.borrow();
-    if let Some(mut promotion) = promotion.filter(|_| has_caught_up && !config.skip_sync) {
-        loop {
-            tokio::select! {
-                ended = &mut promotion => break ended?,
-                signal = signals.recv() => if asks_to_stop(signal) { return Ok(0); },
-            }
+    if let Some(promotion) = promotion.filter(|_| has_caught_up && !config.skip_sync) {
+        tokio::select! {
+            ended = promotion => ended?,
+            () = signals.until_stop() => return Ok(0),
         }
     }
     let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);

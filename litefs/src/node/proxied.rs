@@ -39,7 +39,7 @@ impl ProxyNode for Proxied {
 
     fn url_of(&self, id: u64) -> Option<String> {
         let view = self.election.as_ref()?.cluster.view();
-        Some(view.voters.get(&id).or(view.learners.get(&id))?.url.clone())
+        Some(view.member(id)?.url.clone())
     }
 
     fn commit_count(&self) -> u64 {

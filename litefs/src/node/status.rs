@@ -16,6 +16,7 @@ use crate::api::status::{
 use crate::base::illness::Condition;
 use crate::cluster::decide::seats::margin;
 use crate::cluster::dns::Resolver;
+use crate::cluster::election::peers_of;
 use crate::cluster::election::{Election, peer};
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
@@ -73,7 +74,7 @@ impl Desk {
             is_candidate: config.is_candidate(),
             me,
             configured,
-            resolver: Resolver::new(),
+            resolver: Resolver::default(),
             checker,
         }
     }
@@ -83,9 +84,6 @@ impl Desk {
         let node = &self.ports.node;
         let is_primary = node.is_known_as_primary();
         let view = self.election.as_ref().map(|e| e.cluster.view());
-        let list = |members: &BTreeMap<u64, consensus::Member>| -> Vec<Peer> {
-            members.iter().map(|(id, m)| peer(*id, m)).collect()
-        };
         let lag = self.ports.lag.known_ms(is_primary);
         let databases = self.ports.store.matching(|_| detail != Detail::Nodes);
         let databases = databases.iter().map(|db| (db.name(), db.published()));
@@ -122,8 +120,14 @@ impl Desk {
             preferred_region: state
                 .map(|s| s.preferred_region.clone())
                 .unwrap_or_default(),
-            voters: view.as_ref().map(|v| list(&v.voters)).unwrap_or_default(),
-            learners: view.as_ref().map(|v| list(&v.learners)).unwrap_or_default(),
+            voters: view
+                .as_ref()
+                .map(|v| peers_of(&v.voters))
+                .unwrap_or_default(),
+            learners: view
+                .as_ref()
+                .map(|v| peers_of(&v.learners))
+                .unwrap_or_default(),
             is_changing: view.as_ref().is_some_and(|v| v.voter_sets.len() > 1),
             databases: databases
                 .filter(|(_, at)| at.pos.txid.0 > 0)
@@ -173,12 +177,8 @@ impl StatusApi for Desk {
     fn status(&self, detail: Detail) -> Answering<'_, Status> {
         Box::pin(async move {
             let own = self.node_status(detail).await?;
-            let found = self.configured.iter().map(|peer| self.resolver.nodes(peer));
-            let found = futures_util::future::join_all(found).await;
-            // A name that stands for nothing is in this node's log; its members are known by their
-            // own.
-            let found = found.into_iter().flatten().flatten();
-            let mut urls: Vec<String> = found.map(|url| url.to_string()).collect();
+            // A name that stands for nothing is in the log, and its members are known by their own.
+            let mut urls = self.resolver.urls(&self.configured).await;
             urls.extend(
                 own.voters
                     .iter()
@@ -213,8 +213,11 @@ impl StatusApi for Desk {
                 row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
             }
             if let Some(view) = self.election.as_ref().map(|e| e.cluster.view()) {
-                let is_member = |id| view.voters.contains_key(id) || view.learners.contains_key(id);
-                let departed = view.state.departed.iter().filter(|(id, _)| !is_member(id));
+                let departed = view
+                    .state
+                    .departed
+                    .iter()
+                    .filter(|(id, _)| !view.is_member(*id));
                 status.departed = departed.map(|(id, member)| peer(*id, member)).collect();
             }
             Ok(status)
@@ -295,6 +298,11 @@ struct Found {
     databases: BTreeMap<String, DbStanding>,
 }
 
+fn by_name(databases: &[DbStanding]) -> BTreeMap<String, DbStanding> {
+    let named = databases.iter().map(|db| (db.name.clone(), db.clone()));
+    named.collect()
+}
+
 /// Combines this node's status with the answers from these addresses.
 fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let is_ours = |s: &NodeStatus| {
@@ -321,34 +329,20 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let mut replicas: Vec<&ReplicaSeen> = heard.iter().flat_map(|s| &s.replicas).collect();
     replicas.sort_by_key(|replica| (!replica.is_connected, replica.heard_ms_ago));
     for replica in replicas {
-        let databases = || {
-            replica
-                .databases
-                .iter()
-                .map(|db| (db.name.clone(), db.clone()))
-        };
         match found.get_mut(&replica.id) {
             // Reached by others, if not from here.
             Some(known) if known.databases.is_empty() && replica.is_connected => {
-                known.databases = databases().collect();
+                known.databases = by_name(&replica.databases);
             }
             Some(_) => {}
             None => {
-                let entry = unlisted(replica, databases().collect());
-                found.insert(replica.id.clone(), entry);
+                found.insert(replica.id.clone(), unlisted(replica));
             }
         }
     }
     let mut rows: Vec<Found> = found.into_values().collect();
-    rows.sort_by(|a, b| {
-        let key = |f: &Found| {
-            (
-                f.row.role,
-                f.row.node.hostname.clone(),
-                f.row.node.id.clone(),
-            )
-        };
-        key(a).cmp(&key(b))
+    rows.sort_by_cached_key(|Found { row, .. }| {
+        (row.role, row.node.hostname.clone(), row.node.id.clone())
     });
     let databases = databases_of(&rows, newest, primary_id.as_deref());
     let mut nodes: Vec<NodeRow> = rows.into_iter().map(|f| f.row).collect();
@@ -358,8 +352,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
             nodes.extend(outsider(url, answer, &own, &nodes));
         }
     }
-    let is_listed = |url: &str| (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url);
-    let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !is_listed(url));
+    let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !has_row(&nodes, url));
     let answering = (nodes.iter()).filter(|row| row.votes && row.role != NodeRole::Unreachable);
     let answering = answering.filter(|row| {
         row.illness
@@ -404,10 +397,6 @@ fn members_of(
             () if is_voter => NodeRole::Voter,
             () => NodeRole::Follower,
         };
-        let databases = status
-            .databases
-            .iter()
-            .map(|db| (db.name.clone(), db.clone()));
         let entry = Found {
             row: NodeRow {
                 node: status.node.clone(),
@@ -429,7 +418,7 @@ fn members_of(
                 damaged: status.damaged.clone(),
                 unreplicated: status.unreplicated.clone(),
             },
-            databases: databases.collect(),
+            databases: by_name(&status.databases),
         };
         found.entry(status.node.id.clone()).or_insert(entry);
     }
@@ -463,7 +452,7 @@ fn members_of(
 }
 
 /// Returns the row of a replica that is not a member, and has no known address.
-fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> Found {
+fn unlisted(replica: &ReplicaSeen) -> Found {
     let error = format!(
         "last heard {} s ago by the primary",
         replica.heard_ms_ago / 1000
@@ -471,9 +460,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
     let node = Peer {
         id: replica.id.clone(),
         hostname: replica.hostname.clone(),
-        url: String::new(),
-        region: String::new(),
-        priority: 0,
+        ..Peer::default()
     };
     let row = match replica.is_connected {
         true => NodeRow {
@@ -487,6 +474,7 @@ fn unlisted(replica: &ReplicaSeen, databases: BTreeMap<String, DbStanding>) -> F
     };
     let illness = replica.illness.clone();
     let row = NodeRow { illness, ..row };
+    let databases = by_name(&replica.databases);
     Found { row, databases }
 }
 
@@ -495,23 +483,12 @@ fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
     NodeRow {
         node,
         role,
-        votes: false,
-        stands_by: false,
-        is_witness: false,
-        candidate: false,
-        lease_length: None,
-        round_trip_ms: None,
-        primary_round_trip_ms: None,
-        version: None,
-        protection: None,
-        lag_ms: None,
-        illness: None,
-        error: None,
-        local: Vec::new(),
-        replaced: Vec::new(),
-        damaged: Default::default(),
-        unreplicated: BTreeMap::new(),
+        ..NodeRow::default()
     }
+}
+
+fn has_row(nodes: &[NodeRow], url: &str) -> bool {
+    (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url)
 }
 
 /// Returns the row of an address that is silent, or belongs to another cluster.
@@ -521,23 +498,17 @@ fn outsider(
     own: &NodeStatus,
     nodes: &[NodeRow],
 ) -> Option<NodeRow> {
-    let is_listed = nodes
-        .iter()
-        .any(|row| row.node.url.trim_end_matches('/') == url);
     let row = |node: Peer, role, version, error| NodeRow {
         version,
         error: Some(error),
         ..bare_row(node, role)
     };
     match answer {
-        Err(_) if is_listed => None,
+        Err(_) if has_row(nodes, url) => None,
         Err(error) => {
             let node = Peer {
-                id: String::new(),
-                hostname: String::new(),
                 url: url.to_owned(),
-                region: String::new(),
-                priority: 0,
+                ..Peer::default()
             };
             Some(row(node, NodeRole::Unreachable, None, error.clone()))
         }

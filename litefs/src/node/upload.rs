@@ -14,10 +14,7 @@ pub(super) fn receive(
     bytes: &mut dyn Read,
     file: &mut File,
 ) -> Result<DbHeader, NodeError> {
-    let failed = |source| NodeError::Io {
-        what: format!("import {db}"),
-        source,
-    };
+    let failed = |source| NodeError::io(format!("import {db}"), source);
     let mut head = Vec::new();
     bytes
         .take(DB_HEADER_LEN as u64)

@@ -5,6 +5,7 @@ use hyper::{Response, StatusCode};
 
 use super::body::{AnswerBody, Fault};
 use super::headers::REFUSED;
+use crate::net::as_last;
 
 /// An answer on its way to a client.
 pub(super) type Answer = Response<AnswerBody>;
@@ -93,13 +94,6 @@ pub(super) fn say(status: StatusCode, error: &str, action: &str) -> Answer {
     if status == StatusCode::SERVICE_UNAVAILABLE {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
-    answer
-}
-
-/// Tells the client that the connection ends after this response. hyper drops the header in HTTP/2.
-pub(super) fn as_last(mut answer: Answer) -> Answer {
-    let close = HeaderValue::from_static("close");
-    answer.headers_mut().insert(header::CONNECTION, close);
     answer
 }
 

@@ -17,6 +17,7 @@ use super::positions::Positions;
 use super::token::{self, Token};
 use crate::api::NodeError;
 use crate::api::client::path_with_queries;
+use crate::api::error::required;
 use crate::api::routes::{Kind, Need, Route, Table};
 use crate::base::{DatabaseFilter, DbName};
 use crate::config::{Consistency, GoDuration};
@@ -132,8 +133,7 @@ async fn wait(
     State(desk): State<Desk>,
     Query(query): Query<WaitQuery>,
 ) -> Result<Response, NodeError> {
-    let db = query.db.filter(|db| !db.is_empty());
-    let db: DbName = db.ok_or(NodeError::MissingParameter("db"))?.parse()?;
+    let db: DbName = required(query.db, "db")?.parse()?;
     let timeout = match query.timeout.as_deref().filter(|text| !text.is_empty()) {
         None => DEFAULT_TIMEOUT,
         Some(text) => {
@@ -212,8 +212,7 @@ impl Desk {
         match goal {
             Goal::Seen(token) => {
                 positions.capture(std::slice::from_ref(db)).await;
-                positions.reach(token).await;
-                positions.show(token).await;
+                positions.reach_and_show(token).await;
             }
             Goal::Level(Consistency::Eventual | Consistency::Session) => {}
             Goal::Level(Consistency::Strong | Consistency::Bounded(_)) => {
@@ -230,17 +229,13 @@ impl Desk {
                 loop {
                     let changed = positions.node.primary_changed();
                     if let Some(evidence) = confirm.ask(asked).await {
-                        positions.reach(&evidence.token).await;
-                        return positions.show(&evidence.token).await;
+                        return positions.reach_and_show(&evidence.token).await;
                     }
                     let pause = match positions.node.primary() {
                         Primary::Unknown => Duration::from_secs(1),
                         _ => Duration::from_millis(50),
                     };
-                    tokio::select! {
-                        () = changed => {}
-                        () = tokio::time::sleep(pause) => {}
-                    }
+                    let _ = tokio::time::timeout(pause, changed).await;
                 }
             }
         }

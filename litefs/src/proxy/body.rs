@@ -253,9 +253,7 @@ impl AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
             _in_flight: in_flight,
-            map_trailers: None,
-            deadline: None,
-            busy: None,
+            ..AnswerBody::ours("")
         }
     }
 

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -24,6 +23,7 @@ use super::positions::Positions;
 use super::token::{self, Token};
 use crate::api::client::path_with_query;
 use crate::base::{DatabaseFilter, DbName};
+use crate::net::read_body;
 
 /// Route of the node's port.
 const PATH: &str = "/v1/positions";
@@ -310,11 +310,8 @@ impl Confirm {
         if answer.status() != StatusCode::OK {
             return None;
         }
-        let body = Limited::new(answer.into_body(), MAX_ANSWER_LEN)
-            .collect()
-            .await
-            .ok()?;
-        let reply: PositionsReply = serde_json::from_slice(&body.to_bytes()).ok()?;
+        let body = read_body(answer, MAX_ANSWER_LEN).await.ok()?;
+        let reply: PositionsReply = serde_json::from_slice(&body).ok()?;
         let mut token = Token::default();
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);

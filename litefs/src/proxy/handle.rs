@@ -42,8 +42,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use self::current::Current;
 pub use self::sightings::Sightings;
 use super::answer::{
-    Answer, Refusal, Relayed, as_last, bad_body, bad_request, body_lost, no_primary,
-    outcome_unknown, say,
+    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_primary, outcome_unknown, say,
 };
 use super::body::AnswerBody;
 use super::confirm::Confirm;
@@ -57,11 +56,10 @@ use super::positions::Positions;
 use super::rules::{self, Class};
 use super::token::Token;
 use super::{cookies, cors, grpc, sessions, upgrade};
+use crate::base::timeouts::TARGET_PATIENCE;
 use crate::config::{self, Consistency, PathPattern, Redirect};
+use crate::net::as_last;
 
-/// How long a program that does not listen yet is waited for, and how often it is tried, as in
-/// LiteFS.
-const TARGET_PATIENCE: Duration = Duration::from_secs(30);
 const TARGET_PACE: Duration = Duration::from_millis(100);
 /// Tries of a request that breaks off, where it is safe to repeat.
 const SAFE_TRIES: u32 = 3;
@@ -452,10 +450,7 @@ impl Proxy {
                     .clamp(RETRY, LONGEST_RETRY)
                     .min(deadline - now),
             };
-            tokio::select! {
-                () = changed => {}
-                () = tokio::time::sleep(pause) => {}
-            }
+            let _ = tokio::time::timeout(pause, changed).await;
         }
     }
 

@@ -54,21 +54,18 @@ impl SendError {
 impl Link {
     /// To the program.
     pub(super) fn to_target() -> Link {
-        Link(
-            builder()
-                .pool_idle_timeout(TARGET_IDLE)
-                .build(Dialer::Plain.within(CONNECT)),
-        )
+        Link::to_program(false)
     }
 
     /// To the program, in HTTP/2 with prior knowledge.
     pub(super) fn to_grpc_target() -> Link {
-        Link(
-            builder()
-                .http2_only(true)
-                .pool_idle_timeout(TARGET_IDLE)
-                .build(Dialer::Plain.within(CONNECT)),
-        )
+        Link::to_program(true)
+    }
+
+    fn to_program(is_http2: bool) -> Link {
+        let mut builder = builder();
+        builder.http2_only(is_http2).pool_idle_timeout(TARGET_IDLE);
+        Link(builder.build(Dialer::Plain.within(CONNECT)))
     }
 
     /// To other nodes.
@@ -141,23 +138,18 @@ fn builder() -> legacy::Builder {
 }
 
 fn is_refused(error: &(dyn Error + 'static)) -> bool {
-    let mut at = Some(error);
-    while let Some(error) = at {
-        if let Some(io) = error.downcast_ref::<io::Error>() {
-            return io.kind() == io::ErrorKind::ConnectionRefused;
-        }
-        at = error.source();
-    }
-    false
+    let io = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
+    io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The cause that says most.
 fn innermost(error: &(dyn Error + 'static)) -> String {
-    let mut at = error;
-    while let Some(source) = at.source() {
-        at = source;
-    }
-    at.to_string()
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+/// Returns an error, and then its sources.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
 }
 
 /// Makes the address of a request to a server.

@@ -177,6 +177,12 @@ impl Positions {
         }
     }
 
+    /// Waits until this node has the positions, and its readers see them.
+    pub(super) async fn reach_and_show(self: &Arc<Self>, token: &Token) {
+        self.reach(token).await;
+        self.show(token).await;
+    }
+
     fn wait(self: &Arc<Self>) -> Waiter<'_> {
         let mut waiters = self.waiters.lock();
         waiters.count += 1;

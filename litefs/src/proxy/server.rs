@@ -18,7 +18,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -141,12 +142,14 @@ async fn connection(
         () = stop.cancelled() => return,
     };
     let activity = Arc::new(Activity::new(is_http2));
-    let io = TokioIo::new(Watched {
+    let (tcp, write) = tcp.into_split();
+    let read = Watched {
         tcp,
         activity: activity.clone(),
         has_ended: false,
         slot: Arc::new(slot),
-    });
+    };
+    let io = TokioIo::new(tokio::io::join(read, write));
     let service = service_fn({
         let activity = activity.clone();
         move |request: Request<Incoming>| {
@@ -339,7 +342,7 @@ impl Drop for Busy {
 /// A socket that tells when something came in, and has its slot for as long as it lives, as a
 /// WebSocket too.
 struct Watched {
-    tcp: TcpStream,
+    tcp: OwnedReadHalf,
     activity: Arc<Activity>,
     /// The client sends no more.
     has_ended: bool,
@@ -352,7 +355,7 @@ impl Drop for Watched {
             return;
         }
         // Without a descriptor to spare, it just ends.
-        if let Ok(same) = self.tcp.as_fd().try_clone_to_owned()
+        if let Ok(same) = self.tcp.as_ref().as_fd().try_clone_to_owned()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(linger(same.into(), self.slot.clone()));
@@ -387,36 +390,6 @@ impl AsyncRead for Watched {
             self.has_ended = true;
         }
         polled
-    }
-}
-
-impl AsyncWrite for Watched {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tcp).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tcp).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.tcp.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_shutdown(cx)
     }
 }
 

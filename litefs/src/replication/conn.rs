@@ -38,17 +38,17 @@ impl Conn {
             Ok(parts) => match parts.io.into_inner() {
                 Stream::Plain(tcp) => Conn::from_tcp(tcp, parts.read_buf),
                 other => {
-                    let socket = match &other {
-                        Stream::Tls(tls, _) => SockRef::from(tls.get_ref().0).try_clone().ok(),
-                        _ => None,
-                    };
-                    let mut conn = Conn::from_io(other);
-                    conn.socket = socket;
-                    conn.read = Box::new(AsyncReadExt::chain(
-                        io::Cursor::new(parts.read_buf),
-                        conn.read,
-                    ));
-                    conn
+                    let socket = other
+                        .socket()
+                        .ok()
+                        .filter(|_| matches!(other, Stream::Tls(..)));
+                    let Conn { read, write, .. } = Conn::from_io(other);
+                    let read = Box::new(AsyncReadExt::chain(io::Cursor::new(parts.read_buf), read));
+                    Conn {
+                        read,
+                        write,
+                        socket,
+                    }
                 }
             },
             Err(upgraded) => Conn::from_io(TokioIo::new(upgraded)),
@@ -94,15 +94,9 @@ pub async fn write_all(
     stall: Duration,
 ) -> io::Result<()> {
     while wire.has_remaining() {
-        match timeout(stall, io.write_buf(wire)).await {
-            Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(Ok(_)) => {}
-            Ok(Err(e)) => return Err(e),
-            Err(_) => return Err(io::ErrorKind::TimedOut.into()),
+        if timeout(stall, io.write_buf(wire)).await?? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
         }
     }
-    match timeout(stall, io.flush()).await {
-        Ok(flushed) => flushed,
-        Err(_) => Err(io::ErrorKind::TimedOut.into()),
-    }
+    timeout(stall, io.flush()).await?
 }

@@ -92,31 +92,35 @@ impl What {
 /// One thing for a worker to do.
 #[derive(Debug)]
 enum Job {
-    Opened,
+    /// An item that is done as it came. Never a range, because ranges are gathered.
+    Single(What),
+    /// Ranges for the database.
     Apply(Batch),
-    Offer,
-    History(Vec<Milestone>),
-    SnapshotBegin(SnapshotStart),
-    SnapshotPages(Vec<(Pgno, Bytes)>),
-    SnapshotPacked(PackedPages),
+    /// Ranges that go on top of a snapshot.
     SnapshotRecords(Vec<LtxRange>),
+    /// The snapshot has reached its end.
     SnapshotFinish(Pos),
-    Drop {
-        sender_epoch: u64,
-        at: Pos,
-    },
-    Decided {
-        sender_epoch: u64,
-        unconfirmed: Pos,
-        took_place: bool,
-    },
-    Unknown,
-    /// With the epoch of the sender.
-    Permissions(u64, Permissions),
-    /// Start again from where the store is.
+    /// Starts again from where the store is.
     Nak,
-    /// Left over from before a nak.
+    /// The item is left over from before a nak.
     Skip,
+}
+
+impl Job {
+    fn is_of_snapshot(&self) -> bool {
+        match self {
+            Job::Single(what) => matches!(
+                what,
+                What::SnapshotBegin(_) | What::Pages { .. } | What::PackedPages(_)
+            ),
+            Job::SnapshotRecords(_) | Job::SnapshotFinish(_) => true,
+            Job::Apply(_) | Job::Nak | Job::Skip => false,
+        }
+    }
+
+    fn is_drop(&self) -> bool {
+        matches!(self, Job::Single(What::Drop { .. }))
+    }
 }
 
 /// A snapshot on its way in, as far as decisions go.
@@ -153,11 +157,7 @@ impl Decider {
                 item.generation
             )));
         }
-        let job = match item.what {
-            What::Opened => Job::Opened,
-            What::Unfinished => Job::Skip,
-            What::Unknown => Job::Unknown,
-            What::Permissions(epoch, permissions) => Job::Permissions(epoch, permissions),
+        match item.what {
             What::LtxRange {
                 sender_epoch,
                 wants,
@@ -165,49 +165,23 @@ impl Decider {
             } => {
                 return self.records(queue, sender_epoch, wants, record, item.cost);
             }
-            What::Ask => {
-                self.snapshot = None;
-                Job::Offer
-            }
-            What::History(milestones) => Job::History(milestones),
+            What::Ask | What::Drop { .. } => self.snapshot = None,
             What::SnapshotBegin(start) => {
                 self.snapshot = Some(SnapshotState {
                     page_size: start.page_size,
                     at: start.start,
                     end: None,
                 });
-                Job::SnapshotBegin(start)
             }
-            What::Pages { page_size, pages } => {
-                self.check_pages(page_size)?;
-                Job::SnapshotPages(pages)
-            }
-            What::PackedPages(packed) => {
-                self.check_pages(packed.page_size.get())?;
-                Job::SnapshotPacked(packed)
-            }
-            What::SnapshotEnd(end) => {
-                match &mut self.snapshot {
-                    Some(snapshot) if snapshot.end.is_none() => snapshot.end = Some(end),
-                    _ => return Err(protocol("the end of a snapshot that was not begun")),
-                }
-                Job::Skip
-            }
-            What::Drop { sender_epoch, at } => {
-                self.snapshot = None;
-                Job::Drop { sender_epoch, at }
-            }
-            What::Decided {
-                sender_epoch,
-                unconfirmed,
-                took_place,
-            } => Job::Decided {
-                sender_epoch,
-                unconfirmed,
-                took_place,
+            What::Pages { page_size, .. } => self.check_pages(page_size)?,
+            What::PackedPages(ref packed) => self.check_pages(packed.page_size.get())?,
+            What::SnapshotEnd(end) => match &mut self.snapshot {
+                Some(snapshot) if snapshot.end.is_none() => snapshot.end = Some(end),
+                _ => return Err(protocol("the end of a snapshot that was not begun")),
             },
-        };
-        Ok(Some((job, item.cost, 1)))
+            _ => {}
+        }
+        Ok(Some((Job::Single(item.what), item.cost, 1)))
     }
 
     /// Ends the snapshot if nothing of it is to come any more.
@@ -456,14 +430,7 @@ impl Lane {
     }
 
     fn run(&self, sink: &dyn Sink, work: &mut Work, job: Job, cover: Cover) -> After {
-        if !matches!(
-            job,
-            Job::SnapshotPages(_)
-                | Job::SnapshotPacked(_)
-                | Job::SnapshotRecords(_)
-                | Job::SnapshotFinish(_)
-        ) && work.decider.snapshot.is_none()
-        {
+        if !job.is_of_snapshot() && work.decider.snapshot.is_none() {
             work.writer = None;
         }
         match self.perform(sink, work, &job) {
@@ -474,10 +441,7 @@ impl Lane {
                     return self.run(sink, work, Job::SnapshotFinish(end), cover);
                 }
                 // Only a job that changes the database shows that the fault is over.
-                if matches!(
-                    job,
-                    Job::Apply(_) | Job::SnapshotFinish(_) | Job::Drop { .. }
-                ) {
+                if job.is_drop() || matches!(job, Job::Apply(_) | Job::SnapshotFinish(_)) {
                     work.failures = 0;
                 }
                 self.done(sink, work, &job, cover);
@@ -489,8 +453,9 @@ impl Lane {
 
     fn perform(&self, sink: &dyn Sink, work: &mut Work, job: &Job) -> Result<(), SinkError> {
         match job {
-            Job::Skip => {}
-            Job::Opened => work.applied = sink.applied(&self.db),
+            Job::Skip | Job::Single(What::Unfinished | What::SnapshotEnd(_)) => {}
+            Job::Single(What::LtxRange { .. }) => unreachable!("ranges are gathered into batches"),
+            Job::Single(What::Opened) => work.applied = sink.applied(&self.db),
             Job::Apply(batch) => {
                 let batch = Batch {
                     records: batch.records.clone(),
@@ -498,14 +463,14 @@ impl Lane {
                 };
                 work.applied = sink.apply(&self.db, batch)?;
             }
-            Job::Offer => self.offer(sink, work),
-            Job::History(milestones) => sink.history(&self.db, milestones),
-            Job::SnapshotBegin(start) => {
+            Job::Single(What::Ask) => self.offer(sink, work),
+            Job::Single(What::History(milestones)) => sink.history(&self.db, milestones),
+            Job::Single(What::SnapshotBegin(start)) => {
                 work.writer = None;
                 work.writer = Some(sink.begin_snapshot(&self.db, *start)?);
             }
-            Job::SnapshotPages(pages) => writer(work)?.pages(pages.clone())?,
-            Job::SnapshotPacked(packed) => {
+            Job::Single(What::Pages { pages, .. }) => writer(work)?.pages(pages.clone())?,
+            Job::Single(What::PackedPages(packed)) => {
                 let batch = packed.unpack().map_err(SinkError::Invalid)?;
                 writer(work)?.pages(batch.pages)?;
             }
@@ -514,20 +479,20 @@ impl Lane {
                 let finishing = work.writer.take().ok_or_else(no_writer)?;
                 work.applied = finishing.finish(*end)?;
             }
-            Job::Drop { sender_epoch, at } => {
+            Job::Single(What::Drop { sender_epoch, at }) => {
                 work.applied = sink.drop_db(&self.db, *sender_epoch, *at)?;
             }
-            Job::Decided {
+            Job::Single(What::Decided {
                 sender_epoch,
                 unconfirmed,
                 took_place,
-            } => {
+            }) => {
                 work.applied = sink.decided(&self.db, *sender_epoch, *unconfirmed, *took_place)?;
             }
-            Job::Permissions(epoch, permissions) => {
+            Job::Single(What::Permissions(epoch, permissions)) => {
                 sink.set_permissions(&self.db, *epoch, *permissions)?
             }
-            Job::Unknown => sink.unknown_to_primary(&self.db),
+            Job::Single(What::Unknown) => sink.unknown_to_primary(&self.db),
             Job::Nak => {
                 let have = sink.applied(&self.db).pos;
                 self.nak(work, have);
@@ -542,7 +507,8 @@ impl Lane {
         let is_news = cover.cost > 0
             || matches!(
                 job,
-                Job::Opened | Job::Drop { .. } | Job::Decided { .. } | Job::SnapshotFinish(_)
+                Job::Single(What::Opened | What::Drop { .. } | What::Decided { .. })
+                    | Job::SnapshotFinish(_)
             );
         if is_news {
             // A store that syncs later has told its subscription, which acks too: ask for the
@@ -551,7 +517,7 @@ impl Lane {
                 true => sink.applied(&self.db),
                 false => work.applied,
             };
-            link.ack(applied, matches!(job, Job::Drop { .. }));
+            link.ack(applied, job.is_drop());
         }
         link.conn.finish(sink, &cover.seqs);
     }
@@ -564,14 +530,7 @@ impl Lane {
         cover: Cover,
         e: SinkError,
     ) -> After {
-        let is_snapshot = matches!(
-            job,
-            Job::SnapshotBegin(_)
-                | Job::SnapshotPages(_)
-                | Job::SnapshotPacked(_)
-                | Job::SnapshotRecords(_)
-                | Job::SnapshotFinish(_)
-        );
+        let is_snapshot = job.is_of_snapshot();
         match e {
             SinkError::StaleEpoch { .. } => {
                 if let Some(link) = &work.link {

@@ -68,8 +68,11 @@ fn jobs(decider: &mut Decider, items: Vec<Item>) -> Result<Vec<String>, String> 
         jobs.push(match job {
             Job::Apply(batch) => format!("apply {}", batch.records.len()),
             Job::SnapshotRecords(records) => format!("snapshot {}", records.len()),
-            Job::SnapshotPages(pages) => format!("pages {}", pages.len()),
-            Job::SnapshotBegin(_) => "begin".to_owned(),
+            Job::Single(What::Pages { pages, .. }) => format!("pages {}", pages.len()),
+            Job::Single(What::SnapshotBegin(_)) => "begin".to_owned(),
+            Job::Single(What::SnapshotEnd(_) | What::Unfinished) => "Skip".to_owned(),
+            Job::Single(What::Ask) => "Offer".to_owned(),
+            Job::Single(what) => format!("{what:?}"),
             other => format!("{other:?}"),
         });
         if let Some(end) = decider.take_whole_snapshot() {

@@ -59,8 +59,8 @@ pub struct Hello {
     pub takes_packed: bool,
 }
 
-/// The primary accepts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The primary accepts. The fields stand in their order on the wire.
+#[derive(Debug, Clone, PartialEq, Eq, SchemaRead, SchemaWrite)]
 pub struct Welcome {
     /// The cluster.
     pub cluster_id: String,
@@ -279,14 +279,14 @@ impl Message {
             control => {
                 head.put_u8(VERSION);
                 head.extend_from_slice(&control.control_body());
-                match control {
-                    Message::Hello(hello) => {
-                        let flags = (u8::from(hello.takes_permissions) * FLAG_TAKES_PERMISSIONS)
-                            | (u8::from(hello.takes_packed) * FLAG_TAKES_PACKED);
-                        (flags, &no_body)
+                let flags = match control {
+                    Message::Hello(h) => {
+                        (u8::from(h.takes_permissions) * FLAG_TAKES_PERMISSIONS)
+                            | (u8::from(h.takes_packed) * FLAG_TAKES_PACKED)
                     }
-                    _ => (0, &no_body),
-                }
+                    _ => 0,
+                };
+                (flags, &no_body)
             }
         };
         out.put(self.kind(), flags, stream, &head, body);
@@ -375,9 +375,7 @@ impl Message {
                 *checksum_count,
                 resume.map(|(start, next)| (pos_out(start), next.get())),
             )),
-            Message::Welcome(w) => {
-                body(&(w.cluster_id.clone(), w.node_id, w.hostname.clone(), w.epoch))
-            }
+            Message::Welcome(welcome) => body(welcome),
             Message::Stalled { why } | Message::Refuse { why } | Message::Bye { why } => {
                 body(&short(why))
             }
@@ -458,111 +456,107 @@ impl Message {
                 ours: VERSION,
             });
         }
-        decode_control(kind, frame.flags, fields).map_err(|why| FrameError::Payload { kind, why })
+        let mut fields = Fields(fields);
+        let message = decode_control(kind, frame.flags, &mut fields);
+        let message = message.and_then(|message| fields.finish().map(|()| message));
+        message.map_err(|why| FrameError::Payload { kind, why })
     }
 }
 
-fn decode_control(kind: Kind, flags: u8, b: &[u8]) -> Result<Message, String> {
+/// Reads the fields of a control frame. They stand here in their order on the wire.
+fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, String> {
     Ok(match kind {
-        Kind::Hello => decode_hello(flags, b)?,
+        Kind::Hello => Message::Hello(decode_hello(flags, f)?),
         Kind::Positions => {
-            let list: Vec<(String, WirePos)> = fields(b)?;
             let entry = |(db, pos): (String, WirePos)| Ok((name_in(&db)?, pos_in(pos)?));
-            Message::Positions(list.into_iter().map(entry).collect::<Result<_, String>>()?)
+            Message::Positions(f.list(entry)?)
         }
         Kind::Filter => {
-            let list: Vec<String> = fields(b)?;
-            let patterns = list.iter().map(|p| p.parse::<DbPattern>());
-            let patterns = patterns.collect::<Result<_, _>>();
-            Message::Filter(patterns.map_err(|e| e.to_string())?)
+            let entry = |text: String| text.parse::<DbPattern>().map_err(|e| e.to_string());
+            Message::Filter(f.list(entry)?)
         }
-        Kind::Ack => {
-            let (pos, durable, done_bytes, is_drop) = fields::<(WirePos, WirePos, u64, bool)>(b)?;
-            Message::Ack {
-                applied: Applied {
-                    pos: pos_in(pos)?,
-                    durable: pos_in(durable)?,
-                },
-                done_bytes,
-                is_drop,
-            }
-        }
-        Kind::Nak => {
-            let (generation, have) = fields::<(u32, WirePos)>(b)?;
-            let have = pos_in(have)?;
-            Message::Nak { generation, have }
-        }
-        Kind::Offer => decode_offer(b)?,
-        Kind::Stalled => Message::Stalled { why: fields(b)? },
-        Kind::Alive => fields::<()>(b).map(|()| Message::Alive)?,
-        Kind::Welcome => {
-            let (cluster_id, node_id, hostname, epoch) = fields(b)?;
-            Message::Welcome(Welcome {
-                cluster_id,
-                node_id,
-                hostname,
-                epoch,
-            })
-        }
-        Kind::Refuse => Message::Refuse { why: fields(b)? },
-        Kind::Open => Message::Open {
-            db: name_in(&fields::<String>(b)?)?,
+        Kind::Ack => Message::Ack {
+            applied: Applied {
+                pos: f.pos()?,
+                durable: f.pos()?,
+            },
+            done_bytes: f.read()?,
+            is_drop: f.read()?,
         },
-        Kind::Ask => {
-            let (generation, why) = fields(b)?;
-            Message::Ask { generation, why }
-        }
-        Kind::SnapshotBegin => decode_snapshot_begin(b)?,
-        Kind::SnapshotEnd => {
-            let (generation, end) = fields::<(u32, WirePos)>(b)?;
-            let end = pos_in(end)?;
-            Message::SnapshotEnd { generation, end }
-        }
-        Kind::Drop => {
-            let (generation, sender_epoch, at) = fields::<(u32, u64, WirePos)>(b)?;
-            Message::Drop {
-                generation,
-                sender_epoch,
-                at: pos_in(at)?,
-            }
-        }
-        Kind::Unknown => fields::<()>(b).map(|()| Message::Unknown)?,
-        Kind::Heartbeat => {
-            let (now_ms, is_caught_up, nak_count) = fields(b)?;
-            Message::Heartbeat {
-                now_ms,
-                is_caught_up,
-                nak_count,
-            }
-        }
-        Kind::Bye => Message::Bye { why: fields(b)? },
-        Kind::History => decode_history(b)?,
-        Kind::Permissions => decode_permissions(b)?,
-        Kind::Decided => {
-            let (generation, sender_epoch, unconfirmed, took_place) =
-                fields::<(u32, u64, WirePos, bool)>(b)?;
-            Message::Decided {
-                generation,
-                sender_epoch,
-                unconfirmed: pos_in(unconfirmed)?,
-                took_place,
-            }
-        }
+        Kind::Nak => Message::Nak {
+            generation: f.read()?,
+            have: f.pos()?,
+        },
+        Kind::Offer => decode_offer(f)?,
+        Kind::Stalled => Message::Stalled { why: f.read()? },
+        Kind::Alive => Message::Alive,
+        Kind::Welcome => Message::Welcome(f.read()?),
+        Kind::Refuse => Message::Refuse { why: f.read()? },
+        Kind::Open => Message::Open {
+            db: name_in(&f.read::<String>()?)?,
+        },
+        Kind::Ask => Message::Ask {
+            generation: f.read()?,
+            why: f.read()?,
+        },
+        Kind::SnapshotBegin => Message::SnapshotBegin {
+            generation: f.read()?,
+            snapshot: SnapshotStart {
+                sender_epoch: f.read()?,
+                start: f.pos()?,
+                page_size: page_size_in(f.read()?)?.get(),
+                page_count: f.read()?,
+                next: pgno_in(f.read()?)?,
+                is_delta: f.read()?,
+            },
+        },
+        Kind::SnapshotEnd => Message::SnapshotEnd {
+            generation: f.read()?,
+            end: f.pos()?,
+        },
+        Kind::Drop => Message::Drop {
+            generation: f.read()?,
+            sender_epoch: f.read()?,
+            at: f.pos()?,
+        },
+        Kind::Unknown => Message::Unknown,
+        Kind::Heartbeat => Message::Heartbeat {
+            now_ms: f.read()?,
+            is_caught_up: f.read()?,
+            nak_count: f.read()?,
+        },
+        Kind::Bye => Message::Bye { why: f.read()? },
+        Kind::History => decode_history(f)?,
+        Kind::Permissions => Message::Permissions {
+            sender_epoch: f.read()?,
+            permissions: Permissions {
+                mode: f.read()?,
+                owner: f.read()?,
+                directory_owner: f.read()?,
+            },
+        },
+        Kind::Decided => Message::Decided {
+            generation: f.read()?,
+            sender_epoch: f.read()?,
+            unconfirmed: f.pos()?,
+            took_place: f.read()?,
+        },
         Kind::Record | Kind::RecordPart | Kind::Pages | Kind::PackedPages | Kind::Checksums => {
             return Err("bulk where control was expected".to_owned());
         }
     })
 }
 
-fn decode_hello(flags: u8, b: &[u8]) -> Result<Message, String> {
-    let (cluster_id, node_id, instance, hostname, epoch, position_count, filter_count) = fields(b)?;
+fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
+    let (cluster_id, node_id, instance, hostname, epoch, position_count, filter_count) =
+        f.read()?;
     let streams = MAX_STREAMS as u64;
     if u64::from(position_count) > streams || u64::from(filter_count) > streams {
         return Err(format!(
             "{position_count} databases, filter of {filter_count}; at most {MAX_STREAMS}"
         ));
     }
-    Ok(Message::Hello(Hello {
+    Ok(Hello {
         cluster_id,
         node_id,
         instance,
@@ -572,47 +566,28 @@ fn decode_hello(flags: u8, b: &[u8]) -> Result<Message, String> {
         filter_count,
         takes_permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
         takes_packed: flags & FLAG_TAKES_PACKED != 0,
-    }))
+    })
 }
 
-fn decode_history(b: &[u8]) -> Result<Message, String> {
-    let (generation, list) = fields::<(u32, Vec<(WirePos, u64)>)>(b)?;
-    if list.len() > MAX_MILESTONES {
-        return Err(format!(
-            "{} positions, at most {MAX_MILESTONES}",
-            list.len()
-        ));
+fn decode_history(f: &mut Fields<'_>) -> Result<Message, String> {
+    let entry = |(pos, epoch): (WirePos, u64)| pos_in(pos).map(|pos| Milestone { pos, epoch });
+    let (generation, milestones) = (f.read()?, f.list(entry)?);
+    let count = milestones.len();
+    if count > MAX_MILESTONES {
+        return Err(format!("{count} positions, at most {MAX_MILESTONES}"));
     }
-    let entry = |(pos, epoch): (WirePos, u64)| {
-        let pos = pos_in(pos)?;
-        Ok(Milestone { pos, epoch })
-    };
     Ok(Message::History {
         generation,
-        milestones: list.into_iter().map(entry).collect::<Result<_, String>>()?,
+        milestones,
     })
 }
 
-fn decode_permissions(b: &[u8]) -> Result<Message, String> {
-    let (sender_epoch, mode, owner, directory_owner) = fields(b)?;
-    let permissions = Permissions {
-        mode,
-        owner,
-        directory_owner,
-    };
-    Ok(Message::Permissions {
-        sender_epoch,
-        permissions,
-    })
-}
-
-fn decode_offer(b: &[u8]) -> Result<Message, String> {
-    let (generation, checksum_count, resume) =
-        fields::<(u32, Option<u32>, Option<(WirePos, u32)>)>(b)?;
+fn decode_offer(f: &mut Fields<'_>) -> Result<Message, String> {
+    let (generation, checksum_count) = f.read::<(u32, Option<u32>)>()?;
     if let Some(n) = checksum_count.filter(|n| *n > MAX_CHECKSUMS) {
         return Err(format!("{n} page checksums, at most {MAX_CHECKSUMS}"));
     }
-    let resume = match resume {
+    let resume = match f.read::<Option<(WirePos, u32)>>()? {
         Some((start, next)) => Some((pos_in(start)?, pgno_in(next)?)),
         None => None,
     };
@@ -620,24 +595,6 @@ fn decode_offer(b: &[u8]) -> Result<Message, String> {
         generation,
         checksum_count,
         resume,
-    })
-}
-
-fn decode_snapshot_begin(b: &[u8]) -> Result<Message, String> {
-    let (generation, sender_epoch, start, page_size, page_count, next, is_delta) =
-        fields::<(u32, u64, WirePos, u32, u32, u32, bool)>(b)?;
-    page_size_in(page_size)?;
-    let snapshot = SnapshotStart {
-        sender_epoch,
-        start: pos_in(start)?,
-        page_size,
-        page_count,
-        next: pgno_in(next)?,
-        is_delta,
-    };
-    Ok(Message::SnapshotBegin {
-        generation,
-        snapshot,
     })
 }
 
@@ -650,11 +607,30 @@ where
     wincode::serialize(value).unwrap_or_else(|e| unreachable!("encode a control frame: {e}"))
 }
 
-fn fields<'de, T>(b: &'de [u8]) -> Result<T, String>
-where
-    T: SchemaRead<'de, DefaultConfig, Dst = T>,
-{
-    wincode::deserialize_exact(b).map_err(|e| e.to_string())
+/// The part of a control payload that has not been read yet.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn read<T: SchemaRead<'a, DefaultConfig, Dst = T>>(&mut self) -> Result<T, String> {
+        T::get(&mut self.0).map_err(|e| e.to_string())
+    }
+
+    fn pos(&mut self) -> Result<Pos, String> {
+        pos_in(self.read()?)
+    }
+
+    /// Reads a list, and checks each of its entries.
+    fn list<W: SchemaRead<'a, DefaultConfig, Dst = W>, T>(
+        &mut self,
+        check: impl Fn(W) -> Result<T, String>,
+    ) -> Result<Vec<T>, String> {
+        self.read::<Vec<W>>()?.into_iter().map(check).collect()
+    }
+
+    /// Refuses bytes after the last field.
+    fn finish(self) -> Result<(), String> {
+        wincode::deserialize_exact::<()>(self.0).map_err(|e| e.to_string())
+    }
 }
 
 /// Bounds a text meant for a person.

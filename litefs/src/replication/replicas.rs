@@ -83,8 +83,6 @@ pub struct ReplicaStatus {
     pub hostname: String,
     /// Whether it follows now.
     pub is_connected: bool,
-    /// When it came, or left.
-    pub since: Instant,
     /// When it was last heard from.
     pub heard_at: Instant,
     /// The shortest round trip of its connection.
@@ -142,7 +140,6 @@ impl Replicas {
                 node_id: *node_id,
                 hostname: entry.hostname.clone(),
                 is_connected: entry.connection.is_some(),
-                since: entry.since,
                 heard_at: entry.heard_at,
                 round_trip: entry.round_trip,
                 dbs: entry.dbs.clone(),
@@ -267,15 +264,12 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) fn why_ended(&self) -> &'static str {
-        let mut why = "a newer connection took over";
-        self.with(|entry| {
-            why = if entry.is_asked_for_pages {
-                NEEDS_PAGES
-            } else {
-                why
-            }
-        });
-        why
+        let mut is_asked = false;
+        self.with(|entry| is_asked = entry.is_asked_for_pages);
+        match is_asked {
+            true => NEEDS_PAGES,
+            false => "a newer connection took over",
+        }
     }
 
     pub(crate) fn heard(&self, now: Instant) {

@@ -22,10 +22,11 @@ use super::replicas::Replicas;
 use super::send::{SendConfig, Sender};
 use super::session::Limits;
 use super::*;
+use crate::api::NodeInfo;
 use crate::api::error::NodeError;
 use crate::api::events::Event;
 use crate::api::metrics::MetricsText;
-use crate::api::server::{Export, NodeApi, NodeInfo, Server};
+use crate::api::server::{Export, NodeApi, Server};
 use crate::api::stream::HttpDial;
 
 /// Nothing here should take long; a hang is a failure with a name.

@@ -24,6 +24,7 @@ use super::halt_lock::Locks;
 use crate::api::client::path_with_queries;
 use crate::api::loans::{Loan, Taken};
 use crate::base::files::with_suffix;
+use crate::base::timeouts::LOAN_IDLE;
 use crate::base::{DbName, chain};
 use crate::cluster::roles::{Forwarding, Roles};
 use crate::db::{Db, DbError};
@@ -44,8 +45,6 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
 /// How long one try to revoke writes may take while other databases wait.
 const REVOKE_TRY: Duration = Duration::from_millis(20);
-/// How long a loan is kept for the next transaction, if no program has the halt lock.
-const IDLE: Duration = Duration::from_millis(100);
 /// How long a new loan is kept for its first commit, even if others want it. The program may be in
 /// SQLite's busy handler, which sleeps for up to 100 ms.
 const FIRST_COMMIT: Duration = Duration::from_millis(200);
@@ -68,7 +67,7 @@ struct Borrowed {
     is_open: AtomicBool,
     is_closed: AtomicBool,
     /// A program has the halt lock. Otherwise the loan ends when another node wants the database,
-    /// or after [`IDLE`] without a write.
+    /// or after [`LOAN_IDLE`] without a write.
     is_kept: AtomicBool,
     is_wanted: AtomicBool,
     used_at: Mutex<Instant>,
@@ -96,7 +95,7 @@ impl Borrowed {
         let keep_for = match self.has_commit.load(Ordering::Acquire) {
             true if is_wanted => Duration::ZERO,
             false if is_wanted => FIRST_COMMIT,
-            _ => IDLE,
+            _ => LOAN_IDLE,
         };
         // A thread holds `sent` while it sends.
         self.is_open.load(Ordering::Acquire)
@@ -376,7 +375,7 @@ impl Borrower {
             loop {
                 let mut until = *borrowed.until.lock();
                 if !borrowed.is_kept.load(Ordering::Acquire) {
-                    until = until.min(Instant::now() + IDLE / 2);
+                    until = until.min(Instant::now() + LOAN_IDLE / 2);
                 }
                 tokio::select! {
                     () = tokio::time::sleep_until(renew_at.min(until.into())) => {}

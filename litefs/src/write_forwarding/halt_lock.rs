@@ -27,15 +27,13 @@ use super::Borrower;
 use super::borrower::InUse;
 use crate::base::DbName;
 use crate::base::files::with_suffix;
+use crate::base::timeouts::HALT_LOCK_PATIENCE;
 use crate::db::Db;
 
 /// How often the lock is checked while a program has the file open.
 const LOOK: Duration = Duration::from_millis(3);
 /// How long a program has to take a lock that was left to it.
 const HANDOVER: Duration = Duration::from_millis(200);
-/// How long a program waits for a primary. The kernel knows no way to refuse it the lock then, so
-/// it gets it, and cannot write.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// How long until a loan that was refused is asked for again.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -300,7 +298,7 @@ impl HaltLock {
                 return;
             }
             let error = format!("{error:#}");
-            if since.elapsed() < PATIENCE {
+            if since.elapsed() < HALT_LOCK_PATIENCE {
                 tracing::info!(db = %self.db.name(), error, "a program waits for the halt lock; the primary does not lend the database yet");
                 std::thread::sleep(RETRY);
                 return;

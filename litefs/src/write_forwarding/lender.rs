@@ -14,6 +14,7 @@ use super::halt_lock::Locks;
 use super::turns::Turns;
 use crate::api::NodeError;
 use crate::api::loans::{Loan, LoansApi, Taken};
+use crate::base::timeouts::LOAN_TTL;
 use crate::base::{DbName, chain};
 use crate::cluster::roles::{Roles, is_undecided};
 use crate::db::log::ltx_meta;
@@ -203,7 +204,7 @@ impl Lender {
             id: id.to_owned(),
             pos: db.pos().to_string(),
             epoch,
-            ttl_ms: u64::try_from(terms::TTL.as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: u64::try_from(LOAN_TTL.as_millis()).unwrap_or(u64::MAX),
             is_wanted: self.is_wanted(db.name()),
             waited_ms: 0,
         }

@@ -1,7 +1,7 @@
 //! Decides which node may write a lent database, and until when.
 //!
 //! INV-LOAN-3: one node at a time borrows a database, within one epoch. The primary takes it back
-//! after [`TTL`] of silence. The borrower's timer starts earlier, so the borrower has ended the
+//! after [`LOAN_TTL`] of silence. The borrower's timer starts earlier, so the borrower has ended the
 //! loan by then.
 //!
 //! Safety depends neither on this rule nor on clocks. The primary accepts only a commit that starts
@@ -9,8 +9,8 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a loan lasts without renewal. After a borrower's death no program writes for this long.
-pub(crate) const TTL: Duration = Duration::from_secs(3);
+use crate::base::timeouts::LOAN_TTL;
+
 /// The borrower ends a loan this much earlier than the primary.
 const MARGIN: Duration = Duration::from_millis(300);
 
@@ -54,7 +54,7 @@ pub(crate) fn may_commit(lent: Option<&Lent>, id: &str, epoch: u64, now: Instant
 
 /// Until when the primary keeps a loan that was asked for, or renewed, now.
 pub(crate) fn lent_until(now: Instant) -> Instant {
-    now + TTL
+    now + LOAN_TTL
 }
 
 /// Until when a borrower may use a loan for which it asked at `sent`, and which is good for `ttl`.
@@ -83,7 +83,7 @@ mod tests {
         assert_eq!(asked(None, "a", 5, now), Answer::Lend);
         assert_eq!(asked(Some(&a), "a", 5, now), Answer::Renew);
         assert_eq!(asked(Some(&a), "b", 5, now), Answer::Wait);
-        let late = now + TTL;
+        let late = now + LOAN_TTL;
         assert_eq!(asked(Some(&a), "a", 5, late), Answer::Wait, "it is over");
         assert_eq!(asked(Some(&a), "b", 5, late), Answer::Wait, "not back yet");
         assert_eq!(asked(Some(&a), "b", 6, now), Answer::Lend, "a new epoch");
@@ -96,7 +96,7 @@ mod tests {
         assert!(may_commit(Some(&a), "a", 5, now));
         assert!(!may_commit(Some(&a), "b", 5, now));
         assert!(!may_commit(Some(&a), "a", 6, now));
-        assert!(!may_commit(Some(&a), "a", 5, now + TTL));
+        assert!(!may_commit(Some(&a), "a", 5, now + LOAN_TTL));
         assert!(!may_commit(None, "a", 5, now));
     }
 
@@ -104,7 +104,7 @@ mod tests {
     fn the_borrower_ends_it_first() {
         let sent = Instant::now();
         let heard = sent + Duration::from_millis(1);
-        let until = borrowed_until(sent, TTL);
+        let until = borrowed_until(sent, LOAN_TTL);
         assert!(until < lent_until(heard));
         assert!(!is_over(until, 5, 5, sent));
         assert!(is_over(until, 5, 5, until));

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use ltx::Pos;
 
-/// The longest turn of the primary's programs. SQLite's busy handler sleeps for up to 100 ms
-/// (`sqliteDefaultBusyCallback` in main.c).
-const LOCAL_TURN: Duration = Duration::from_millis(250);
+use crate::base::timeouts::LOCAL_TURN;
+
 /// How long a borrower keeps its place after a request has timed out. It asks again.
 const PLACE_KEPT: Duration = Duration::from_secs(3);
 

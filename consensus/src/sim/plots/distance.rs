@@ -61,7 +61,7 @@ fn the_first_leader_keeps_its_lease_while_far_voters_join() {
             world.form(1).await;
             for id in 2..=4 {
                 world.start(id).await.unwrap();
-                let add = async move |c: Cluster| c.add_voter(id, member(id), None).await;
+                let add = async move |c: Cluster| c.add_voter(id, member(id)).await;
                 let added = world.call(1, add);
                 assert!(keeps_lease(&world, ms(6000)).await, "{seed} {id}");
                 added.await.unwrap().unwrap();

@@ -57,9 +57,8 @@ fn nodes_of_two_clusters_do_not_mix() {
             .on(2, |c| async move { c.initialize("c2".into()).await })
             .await
             .unwrap();
-        let add = |c: crate::Cluster| async move {
-            c.add_voter(2, crate::sim::world::member(2), None).await
-        };
+        let add =
+            |c: crate::Cluster| async move { c.add_voter(2, crate::sim::world::member(2)).await };
         let error = world.on(1, add).await.unwrap_err();
         assert!(matches!(error, Error::NotCaughtUp { id: 2, .. }), "{error}");
         assert_eq!(world.view(2).state.cluster_id, "c2");

@@ -15,13 +15,16 @@ fn members_come_and_go() {
     with_cluster(3, 1, |mut world| async move {
         world.start(4).await.unwrap();
         world
-            .on(1, |c| async move { c.add_learner(4, member(4)).await })
+            .on(1, |c| async move {
+                c.set_members(c.view().voters, [(4, member(4))].into())
+                    .await
+            })
             .await
             .unwrap();
         let view = world.view(1);
         assert_eq!(view.learners.into_keys().collect::<Vec<_>>(), [4]);
         world
-            .on(1, |c| async move { c.add_voter(4, member(4), None).await })
+            .on(1, |c| async move { c.add_voter(4, member(4)).await })
             .await
             .unwrap();
         assert_eq!(voters(&world, 1), [1, 2, 3, 4]);
@@ -71,10 +74,10 @@ fn a_dead_node_is_replaced_and_does_no_harm_when_it_comes_back() {
         world.kill(3);
         world.start(4).await.unwrap();
         world
-            .on(
-                1,
-                |c| async move { c.add_voter(4, member(4), Some(3)).await },
-            )
+            .on(1, |c| async move {
+                let voters = [1, 2, 4].map(|id| (id, member(id)));
+                c.set_members(voters.into(), [].into()).await
+            })
             .await
             .unwrap();
         assert_eq!(voters(&world, 1), [1, 2, 4]);
@@ -89,8 +92,7 @@ fn a_dead_node_is_replaced_and_does_no_harm_when_it_comes_back() {
 #[test]
 fn what_could_not_be_committed_is_not_begun() {
     with_cluster(2, 3, |mut world| async move {
-        let add =
-            |id| move |c: crate::Cluster| async move { c.add_voter(id, member(id), None).await };
+        let add = |id| move |c: crate::Cluster| async move { c.add_voter(id, member(id)).await };
         let error = world.on(1, add(3)).await.unwrap_err();
         assert!(
             matches!(error, Error::NotCaughtUp { id: 3, .. }),
@@ -101,7 +103,7 @@ fn what_could_not_be_committed_is_not_begun() {
         let mut taken = member(2);
         taken.hostname = "other".into();
         let error = world
-            .on(1, |c| async move { c.add_learner(7, taken).await })
+            .on(1, |c| async move { c.add_voter(7, taken).await })
             .await
             .unwrap_err();
         assert!(matches!(error, Error::UrlInUse { id: 2, .. }), "{error}");

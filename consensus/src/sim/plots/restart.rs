@@ -150,7 +150,7 @@ fn a_cluster_of_one_leads_at_once_in_a_new_epoch() {
         // A new node joins it, and has to be heard of from then on.
         world.start(2).await.unwrap();
         world
-            .on(1, |c| async move { c.add_voter(2, member(2), None).await })
+            .on(1, |c| async move { c.add_voter(2, member(2)).await })
             .await
             .unwrap();
         world.sleep(ms(1000)).await;
@@ -181,7 +181,7 @@ fn snapshots_carry_the_state_to_new_nodes_and_over_restarts() {
         assert!(world.disk(1).file("snapshot").is_some());
         world.start(2).await.unwrap();
         world
-            .on(1, |c| async move { c.add_voter(2, member(2), None).await })
+            .on(1, |c| async move { c.add_voter(2, member(2)).await })
             .await
             .unwrap();
         let same = |w: &World| w.view(2).state == w.view(1).state;

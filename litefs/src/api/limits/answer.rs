@@ -10,7 +10,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio_util::sync::CancellationToken;
 
-use super::{Place, SMALL_LEN, STALL};
+use super::{Place, SMALL_LEN};
+use crate::base::timeouts::BODY_STALL;
 
 type Chunk = Result<Bytes, axum::Error>;
 
@@ -50,10 +51,10 @@ async fn pass_on(body: Body, to: &mpsc::Sender<Chunk>) -> Result<(), SendTimeout
         while let Ok(bytes) = &mut chunk
             && bytes.len() > SMALL_LEN
         {
-            to.send_timeout(Ok(bytes.split_to(SMALL_LEN)), STALL)
+            to.send_timeout(Ok(bytes.split_to(SMALL_LEN)), BODY_STALL)
                 .await?;
         }
-        to.send_timeout(chunk, STALL).await?;
+        to.send_timeout(chunk, BODY_STALL).await?;
     }
     Ok(())
 }

@@ -9,7 +9,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::{MAX_BUFFERED_LEN, NodeError, SMALL_LEN, STALL};
+use super::{MAX_BUFFERED_LEN, NodeError, SMALL_LEN};
+use crate::base::timeouts::BODY_STALL;
 
 /// Each byte earns its client this much time, so a body must keep to 1000 bytes a second.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
@@ -24,7 +25,7 @@ impl Paced {
     fn new(body: Body) -> Paced {
         Paced {
             chunks: body.into_data_stream(),
-            patience: STALL,
+            patience: BODY_STALL,
         }
     }
 
@@ -37,7 +38,7 @@ impl Paced {
             remedy: "send the request again".to_owned(),
         })?;
         let earned = TIME_PER_BYTE * chunk.as_ref().map_or(0, len_of);
-        self.patience = (self.patience.saturating_sub(began.elapsed()) + earned).min(STALL);
+        self.patience = (self.patience.saturating_sub(began.elapsed()) + earned).min(BODY_STALL);
         Ok(chunk)
     }
 }

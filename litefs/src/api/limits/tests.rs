@@ -1,6 +1,7 @@
 //! The limits on a paused clock. `tests/it/limits.rs` has them on a whole node.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use futures_util::stream;
@@ -8,6 +9,7 @@ use http_body_util::BodyExt as _;
 
 use super::*;
 use crate::api::routes::tests::all;
+use crate::base::timeouts::BODY_STALL;
 
 /// A body without end, with a pause before each chunk.
 fn endless(chunk_len: usize, pause: Duration) -> Body {
@@ -43,22 +45,27 @@ async fn every_route_refuses_a_body_without_end_and_one_that_trickles() {
         );
         let began = Instant::now();
         assert_eq!(
-            status(&limits, path, endless(1, STALL / 4)).await,
+            status(&limits, path, endless(1, BODY_STALL / 4)).await,
             408,
             "{path}"
         );
-        assert!(began.elapsed() < 2 * STALL);
+        assert!(began.elapsed() < 2 * BODY_STALL);
     }
     assert_eq!(limits.buffered.available_permits(), MAX_BUFFERED_LEN);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_import_may_take_any_time_while_it_keeps_its_pace() {
-    let mut steady = body::paced(endless(SMALL_LEN, STALL / 2));
+    let mut steady = body::paced(endless(SMALL_LEN, BODY_STALL / 2));
     for _ in 0..100 {
         assert!(steady.frame().await.unwrap().is_ok());
     }
-    assert!(body::paced(endless(1, STALL / 4)).collect().await.is_err());
+    assert!(
+        body::paced(endless(1, BODY_STALL / 4))
+            .collect()
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +91,7 @@ async fn requests_past_their_rate_are_refused_and_other_kinds_are_not() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_reads_nothing_loses_its_connection_and_an_idle_subscriber_does_not() {
-    for (pause, is_cut_off) in [(Duration::ZERO, true), (100 * STALL, false)] {
+    for (pause, is_cut_off) in [(Duration::ZERO, true), (100 * BODY_STALL, false)] {
         let (limits, connection) = (Limits::default(), CancellationToken::new());
         let router = Router::new().fallback(async move || endless(100, pause));
         let _unread = limits
@@ -95,7 +102,7 @@ async fn a_client_that_reads_nothing_loses_its_connection_and_an_idle_subscriber
                 &connection,
             )
             .await;
-        tokio::time::sleep(2 * STALL).await;
+        tokio::time::sleep(2 * BODY_STALL).await;
         assert_eq!(connection.is_cancelled(), is_cut_off);
     }
 }
@@ -103,7 +110,7 @@ async fn a_client_that_reads_nothing_loses_its_connection_and_an_idle_subscriber
 #[tokio::test(start_paused = true)]
 async fn work_that_goes_on_without_its_client_keeps_its_place() {
     let (limits, connection) = (Limits::default(), CancellationToken::new());
-    let router = Router::new().fallback(async || tokio::time::sleep(STALL).await);
+    let router = Router::new().fallback(async || tokio::time::sleep(BODY_STALL).await);
     let routes = all();
     for _ in 0..64 {
         let serving = limits.serve(
@@ -119,6 +126,6 @@ async fn work_that_goes_on_without_its_client_keeps_its_place() {
         );
     }
     assert_eq!(status(&limits, "/export", Body::empty()).await, 429);
-    tokio::time::sleep(STALL).await;
+    tokio::time::sleep(BODY_STALL).await;
     assert_eq!(status(&limits, "/export", Body::empty()).await, 200);
 }

@@ -1,4 +1,6 @@
 //! The times that the node and the simulation both go by.
+//!
+//! Those that the manual names are in `base::timeouts`.
 
 use std::time::Duration;
 
@@ -18,14 +20,7 @@ pub(crate) const RETRY: Duration = Duration::from_millis(50);
 pub(crate) const RETRY_BEHIND: Duration = Duration::from_millis(500);
 /// How long the lease guard waits for write transactions in one round.
 pub(crate) const GUARD_GRACE: Duration = Duration::from_millis(100);
-/// How long a handoff waits for a moment without any write transaction.
-pub(crate) const REVOKE_ALL: Duration = Duration::from_secs(5);
-/// How long a handoff waits for the other node to catch up.
-pub(crate) const DRAIN: Duration = Duration::from_secs(5);
 /// How long a handoff waits for borrowers, and for transactions that began during it.
 pub(crate) const HANDOFF_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a commit waits for a majority after its last bytes have left. Its program cannot be
-/// interrupted meanwhile.
-pub(crate) const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a pending commit checks that its node still has the lease.
 pub(crate) const COMMIT_POLL: Duration = Duration::from_millis(20);

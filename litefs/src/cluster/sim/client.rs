@@ -12,9 +12,10 @@ use super::raft::Durability;
 use super::store::{Disk, Tx};
 use super::world::{Id, MS, Us, What, World, us};
 use crate::base::DbName;
+use crate::base::timeouts::COMMIT_PATIENCE;
 use crate::cluster::decide::epochs;
 use crate::cluster::decide::members::is_commit_quorum;
-use crate::cluster::decide::timing::{COMMIT_PATIENCE, COMMIT_POLL};
+use crate::cluster::decide::timing::COMMIT_POLL;
 
 /// A commit of which a program was told that it took place.
 #[derive(Debug, Clone)]

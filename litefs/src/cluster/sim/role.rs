@@ -9,7 +9,8 @@ use super::plots::Moment;
 use super::raft::Transfer;
 use super::world::{Id, MS, Us, What, World, us};
 use crate::base::DbName;
-use crate::cluster::decide::timing::{DRAIN, GUARD_GRACE, HANDOFF_PATIENCE, RETRY, REVOKE_ALL};
+use crate::base::timeouts::{DRAIN, REVOKE_ALL};
+use crate::cluster::decide::timing::{GUARD_GRACE, HANDOFF_PATIENCE, RETRY};
 use crate::cluster::decide::{doubts, epochs};
 
 /// Programs are losing the right to write.

@@ -21,7 +21,7 @@ use rusqlite::Connection;
 use super::load::{Rows, Writers};
 use super::nodes::{DB, Nodes, Setup, check_host};
 use super::report::Distribution;
-use crate::cmd::node_process::{is_interrupted, stop_on_signals, wait_until};
+use crate::cmd::node_process::{is_interrupted, wait_until};
 use crate::config::{DURABILITY_REMEDY, TTL_RANGE, parse_durability, parse_duration};
 
 /// How long the primary is written before it is killed.
@@ -79,22 +79,14 @@ struct Outcome {
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     check_host()?;
     parse_durability(&args.durability).context(DURABILITY_REMEDY)?;
-    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let parent =
-        std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
-    stop_on_signals()?;
     let setup = Setup {
         ttl: args.lease_ttl,
         ..Setup::default()
     };
-    let mut nodes = Nodes::start(&parent, usize::from(args.nodes), setup)?;
-    eprintln!("{} nodes in {}", args.nodes, nodes.dir().display());
+    let mut nodes = Nodes::start(args.dir.as_deref(), usize::from(args.nodes), setup)?;
     let mut outcome = Outcome::default();
     let end = measure(args, &mut nodes, &mut outcome);
-    if end.is_err() && !is_interrupted() {
-        eprint!("{}", nodes.logs());
-    }
-    drop(nodes);
+    nodes.finish(end.is_err());
     if end.is_ok() || is_interrupted() {
         print!("{}", outcome.show(args));
     }

@@ -1,7 +1,7 @@
 //! A throw-away cluster of processes of this very program. Dropping it ends them, unmounts, and
 //! removes the files.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,7 +12,9 @@ use rusqlite::Connection;
 use crate::api::client::{Client, path_with_query};
 use crate::api::cluster::{Overview, Peer};
 use crate::api::status::{NodeRole, NodeRow, Status};
-use crate::cmd::node_process::{NodeProcess, is_interrupted, wait_until};
+use crate::cmd::node_process::{
+    NodeProcess, is_interrupted, open_log, stop_on_signals, wait_until,
+};
 use crate::config::NodeUrl;
 
 /// How long a node has to start, or the cluster to be whole again.
@@ -40,7 +42,7 @@ pub(super) struct Setup {
 pub(super) struct Node {
     dir: PathBuf,
     url: NodeUrl,
-    proxy_port: u16,
+    pub(super) proxy_port: u16,
     process: NodeProcess,
 }
 
@@ -51,8 +53,18 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts a cluster in a new directory in `parent`; returns once all nodes vote.
-    pub(super) fn start(parent: &Path, count: usize, setup: Setup) -> anyhow::Result<Nodes> {
+    /// Starts a cluster in a new directory, and returns once all nodes vote.
+    ///
+    /// The directory is in `parent`, or in the temporary one. Signals interrupt the run from now on.
+    pub(super) fn start(
+        parent: Option<&Path>,
+        count: usize,
+        setup: Setup,
+    ) -> anyhow::Result<Nodes> {
+        let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
+        let parent =
+            std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
+        stop_on_signals()?;
         let dir = parent.join(format!("litefs-bench-{:016x}", rand::random::<u64>()));
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let mut nodes = Nodes {
@@ -70,6 +82,7 @@ impl Nodes {
             node.start()?;
         }
         wait_until("all nodes to vote", PATIENCE, || Ok(nodes.is_whole(true)))?;
+        eprintln!("{count} nodes in {}", nodes.dir.display());
         Ok(nodes)
     }
 
@@ -94,10 +107,6 @@ impl Nodes {
         fs::remove_dir_all(&node.dir).with_context(|| format!("remove {}", node.dir.display()))?;
         self.nodes.pop();
         Ok(())
-    }
-
-    pub(super) fn dir(&self) -> &Path {
-        &self.dir
     }
 
     /// Whether all nodes vote and have the same.
@@ -152,20 +161,17 @@ impl Nodes {
         found.context("no primary")
     }
 
-    /// The last lines of all logs.
-    pub(super) fn logs(&self) -> String {
-        let mut out = String::new();
+    /// Stops the nodes. After a failure, it first prints the end of each node's log.
+    pub(super) fn finish(self, has_failed: bool) {
+        if !has_failed || is_interrupted() {
+            return;
+        }
         for node in &self.nodes {
             let log = fs::read_to_string(node.dir.join("log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let tail = &lines[lines.len().saturating_sub(LOG_LINES)..];
-            out.push_str(&format!(
-                "--- {}\n{}\n",
-                node.dir.display(),
-                tail.join("\n")
-            ));
+            eprintln!("--- {}\n{}", node.dir.display(), tail.join("\n"));
         }
-        out
     }
 }
 
@@ -234,19 +240,13 @@ impl Node {
 
     /// Starts the process. Must be called by the main thread, with whose end the node ends too.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let path = self.dir.join("log");
-        let log = File::options().create(true).append(true).open(&path);
-        let log = log.with_context(|| format!("open {}", path.display()))?;
+        let log = open_log(&self.dir.join("log"))?;
         let mut command = NodeProcess::command(&self.dir.join("litefs.yml"))?;
         command
             .env_remove("RUST_LOG")
             .stdout(log.try_clone()?)
             .stderr(log);
         self.process.start(&mut command)
-    }
-
-    pub(super) fn proxy_port(&self) -> u16 {
-        self.proxy_port
     }
 
     pub(super) fn path(&self) -> PathBuf {

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 
 use super::nodes::{Nodes, Setup, check_host};
 use super::report::Distribution;
-use crate::cmd::node_process::{is_interrupted, stop_on_signals, wait_until};
+use crate::cmd::node_process::wait_until;
 
 /// How long a node may take to copy the database.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -40,21 +40,13 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     check_host()?;
-    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let parent =
-        std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
-    stop_on_signals()?;
     let setup = Setup {
         program_port: Some(serve(THEIRS)?),
         ..Setup::default()
     };
-    let mut nodes = Nodes::start(&parent, 3, setup)?;
-    eprintln!("3 nodes in {}", nodes.dir().display());
+    let mut nodes = Nodes::start(args.dir.as_deref(), 3, setup)?;
     let times = measure(args, &mut nodes);
-    if times.is_err() && !is_interrupted() {
-        eprint!("{}", nodes.logs());
-    }
-    drop(nodes);
+    nodes.finish(times.is_err());
     let (first, own) = times?.into_iter().unzip();
     println!(
         "{} empty nodes, a database of {} MiB",
@@ -78,7 +70,7 @@ fn measure(args: &Args, nodes: &mut Nodes) -> anyhow::Result<Vec<(Duration, Dura
     let mut times = Vec::new();
     for round in 1..=args.starts {
         let node = nodes.add(setup)?;
-        let (port, began) = (node.proxy_port(), Instant::now());
+        let (port, began) = (node.proxy_port, Instant::now());
         node.start()?;
         let mut first = None;
         wait_until("the node's own program to answer", PATIENCE, || {

@@ -50,9 +50,7 @@ impl Network {
             regions: regions.to_vec(),
             uplinks: watch::Sender::new(vec![Uplink::default(); regions.len()]),
         });
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = crate::cmd::runtime()?;
         for (to, (listener, port)) in relays.into_iter().enumerate() {
             let _inside = runtime.enter();
             listener.set_nonblocking(true)?;

@@ -192,7 +192,7 @@ impl Joined {
         }
         let is_primary = self.roles.ports.node.is_primary();
         if let Some(elected) = &self.elected {
-            elected.shutdown().await;
+            elected.election().cluster.shutdown().await;
         }
         if let Some(receiving) = self.receiving {
             receiving.abort();

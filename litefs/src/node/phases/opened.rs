@@ -208,16 +208,9 @@ fn make_context(
         log_options,
         memory: crate::base::memory::Budget::of_setting(config.data.memory_bytes),
         hostname: match role {
-            Role::Replica => os_hostname(),
+            Role::Replica => crate::config::os_hostname(),
             _ => config.lease.hostname.clone(),
         },
         ..plain
     }))
-}
-
-fn os_hostname() -> String {
-    rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned()
 }

@@ -145,7 +145,7 @@ impl Serving {
         let clients = tokio::spawn(front.stop());
         if let Some(elected) = &joined.elected {
             let was_primary = node.is_primary();
-            elected.leave().await;
+            elected.election().leave().await;
             if was_primary && !node.is_primary() && config.proxy.is_some() {
                 tokio::time::sleep(LINGER).await;
             }

@@ -5,11 +5,11 @@
 //! nothing is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use ltx::{Checksum, Pgno};
@@ -171,7 +171,9 @@ impl Verifier {
             let pages = pages.filter_map(|(no, sum)| Some((Pgno::new(*no)?, Checksum::new(*sum))));
             let copies = db.repair().copies_of(&pages.collect::<Vec<_>>());
             len += copies.values().map(Vec::len).sum::<usize>();
-            let pages = copies.iter().map(|(pgno, page)| (pgno.get(), to_hex(page)));
+            let pages = copies
+                .iter()
+                .map(|(pgno, page)| (pgno.get(), HEX.encode(page)));
             let (name, pages) = (name.clone(), pages.collect());
             (message.copies).extend((!copies.is_empty()).then_some(Pages { name, pages }));
         }
@@ -197,7 +199,9 @@ impl Verifier {
         let heal = |Pages { name, pages }: Pages<String>| {
             let db = (self.ports.store.get(&name)).filter(|db| db.damaged_count() > 0)?;
             let pages = pages.iter();
-            let pages = pages.filter_map(|(no, text)| Some((Pgno::new(*no)?, from_hex(text)?)));
+            let pages = pages.filter_map(|(no, text)| {
+                Some((Pgno::new(*no)?, HEX.decode(text.as_bytes()).ok()?))
+            });
             let healed = db.repair().mend(pages.collect(), source).inspect_err(|error| {
                 tracing::warn!(db = %name, error = chain(error), "cannot heal damaged pages, will try again");
             });
@@ -216,35 +220,6 @@ impl Verifier {
                      a node that has the database, or import a backup"
                 );
             }
-        }
-    }
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}"); // a string takes every write
-    }
-    text
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok();
-    rest.is_empty().then(|| pairs.iter().map(byte).collect())?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    proptest! {
-        #[test]
-        fn pages_are_read_as_they_were_written(bytes: Vec<u8>, other: String) {
-            prop_assert_eq!(from_hex(&to_hex(&bytes)), Some(bytes));
-            prop_assert!(from_hex(&other).is_none_or(|b| to_hex(&b) == other.to_lowercase()));
         }
     }
 }

@@ -57,10 +57,7 @@ impl Proxy {
                     match self.confirm.ask(started).await {
                         _ if self.confirm.is_within(bound, Instant::now()) => Current::Yes,
                         Some(evidence) => {
-                            let reached = async {
-                                self.positions.reach(&evidence.token).await;
-                                self.positions.show(&evidence.token).await;
-                            };
+                            let reached = self.positions.reach_and_show(&evidence.token);
                             match tokio::time::timeout(bound, reached).await {
                                 Ok(()) => Current::Yes,
                                 Err(_) => Current::No,
@@ -71,8 +68,7 @@ impl Proxy {
                 }
                 Consistency::Strong => match self.confirm.ask(started).await {
                     Some(evidence) => {
-                        self.positions.reach(&evidence.token).await;
-                        self.positions.show(&evidence.token).await;
+                        self.positions.reach_and_show(&evidence.token).await;
                         Current::Yes
                     }
                     None => Current::No,

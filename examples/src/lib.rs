@@ -1,1 +1,0 @@
-//! Examples live in `examples/`; this library is empty on purpose.
