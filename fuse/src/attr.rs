@@ -3,18 +3,19 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo};
+use rustix::fs::Stat;
 
 use crate::inode::BackingKey;
 use crate::volume::VirtualFile;
 
-pub(crate) fn key(st: &libc::stat) -> BackingKey {
+pub(crate) fn key(st: &Stat) -> BackingKey {
     BackingKey {
         dev: st.st_dev,
         ino: st.st_ino,
     }
 }
 
-pub(crate) fn from_stat(ino: u64, st: &libc::stat) -> FileAttr {
+pub(crate) fn from_stat(ino: u64, st: &Stat) -> FileAttr {
     FileAttr {
         ino: INodeNo(ino),
         size: st.st_size.cast_unsigned(),
@@ -78,7 +79,7 @@ pub(crate) fn kind(mode: libc::mode_t) -> FileType {
     }
 }
 
-fn time(secs: i64, nanos: i64) -> SystemTime {
+fn time(secs: i64, nanos: u64) -> SystemTime {
     let nanos = u32::try_from(nanos).unwrap_or(0);
     match u64::try_from(secs) {
         Ok(secs) => UNIX_EPOCH + Duration::new(secs, nanos),

@@ -16,6 +16,7 @@ use std::time::SystemTime;
 
 use fuser::BackingId;
 use parking_lot::{Mutex, RwLock};
+use rustix::fs::Stat;
 
 use crate::cache::Cached;
 use crate::volume::Serve;
@@ -168,7 +169,7 @@ impl Inodes {
     }
 
     /// Finds or makes the node of a backing file and counts one lookup of it.
-    pub(crate) fn intern(&self, st: &libc::stat, path: &Path) -> Arc<Node> {
+    pub(crate) fn intern(&self, st: &Stat, path: &Path) -> Arc<Node> {
         let key = crate::attr::key(st);
         let mut t = self.tables.write();
         if let Some(node) = t.of_backing(key) {

@@ -14,8 +14,8 @@
 //! - All opens of an inode are served one way ([`Serve`]) until its last handle is gone
 //!   (INV-FUSE-1); the kernel answers EIO otherwise.
 //! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`]
-//!   asks for them. Then the volume learns of a lock before it is granted ([`Volume::before_lock`])
-//!   and after it has ended ([`Volume::unlocked`]).
+//!   asks for them. Then the volume learns of a lock before it is granted
+//!   ([`Volume::before_lock`]).
 //! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]. Code
 //!   that changes the backing directory directly must report that through [`Invalidator`]. Code
 //!   that reads a file which programs may write opens it as [`Current`].
@@ -45,7 +45,10 @@ pub use gate::Gate;
 pub use guard::{Guard, abort_connection};
 pub use last_resort::end_dead_connections;
 pub use mirror::KEEP_FILE_ATTRIBUTES;
-pub use mount::{MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount};
+pub use mount::{
+    MountInfo, MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount,
+    parse_mountinfo,
+};
 pub use notify::{Invalidator, KnownFile};
 pub use passthrough::probe as probe_passthrough;
 pub use volume::{

@@ -7,7 +7,6 @@
 //! - Exclusive locks overlap no lock of another owner.
 //! - A request waits only while it cannot be granted. A new request may overtake waiting ones, as
 //!   in the kernel.
-//! - INV-FUSE-2: the end of a lock with `is_reported` is reported, however it ends.
 //! - A wait that would close a cycle of owners that wait for each other is refused. (The kernel
 //!   does so for processes only.)
 
@@ -24,20 +23,10 @@ pub(crate) struct Lock {
     pub(crate) range: LockRange,
     pub(crate) kind: LockKind,
     pub(crate) pid: u32,
-    /// Whether the caller wants to know when it ends.
-    pub(crate) is_reported: bool,
 }
 
-/// The results of a change. The caller acts on them after it has unlocked the table.
-#[derive(Debug)]
-pub(crate) struct Effects<W> {
-    /// The waiters that have their lock now.
-    pub(crate) granted: Vec<W>,
-    /// The ranges that were unlocked, of locks whose end is reported.
-    pub(crate) ended: Vec<LockRange>,
-}
-
-/// The locks of all files of a mount. The caller uses `W` to answer a waiter.
+/// The locks of all files of a mount. The caller uses `W` to answer a waiter. Each change
+/// returns the waiters that have their lock now.
 #[derive(Debug)]
 pub(crate) struct LockTable<W> {
     /// By inode. A file whose locks are all gone keeps its place until a handle of it is released.
@@ -61,15 +50,13 @@ impl<W> LockTable<W> {
     }
 
     /// Grants a lock, or returns nothing if there is a conflict.
-    pub(crate) fn try_lock(&mut self, file: u64, lock: Lock) -> Option<Effects<W>> {
+    pub(crate) fn try_lock(&mut self, file: u64, lock: Lock) -> Option<Vec<W>> {
         if self.conflicts(file, &lock).next().is_some() {
             return None;
         }
-        let mut effects = Effects::default();
-        put(self.held.entry(file).or_default(), lock, &mut effects.ended);
+        put(self.held.entry(file).or_default(), lock);
         // It may have taken the place of a stronger one.
-        self.grant_waiting(file, &mut effects);
-        Some(effects)
+        Some(self.grant_waiting(file))
     }
 
     /// Queues a request that `try_lock` has just refused; gives the waiter back if the wait would
@@ -83,39 +70,32 @@ impl<W> LockTable<W> {
     }
 
     /// Ends what an owner has locked within a range.
-    pub(crate) fn unlock(&mut self, file: u64, owner: u64, range: LockRange) -> Effects<W> {
-        let mut effects = Effects::default();
-        if let Some(held) = self.held.get_mut(&file) {
-            carve(held, owner, range, &mut effects.ended);
-            self.grant_waiting(file, &mut effects);
-        }
-        effects
+    pub(crate) fn unlock(&mut self, file: u64, owner: u64, range: LockRange) -> Vec<W> {
+        let Some(held) = self.held.get_mut(&file) else {
+            return Vec::new();
+        };
+        carve(held, owner, range);
+        self.grant_waiting(file)
     }
 
     /// Ends the locks of the owners that locked last through a handle that is gone.
-    pub(crate) fn release(&mut self, file: u64, handle: u64) -> Effects<W> {
-        let mut effects = Effects::default();
+    pub(crate) fn release(&mut self, file: u64, handle: u64) -> Vec<W> {
         let Some(held) = self.held.get_mut(&file) else {
-            return effects;
+            return Vec::new();
         };
-        held.retain(|lock| {
-            if lock.handle == handle && lock.is_reported {
-                effects.ended.push(lock.range);
-            }
-            lock.handle != handle
-        });
-        self.grant_waiting(file, &mut effects);
+        held.retain(|lock| lock.handle != handle);
+        let granted = self.grant_waiting(file);
         if self.held.get(&file).is_some_and(Vec::is_empty) {
             self.held.remove(&file);
         }
-        effects
+        granted
     }
 
-    /// Removes the chosen waiters from the queue, and returns them with their requests.
-    pub(crate) fn give_up(&mut self, ends: impl Fn(&W) -> bool) -> Vec<(W, Lock)> {
+    /// Removes the chosen waiters from the queue, and returns them.
+    pub(crate) fn give_up(&mut self, ends: impl Fn(&W) -> bool) -> Vec<W> {
         self.waiting
             .extract_if(.., |waiting| ends(&waiting.waiter))
-            .map(|waiting| (waiting.waiter, waiting.lock))
+            .map(|waiting| waiting.waiter)
             .collect()
     }
 
@@ -149,19 +129,20 @@ impl<W> LockTable<W> {
         })
     }
 
-    fn grant_waiting(&mut self, file: u64, effects: &mut Effects<W>) {
-        let mut at = 0;
+    fn grant_waiting(&mut self, file: u64) -> Vec<W> {
+        let (mut granted, mut at) = (Vec::new(), 0);
         while at < self.waiting.len() {
             let Waiting { file: of, lock, .. } = self.waiting[at];
             if of != file || self.conflicts(file, &lock).next().is_some() {
                 at += 1;
                 continue;
             }
-            effects.granted.push(self.waiting.remove(at).waiter);
-            put(self.held.entry(file).or_default(), lock, &mut effects.ended);
+            granted.push(self.waiting.remove(at).waiter);
+            put(self.held.entry(file).or_default(), lock);
             // The lock may have replaced a stronger one that blocked an earlier waiter.
             at = 0;
         }
+        granted
     }
 
     /// Returns whether the owners that block a lock wait for its owner, directly or indirectly.
@@ -199,31 +180,15 @@ impl<W> Default for LockTable<W> {
     }
 }
 
-impl<W> Default for Effects<W> {
-    fn default() -> Self {
-        Effects {
-            granted: Vec::new(),
-            ended: Vec::new(),
-        }
-    }
-}
-
 /// Adds a lock that conflicts with none.
-fn put(held: &mut Vec<Lock>, mut lock: Lock, ended: &mut Vec<LockRange>) {
-    if lock.is_reported {
-        // The covered bytes stay locked, so no end is reported.
-        carve(held, lock.owner, lock.range, &mut Vec::new());
-    } else {
-        carve(held, lock.owner, lock.range, ended);
-    }
+fn put(held: &mut Vec<Lock>, mut lock: Lock) {
+    carve(held, lock.owner, lock.range);
     held.retain_mut(|other| {
         if other.owner != lock.owner {
             return true;
         }
         other.handle = lock.handle;
-        let is_one = other.kind == lock.kind
-            && other.is_reported == lock.is_reported
-            && other.range.touches(lock.range);
+        let is_one = other.kind == lock.kind && other.range.touches(lock.range);
         if is_one {
             lock.range.start = lock.range.start.min(other.range.start);
             lock.range.end = lock.range.end.max(other.range.end);
@@ -234,19 +199,13 @@ fn put(held: &mut Vec<Lock>, mut lock: Lock, ended: &mut Vec<LockRange>) {
 }
 
 /// Cuts a range out of the locks of an owner.
-fn carve(held: &mut Vec<Lock>, owner: u64, cut: LockRange, ended: &mut Vec<LockRange>) {
+fn carve(held: &mut Vec<Lock>, owner: u64, cut: LockRange) {
     let mut at = 0;
     while at < held.len() {
         let lock = held[at];
         if lock.owner != owner || !lock.range.overlaps(cut) {
             at += 1;
             continue;
-        }
-        if lock.is_reported {
-            ended.push(LockRange {
-                start: lock.range.start.max(cut.start),
-                end: lock.range.end.min(cut.end),
-            });
         }
         let before = (lock.range.start < cut.start).then(|| LockRange {
             start: lock.range.start,

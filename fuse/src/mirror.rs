@@ -14,7 +14,7 @@ mod xattrs;
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,9 +22,10 @@ use std::time::Duration;
 
 use fuser::{Errno, FileAttr, INodeNo, Request};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags, Stat};
 
 use self::locks::Locks;
-use self::sys::{Res, check, cstr, fstat, stat_at};
+use self::sys::{Res, cstr, errno, fstat, stat_at};
 use crate::attr;
 use crate::cache::Cache;
 use crate::inode::{Inodes, Node};
@@ -89,7 +90,7 @@ impl<V: Volume> MirrorFs<V> {
         let root: OwnedFd = File::open(backing)
             .map_err(|e| io::Error::new(e.kind(), format!("open {}: {e}", backing.display())))?
             .into();
-        let st = fstat(root.as_raw_fd()).map_err(|e| io::Error::from_raw_os_error(e.code()))?;
+        let st = rustix::fs::fstat(&root)?;
         // SAFETY: geteuid and umask only read and set process state; the umask is set back at once.
         let (is_root, umask) = unsafe {
             let mask = libc::umask(0o022);
@@ -145,13 +146,13 @@ impl<V: Volume> Shared<V> {
         self.inodes.get(ino.0).ok_or(Errno::ESTALE)
     }
 
-    fn stat_path(&self, path: &Path) -> Res<libc::stat> {
-        stat_at(self.root.as_raw_fd(), path)
+    fn stat_path(&self, path: &Path) -> Res<Stat> {
+        stat_at(&self.root, path)
     }
 
-    fn stat_node(&self, node: &Node) -> Res<libc::stat> {
+    fn stat_node(&self, node: &Node) -> Res<Stat> {
         match node.open_file() {
-            Some(file) => fstat(file.as_raw_fd()),
+            Some(file) => fstat(&file),
             None => {
                 let st = self.stat_path(&self.reach(node)?)?;
                 self.same_file(node, &st)?;
@@ -171,7 +172,7 @@ impl<V: Volume> Shared<V> {
     }
 
     /// Refuses a file that has taken the name of a node's.
-    fn same_file(&self, node: &Node, st: &libc::stat) -> Res<()> {
+    fn same_file(&self, node: &Node, st: &Stat) -> Res<()> {
         if node.key.is_some_and(|key| key != attr::key(st)) {
             return Err(Errno::ESTALE);
         }
@@ -187,17 +188,10 @@ impl<V: Volume> Shared<V> {
     }
 
     fn open_backing_file(&self, path: &Path, flags: i32, mode: u32) -> Res<File> {
-        let c = cstr(path)?;
-        // SAFETY: `c` is NUL-terminated and lives through the call; the descriptor is ours alone.
-        unsafe {
-            let fd = check(libc::openat(
-                self.root.as_raw_fd(),
-                c.as_ptr(),
-                flags | libc::O_CLOEXEC | libc::O_NOFOLLOW,
-                mode,
-            ))?;
-            Ok(File::from_raw_fd(fd))
-        }
+        let how =
+            OFlags::from_bits_retain(flags.cast_unsigned()) | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let opened = rustix::fs::openat(&self.root, cstr(path)?, how, Mode::from_bits_retain(mode));
+        opened.map(File::from).map_err(errno)
     }
 
     /// Does what may wait for other nodes: on this thread if enough are left that serve the mount,

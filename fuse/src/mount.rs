@@ -1,14 +1,13 @@
 //! Mounts and unmounts, and cleans up after a daemon that was killed.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
+use rustix::mount::UnmountFlags;
 
 use crate::last_resort::{self, Parked};
 use crate::mirror::{KEPT_THREADS, MirrorFs};
@@ -153,14 +152,14 @@ impl Mounted {
             std::mem::forget(session); // it would detach it
             Ok(false)
         };
-        match umount(&self.mount_point, 0) {
+        match umount(&self.mount_point, UnmountFlags::empty()) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) && !may_detach => {
                 return leave(session);
             }
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) => {
                 tracing::warn!(mount = %self.mount_point.display(), "mount is in use, detaching it");
-                umount(&self.mount_point, libc::MNT_DETACH)?;
+                umount(&self.mount_point, UnmountFlags::DETACH)?;
                 // Its users keep the session alive; the process ends it.
                 return Ok(false);
             }
@@ -196,14 +195,8 @@ impl Drop for Mounted {
 /// When the mount table cannot be read.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
     let path = std::path::absolute(path)?;
-    let table = std::fs::read_to_string("/proc/self/mounts")?;
-    Ok(table.lines().any(|line| {
-        let mut fields = line.split(' ');
-        let (Some(_), Some(at), Some(kind)) = (fields.next(), fields.next(), fields.next()) else {
-            return false;
-        };
-        kind.starts_with("fuse") && Path::new(&unescape(at)) == path
-    }))
+    let table = std::fs::read_to_string("/proc/self/mountinfo")?;
+    Ok(parse_mountinfo(&table).any(|mount| mount.kind.starts_with("fuse") && mount.at == path))
 }
 
 /// Returns whether the mount of a killed daemon stands at a path. Every request fails there.
@@ -241,7 +234,7 @@ pub fn is_stale_mount(path: &Path) -> io::Result<bool> {
 pub fn clean_stale_mount(path: &Path) -> io::Result<bool> {
     let mut found = false;
     while is_stale_mount(path)? {
-        match umount(path, libc::MNT_DETACH) {
+        match umount(path, UnmountFlags::DETACH) {
             Err(e) if e.raw_os_error() == Some(libc::EPERM) => fusermount("-uz", path)?,
             other => other?,
         }
@@ -250,14 +243,8 @@ pub fn clean_stale_mount(path: &Path) -> io::Result<bool> {
     Ok(found)
 }
 
-fn umount(path: &Path, flags: i32) -> io::Result<()> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `path` is a NUL-terminated string that lives through the call.
-    if unsafe { libc::umount2(path.as_ptr(), flags) } == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+fn umount(path: &Path, flags: UnmountFlags) -> io::Result<()> {
+    Ok(rustix::mount::unmount(path, flags)?)
 }
 
 /// Unmounts as a user who may not do so directly.
@@ -274,10 +261,38 @@ fn fusermount(how: &str, path: &Path) -> io::Result<()> {
     Err(io::Error::other(said.trim().to_owned()))
 }
 
-/// Undoes the octal escapes of the mount table.
-fn unescape(s: &str) -> String {
-    s.replace("\\040", " ")
-        .replace("\\011", "\t")
-        .replace("\\012", "\n")
-        .replace("\\134", "\\")
+/// A line of `mountinfo`.
+#[derive(Debug)]
+pub struct MountInfo<'a> {
+    /// The mount's number.
+    pub id: u64,
+    /// The device, as `major:minor`.
+    pub device: &'a str,
+    /// The file or directory of the file system that the mount shows.
+    pub root: PathBuf,
+    /// The mount point.
+    pub at: PathBuf,
+    /// The type of the file system.
+    pub kind: &'a str,
+}
+
+/// Parses `mountinfo`; see proc(5).
+pub fn parse_mountinfo(table: &str) -> impl Iterator<Item = MountInfo<'_>> {
+    table.lines().filter_map(|line| {
+        let (head, tail) = line.split_once(" - ")?;
+        let mut head = head.split(' ');
+        let id = head.next()?.parse().ok()?;
+        let device = head.nth(1)?;
+        let mut paths = head.map(|path| {
+            let path = path.replace("\\040", " ").replace("\\011", "\t");
+            PathBuf::from(path.replace("\\012", "\n").replace("\\134", "\\"))
+        });
+        Some(MountInfo {
+            id,
+            device,
+            root: paths.next()?,
+            at: paths.next()?,
+            kind: tail.split(' ').next()?,
+        })
+    })
 }

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -83,7 +83,7 @@ impl Kernel {
 
 /// Handle for invalidations by path. The kernel may wait for a session thread, and for a directory
 /// that a request holds. So a hook must not invalidate a name.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Invalidator {
     pub(crate) inodes: Arc<Inodes>,
     pub(crate) root: Arc<OwnedFd>,
@@ -124,12 +124,6 @@ impl KnownFile {
         let is_removed = self.node.live_path().is_none();
         let open = self.node.open.lock();
         (open.file.clone()).filter(|_| is_removed && open.handle_count > 0)
-    }
-}
-
-impl std::fmt::Debug for Invalidator {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Invalidator")
     }
 }
 
@@ -252,7 +246,7 @@ impl Invalidator {
     }
 
     fn node(&self, path: &Path) -> Option<Arc<Node>> {
-        let st = stat_at(self.root.as_raw_fd(), path).ok()?;
+        let st = stat_at(&self.root, path).ok()?;
         self.inodes.find_backing(attr::key(&st))
     }
 
@@ -325,7 +319,7 @@ impl Invalidator {
     /// Learns that the file behind a path is about to be removed or replaced other than through the
     /// mount.
     pub fn forget_file(&self, path: &Path) {
-        if let Ok(st) = stat_at(self.root.as_raw_fd(), path) {
+        if let Ok(st) = stat_at(&self.root, path) {
             self.inodes.orphan(attr::key(&st));
         }
     }

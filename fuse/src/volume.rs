@@ -102,16 +102,6 @@ pub enum Op<'a> {
         /// New path relative to the mount.
         to: &'a Path,
     },
-    /// A directory is made.
-    Mkdir {
-        /// Path relative to the mount.
-        path: &'a Path,
-    },
-    /// A directory is removed.
-    Rmdir {
-        /// Path relative to the mount.
-        path: &'a Path,
-    },
     /// A file is synced to disk.
     Fsync {
         /// Path relative to the mount.
@@ -330,11 +320,6 @@ pub trait Volume: Send + Sync + 'static {
     fn before_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
         Ok(())
     }
-
-    /// Learns that a lock that `before_lock` allowed has ended, or was not granted. Another owner
-    /// may have it by now: [`Invalidator::lock_holders`](crate::Invalidator::lock_holders) tells.
-    /// It may do what `before_lock` may; the program that unlocks waits for it.
-    fn unlocked(&self, _path: &Path, _range: LockRange) {}
 
     /// Says whether programs may write a file in the writeback cache. `file` is its backing file.
     /// This must be quick, and must not use the mount.

@@ -85,7 +85,6 @@ fn any_lock() -> impl Strategy<Value = Lock> {
             LockKind::Shared
         },
         pid: 0,
-        is_reported: false,
     })
 }
 
@@ -106,61 +105,26 @@ proptest! {
                 Step::Lock(lock) => {
                     let is_free = model.is_free_for(&lock);
                     prop_assert_eq!(table.conflict(FILE, &lock).is_none(), is_free);
-                    let effects = table.try_lock(FILE, lock);
-                    prop_assert_eq!(effects.is_some(), is_free);
+                    let granted = table.try_lock(FILE, lock);
+                    prop_assert_eq!(granted.is_some(), is_free);
                     if is_free {
                         model.put(&lock);
                     } else if table.wait(FILE, lock, number).is_ok() {
                         model.waiting.push((number, lock));
                     }
-                    effects.map_or_else(Vec::new, |effects| effects.granted)
+                    granted.unwrap_or_default()
                 }
                 Step::Unlock(owner, range) => {
                     model.remove(owner, range);
-                    table.unlock(FILE, owner, range).granted
+                    table.unlock(FILE, owner, range)
                 }
                 Step::Release(owner) => {
                     model.remove(owner, LockRange::ALL);
-                    table.release(FILE, owner).granted
+                    table.release(FILE, owner)
                 }
             };
             prop_assert_eq!(granted, model.grant());
             prop_assert_eq!(bytes_of(&table), model.bytes.clone());
-        }
-    }
-
-    /// Each byte of a lock whose end is reported is reported once, when it ends.
-    #[test]
-    fn ends_are_reported(steps in prop::collection::vec((any_step(), any::<bool>()), 1..60)) {
-        let mut table: LockTable<usize> = LockTable::default();
-        let mut reported = std::collections::BTreeSet::new();
-        for (step, is_reported) in steps {
-            let ended = match step {
-                Step::Lock(lock) => {
-                    let Some(effects) = table.try_lock(FILE, Lock { is_reported, ..lock }) else {
-                        continue;
-                    };
-                    if is_reported {
-                        reported.extend((lock.range.start..=lock.range.end).map(|b| (lock.owner, b)));
-                    }
-                    effects.ended.into_iter().map(|range| (lock.owner, range)).collect()
-                }
-                Step::Unlock(owner, range) => {
-                    let ended = table.unlock(FILE, owner, range).ended;
-                    ended.into_iter().map(|range| (owner, range)).collect()
-                }
-                Step::Release(owner) => {
-                    let ended = table.release(FILE, owner).ended;
-                    ended.into_iter().map(|range| (owner, range)).collect::<Vec<_>>()
-                }
-            };
-            for (owner, byte) in ended.iter().flat_map(|(o, r)| (r.start..=r.end).map(move |b| (o, b))) {
-                prop_assert!(reported.remove(&(*owner, byte)), "{owner} had no byte {byte}");
-            }
-            let held = table.held.get(&FILE).into_iter().flatten().filter(|lock| lock.is_reported);
-            let held: std::collections::BTreeSet<_> =
-                held.flat_map(|lock| (lock.range.start..=lock.range.end).map(|b| (lock.owner, b))).collect();
-            prop_assert_eq!(&held, &reported);
         }
     }
 
@@ -240,7 +204,6 @@ fn lock(owner: u64, byte: u64, kind: LockKind) -> Lock {
         },
         kind,
         pid: 0,
-        is_reported: false,
     }
 }
 
@@ -257,7 +220,7 @@ fn a_circle_of_owners_is_refused_across_files() {
     assert_eq!(table.wait(0, lock(2, 0, exclusive), "last"), Err("last"));
     // An owner outside the cycle may wait for them.
     assert_eq!(table.wait(0, lock(3, 0, exclusive), "other"), Ok(()));
-    let granted = table.unlock(2, 2, LockRange::ALL).granted;
+    let granted = table.unlock(2, 2, LockRange::ALL);
     assert_eq!(granted, ["second"]);
 }
 
@@ -271,7 +234,7 @@ fn two_readers_who_both_want_to_write_are_a_circle() {
     let wanted = |owner| lock(owner, 0, LockKind::Exclusive);
     assert_eq!(table.wait(FILE, wanted(0), 0), Ok(()));
     assert_eq!(table.wait(FILE, wanted(1), 1), Err(1));
-    assert_eq!(table.unlock(FILE, 1, LockRange::ALL).granted, [0]);
+    assert_eq!(table.unlock(FILE, 1, LockRange::ALL), [0]);
 }
 
 #[test]
@@ -300,9 +263,6 @@ fn a_waiter_that_gave_up_is_not_granted_the_lock() {
     table.try_lock(FILE, lock(0, 0, LockKind::Shared)).unwrap();
     table.wait(FILE, wanted, "waiter").unwrap();
     assert!(table.holders(FILE, wanted.range)[1].is_waiting);
-    assert_eq!(
-        table.give_up(|waiter| *waiter == "waiter"),
-        [("waiter", wanted)]
-    );
-    assert!(table.unlock(FILE, 0, LockRange::ALL).granted.is_empty());
+    assert_eq!(table.give_up(|waiter| *waiter == "waiter"), ["waiter"]);
+    assert!(table.unlock(FILE, 0, LockRange::ALL).is_empty());
 }

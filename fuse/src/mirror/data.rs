@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use fuser::Errno;
 
 use super::Shared;
-use super::sys::{Res, check, last, os, sync};
+use super::sys::{Res, check, last, sync};
 use crate::inode::Node;
 use crate::volume::{Caller, Op, Serve, Volume};
 
@@ -64,7 +64,7 @@ impl<V: Volume> Shared<V> {
                      this error until the disk takes them; do not stop litefs before that"
                 );
             }
-            return Err(os(&error));
+            return Err(error.into());
         }
         Ok(u32::try_from(data.len()).unwrap_or(u32::MAX))
     }
@@ -78,7 +78,7 @@ impl<V: Volume> Shared<V> {
             offset,
             data,
         };
-        node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
+        node.cached.backlog.write_to(&file)?;
         self.volume.before(&op, caller)?;
         let write = || {
             let mut done = 0;
@@ -90,7 +90,7 @@ impl<V: Volume> Shared<V> {
                     Ok(n) => done += n,
                     Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                     Err(_) if done > 0 => break,
-                    Err(e) => return Err(os(&e)),
+                    Err(e) => return Err(e.into()),
                 }
             }
             Ok(done)
@@ -110,7 +110,7 @@ impl<V: Volume> Shared<V> {
             return Ok(());
         }
         let file = node.open_file().ok_or(Errno::EBADF)?;
-        node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
+        node.cached.backlog.write_to(&file)?;
         self.with_before(&Op::Fsync { path: &node.path() }, caller, || {
             sync(&file, is_data_only)
         })
@@ -122,7 +122,7 @@ impl<V: Volume> Shared<V> {
         if self.cache.is_some() {
             // The backing file has holes where the cache has dirty pages. This writes them back.
             self.kernel.forget_pages(node.ino, 0, 0);
-            node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
+            node.cached.backlog.write_to(&file)?;
         }
         // SAFETY: the descriptor is open, and no other code uses its offset.
         let at = unsafe { libc::lseek(file.as_raw_fd(), offset, whence) };
@@ -163,7 +163,7 @@ fn read_backing(file: &File, offset: u64, max_len: usize) -> Res<Vec<u8>> {
             Ok(0) => break,
             Ok(n) => len += n,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(os(&e)),
+            Err(e) => return Err(e.into()),
         }
     }
     buf.truncate(len);

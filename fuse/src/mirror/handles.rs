@@ -1,16 +1,16 @@
 //! Open files. All handles of an inode share one backing file, and one way of being served.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fuser::{BackingId, Errno, FileAttr, FileHandle, FopenFlags, ReplyCreate, ReplyOpen};
 
 use super::Shared;
-use super::sys::{Res, fstat, os};
+use super::sys::{Res, fstat};
 use crate::attr;
 use crate::inode::{Node, OpenState};
 use crate::volume::{Caller, Op, OpenAnswer, OpenRequest, Serve, Volume};
@@ -99,15 +99,12 @@ impl<V: Volume> Shared<V> {
     /// Creates and opens a file. Returns its attributes too.
     pub(super) fn create(
         &self,
-        parent: &Node,
-        name: &OsStr,
+        path: PathBuf,
         mode: u32,
         flags: i32,
         caller: Caller,
         reply: &ReplyCreate,
     ) -> Res<(FileAttr, Opened)> {
-        let path = parent.child(name);
-        self.refuse_virtual(&path)?;
         self.volume.before(&Op::Create { path: &path }, caller)?;
         let request = OpenRequest {
             path: &path,
@@ -177,7 +174,7 @@ impl<V: Volume> Shared<V> {
             Err(e) if want_write => return Err(e),
             Err(_) => (self.open_backing_file(&path, libc::O_RDONLY, 0)?, false),
         };
-        self.same_file(node, &fstat(file.as_raw_fd())?)?;
+        self.same_file(node, &fstat(&file)?)?;
         Self::put_file(state, file, file_writable);
         Ok(())
     }
@@ -204,7 +201,7 @@ impl<V: Volume> Shared<V> {
         if state.handle_count == 0 {
             state.backing = match (&self.cache, answer.serve, &state.file) {
                 (None, Serve::Kernel | Serve::SharedMemory, Some(file)) => {
-                    let id = register(file).map_err(|error| refused(node, &error))?;
+                    let id = register(file).map_err(|error| refused(node, error))?;
                     Some(Arc::new(id))
                 }
                 (Some(cache), Serve::Direct, _) => {
@@ -264,13 +261,13 @@ impl<V: Volume> Shared<V> {
 }
 
 /// Logs that the kernel refuses passthrough for one file, although it served another.
-fn refused(node: &Node, error: &io::Error) -> Errno {
+fn refused(node: &Node, error: io::Error) -> Errno {
     tracing::error!(
         file = %node.path().display(), %error,
         "the kernel refuses passthrough for this file, so it cannot be opened; if it is on another \
          file system than the data directory, set `fuse.passthrough: off`"
     );
-    os(error)
+    error.into()
 }
 
 pub(super) fn mark(fh: FileHandle) -> u8 {

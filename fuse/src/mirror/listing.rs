@@ -3,10 +3,10 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use fuser::{Errno, FileType};
+use fuser::FileType;
 
 use super::Shared;
-use super::sys::Res;
+use super::sys::{Res, errno};
 use crate::inode::Node;
 use crate::volume::Volume;
 
@@ -27,20 +27,15 @@ impl<V: Volume> Shared<V> {
         let path = node.path();
         if offset < VIRTUAL_COOKIES {
             let dir = self.open_backing_file(&path, libc::O_RDONLY | libc::O_DIRECTORY, 0)?;
-            let errno = |e: rustix::io::Errno| Errno::from_i32(e.raw_os_error());
             rustix::fs::seek(&dir, rustix::fs::SeekFrom::Start(offset)).map_err(errno)?;
             let mut buf = Vec::with_capacity(32 * 1024);
             let mut entries = rustix::fs::RawDir::new(&dir, buf.spare_capacity_mut());
             while let Some(entry) = entries.next() {
                 let entry = entry.map_err(errno)?;
                 let name = OsStr::from_bytes(entry.file_name().to_bytes());
-                let kind = entry_kind(entry.file_type());
-                if add(
-                    entry.ino(),
-                    entry.next_entry_cookie().min(VIRTUAL_COOKIES),
-                    kind,
-                    name,
-                ) {
+                let kind = crate::attr::kind(entry.file_type().as_raw_mode());
+                let cookie = entry.next_entry_cookie().min(VIRTUAL_COOKIES);
+                if add(entry.ino(), cookie, kind, name) {
                     return Ok(());
                 }
             }
@@ -49,27 +44,11 @@ impl<V: Volume> Shared<V> {
         // A cookie past every name is the backing directory's own mark of its end.
         let first = usize::try_from(offset.saturating_sub(VIRTUAL_COOKIES)).unwrap_or(usize::MAX);
         for (i, name) in names.iter().enumerate().skip(first) {
-            if add(
-                u64::MAX,
-                VIRTUAL_COOKIES + i as u64 + 1,
-                FileType::RegularFile,
-                name,
-            ) {
+            let cookie = VIRTUAL_COOKIES + i as u64 + 1;
+            if add(u64::MAX, cookie, FileType::RegularFile, name) {
                 break;
             }
         }
         Ok(())
-    }
-}
-
-fn entry_kind(kind: rustix::fs::FileType) -> FileType {
-    match kind {
-        rustix::fs::FileType::Directory => FileType::Directory,
-        rustix::fs::FileType::Symlink => FileType::Symlink,
-        rustix::fs::FileType::Fifo => FileType::NamedPipe,
-        rustix::fs::FileType::Socket => FileType::Socket,
-        rustix::fs::FileType::CharacterDevice => FileType::CharDevice,
-        rustix::fs::FileType::BlockDevice => FileType::BlockDevice,
-        _ => FileType::RegularFile,
     }
 }

@@ -25,7 +25,7 @@ use parking_lot::MutexGuard;
 
 use super::{Shared, caller};
 use crate::inode::Node;
-use crate::lock_table::{Effects, Lock, LockTable};
+use crate::lock_table::{Lock, LockTable};
 use crate::signals::is_interrupted;
 use crate::volume::{LockKind, LockRange, LockRequest, Volume};
 
@@ -45,7 +45,6 @@ pub(crate) struct Locks {
 pub(crate) struct Waiter {
     reply: ReplyEmpty,
     thread: u32,
-    node: Arc<Node>,
 }
 
 /// A lock request through one handle.
@@ -85,14 +84,13 @@ impl Asked {
         self
     }
 
-    fn lock(&self, is_reported: bool) -> Lock {
+    fn lock(&self) -> Lock {
         Lock {
             owner: self.request.owner,
             handle: self.handle.0,
             range: self.request.range,
             kind: self.request.kind,
             pid: self.request.pid,
-            is_reported,
         }
     }
 }
@@ -102,7 +100,7 @@ impl<V: Volume> Shared<V> {
     pub(super) fn test_lock(&self, ino: INodeNo, asked: &Asked, reply: ReplyLock) {
         let conflict = {
             let locks = self.locks.lock();
-            locks.table.conflict(ino.0, &asked.lock(false)).copied()
+            locks.table.conflict(ino.0, &asked.lock()).copied()
         };
         match conflict {
             None => reply.locked(0, 0, libc::F_UNLCK, 0),
@@ -122,36 +120,27 @@ impl<V: Volume> Shared<V> {
     pub(super) fn lock(self: &Arc<Self>, node: Arc<Node>, asked: Asked, reply: ReplyEmpty) {
         let volume = &self.volume;
         if node.is_virtual || !node.with_path(|path| volume.lock_may_wait(path, &asked.request)) {
-            return self.take_lock(node, &asked, false, reply);
+            return self.take_lock(node.ino, &asked, reply);
         }
         self.do_waiting(
             move |s| match s.volume.before_lock(&node.path(), &asked.request) {
-                Ok(()) => s.take_lock(node, &asked, true, reply),
+                Ok(()) => s.take_lock(node.ino, &asked, reply),
                 Err(e) => reply.error(e),
             },
         );
     }
 
-    fn take_lock(
-        self: &Arc<Self>,
-        node: Arc<Node>,
-        asked: &Asked,
-        is_reported: bool,
-        reply: ReplyEmpty,
-    ) {
-        let lock = asked.lock(is_reported);
+    fn take_lock(self: &Arc<Self>, ino: u64, asked: &Asked, reply: ReplyEmpty) {
+        let lock = asked.lock();
         let mut locks = self.locks.lock();
-        if let Some(effects) = locks.table.try_lock(node.ino, lock) {
+        if let Some(granted) = locks.table.try_lock(ino, lock) {
             drop(locks);
-            return self.tell(node, effects, |_| reply.ok());
+            answer(granted);
+            return reply.ok();
         }
         let (reply, errno) = if asked.request.is_blocking {
-            let waiter = Waiter {
-                reply,
-                thread: asked.request.caller.pid,
-                node: node.clone(),
-            };
-            match locks.table.wait(node.ino, lock, waiter) {
+            let thread = asked.request.caller.pid;
+            match locks.table.wait(ino, lock, Waiter { reply, thread }) {
                 Ok(()) => return self.watch(locks),
                 Err(waiter) => (waiter.reply, Errno::EDEADLK),
             }
@@ -159,51 +148,19 @@ impl<V: Volume> Shared<V> {
             (reply, Errno::EAGAIN)
         };
         drop(locks);
-        self.tell(node, not_granted(&lock), move |_| reply.error(errno));
+        reply.error(errno);
     }
 
     /// Ends what an owner has locked within a range.
-    pub(super) fn unlock(
-        self: &Arc<Self>,
-        node: Arc<Node>,
-        owner: LockOwner,
-        range: LockRange,
-        reply: ReplyEmpty,
-    ) {
-        let effects = self.locks.lock().table.unlock(node.ino, owner.0, range);
-        self.tell(node, effects, |_| reply.ok());
+    pub(super) fn unlock(&self, node: &Node, owner: LockOwner, range: LockRange) {
+        let granted = self.locks.lock().table.unlock(node.ino, owner.0, range);
+        answer(granted);
     }
 
-    /// Ends the locks that go with a handle, and then does the rest of its end.
-    pub(super) fn release_locks(
-        self: &Arc<Self>,
-        node: Arc<Node>,
-        handle: FileHandle,
-        then: impl FnOnce(&Shared<V>) + Send + 'static,
-    ) {
-        let effects = self.locks.lock().table.release(node.ino, handle.0);
-        self.tell(node, effects, then);
-    }
-
-    /// Answers the granted requests, tells the volume which locks ended, and then continues.
-    fn tell(
-        self: &Arc<Self>,
-        node: Arc<Node>,
-        effects: Effects<Waiter>,
-        then: impl FnOnce(&Shared<V>) + Send + 'static,
-    ) {
-        for waiter in effects.granted {
-            waiter.reply.ok();
-        }
-        if effects.ended.is_empty() {
-            return then(self);
-        }
-        self.do_waiting(move |s| {
-            for range in effects.ended {
-                s.volume.unlocked(&node.path(), range);
-            }
-            then(s);
-        });
+    /// Ends the locks that go with a handle.
+    pub(super) fn release_locks(&self, node: &Node, handle: FileHandle) {
+        let granted = self.locks.lock().table.release(node.ino, handle.0);
+        answer(granted);
     }
 
     /// Makes sure that a signal can interrupt the waiters.
@@ -232,18 +189,17 @@ impl<V: Volume> Shared<V> {
     }
 
     /// Ends the waits of the chosen requests, without a lock.
-    pub(super) fn interrupt(self: &Arc<Self>, is_meant: impl Fn(&Waiter) -> bool) {
+    pub(super) fn interrupt(&self, is_meant: impl Fn(&Waiter) -> bool) {
         let gone = self.locks.lock().table.give_up(is_meant);
-        for (Waiter { reply, node, .. }, lock) in gone {
-            self.tell(node, not_granted(&lock), move |_| reply.error(Errno::EINTR));
+        for waiter in gone {
+            waiter.reply.error(Errno::EINTR);
         }
     }
 }
 
-/// Returns the report to the volume for a lock that it allowed, but that was not granted.
-fn not_granted(lock: &Lock) -> Effects<Waiter> {
-    Effects {
-        granted: Vec::new(),
-        ended: lock.is_reported.then_some(lock.range).into_iter().collect(),
+/// Tells the waiters that they have their locks. The caller has unlocked the table.
+fn answer(granted: Vec<Waiter>) {
+    for waiter in granted {
+        waiter.reply.ok();
     }
 }

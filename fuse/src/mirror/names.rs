@@ -2,12 +2,13 @@
 
 use std::ffi::OsStr;
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr, INodeNo};
+use rustix::fs::{AtFlags, Stat};
 
-use super::sys::{Res, check, cstr, is_dir};
+use super::sys::{Res, check, cstr, errno, is_dir};
 use super::{KEEP, NO_KEEP, Shared};
 use crate::attr;
 use crate::inode::{Moved, Node};
@@ -65,6 +66,12 @@ impl<V: Volume> Shared<V> {
         }
     }
 
+    /// Returns the path of a new name in a directory, unless a virtual file has that name.
+    pub(super) fn new_path(&self, parent: INodeNo, name: &OsStr) -> Res<PathBuf> {
+        let path = self.node(parent)?.child(name);
+        self.refuse_virtual(&path).map(|()| path)
+    }
+
     /// Refuses a file of the type in `mode` at a path where the volume needs a regular one.
     fn refuse_special(&self, path: &Path, mode: u32) -> Res<()> {
         let is_plain = matches!(mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFDIR);
@@ -83,67 +90,46 @@ impl<V: Volume> Shared<V> {
     /// Creates a file of any type, without opening it.
     pub(super) fn make_node(
         &self,
-        parent: &Node,
-        name: &OsStr,
+        path: &Path,
         mode: u32,
         rdev: u32,
         caller: Caller,
     ) -> Res<FileAttr> {
-        let path = parent.child(name);
-        self.refuse_virtual(&path)?;
-        self.refuse_special(&path, mode)?;
+        self.refuse_special(path, mode)?;
         let make = || {
-            let c = cstr(&path)?;
+            let c = cstr(path)?;
             // SAFETY: `c` is NUL-terminated and lives through the call.
             check(unsafe {
                 libc::mknodat(self.root.as_raw_fd(), c.as_ptr(), mode, u64::from(rdev))
             })?;
-            self.give(&path, mode, caller, false)?;
-            self.made(&path)
+            self.give(path, mode, caller, false)?;
+            self.made(path)
         };
         if mode & libc::S_IFMT != libc::S_IFREG {
             // A pipe, a socket or a device: nothing that the volume could read, and a pipe it would
             // wait for.
             return make();
         }
-        self.with_before(&Op::Create { path: &path }, caller, make)
+        self.with_before(&Op::Create { path }, caller, make)
     }
 
     /// Creates a directory.
-    pub(super) fn make_dir(
-        &self,
-        parent: &Node,
-        name: &OsStr,
-        mode: u32,
-        caller: Caller,
-    ) -> Res<FileAttr> {
-        let path = parent.child(name);
-        self.refuse_virtual(&path)?;
-        self.with_before(&Op::Mkdir { path: &path }, caller, || {
-            let c = cstr(&path)?;
-            // SAFETY: `c` is NUL-terminated and lives through the call.
-            check(unsafe { libc::mkdirat(self.root.as_raw_fd(), c.as_ptr(), mode & 0o7777) })?;
-            self.give(&path, mode, caller, false)?;
-            self.made(&path)
-        })
+    pub(super) fn make_dir(&self, path: &Path, mode: u32, caller: Caller) -> Res<FileAttr> {
+        let c = cstr(path)?;
+        // SAFETY: `c` is NUL-terminated and lives through the call.
+        check(unsafe { libc::mkdirat(self.root.as_raw_fd(), c.as_ptr(), mode & 0o7777) })?;
+        self.give(path, mode, caller, false)?;
+        self.made(path)
     }
 
     /// Creates a symbolic link.
-    pub(super) fn make_symlink(
-        &self,
-        parent: &Node,
-        name: &OsStr,
-        target: &Path,
-        caller: Caller,
-    ) -> Res<FileAttr> {
-        let path = parent.child(name);
-        self.refuse_virtual(&path)?;
-        self.refuse_special(&path, libc::S_IFLNK)?;
-        let (t, c) = (cstr(target)?, cstr(&path)?);
+    pub(super) fn make_symlink(&self, path: &Path, target: &Path, caller: Caller) -> Res<FileAttr> {
+        self.refuse_special(path, libc::S_IFLNK)?;
+        let (t, c) = (cstr(target)?, cstr(path)?);
         // SAFETY: both strings are NUL-terminated and live through the call.
         check(unsafe { libc::symlinkat(t.as_ptr(), self.root.as_raw_fd(), c.as_ptr()) })?;
-        self.give(&path, 0, caller, true)?;
-        self.made(&path)
+        self.give(path, 0, caller, true)?;
+        self.made(path)
     }
 
     /// Gives a file another name.
@@ -160,44 +146,35 @@ impl<V: Volume> Shared<V> {
         }
         self.refuse_virtual(&to)?;
         self.refuse_special_from(&from, &to)?;
-        self.with_before(
-            &Op::Link {
-                from: &from,
-                to: &to,
-            },
-            caller,
-            || {
-                let (a, b) = (cstr(&from)?, cstr(&to)?);
-                let root = self.root.as_raw_fd();
-                // SAFETY: both strings are NUL-terminated and live through the call.
-                check(unsafe { libc::linkat(root, a.as_ptr(), root, b.as_ptr(), 0) })?;
-                self.made(&to)
-            },
-        )
+        let (from, to) = (from.as_path(), to.as_path());
+        self.with_before(&Op::Link { from, to }, caller, || {
+            let (root, how) = (&self.root, AtFlags::empty());
+            rustix::fs::linkat(root, cstr(from)?, root, cstr(to)?, how).map_err(errno)?;
+            self.made(to)
+        })
     }
 
     pub(super) fn unlink(&self, path: &Path, caller: Caller, flags: i32) -> Res<()> {
         self.refuse_virtual(path)?;
         let st = self.stat_path(path)?;
-        let op = if flags == 0 {
-            Op::Unlink { path }
-        } else {
-            Op::Rmdir { path }
-        };
         if self.volume.outlives_removal(path) {
             return Ok(());
         }
-        self.with_before(&op, caller, || {
+        let remove = || {
             let c = cstr(path)?;
             // SAFETY: `c` is NUL-terminated and lives through the call.
             check(unsafe { libc::unlinkat(self.root.as_raw_fd(), c.as_ptr(), flags) })?;
             self.name_is_gone(&st, path);
             Ok(())
-        })
+        };
+        match flags {
+            0 => self.with_before(&Op::Unlink { path }, caller, remove),
+            _ => remove(),
+        }
     }
 
     /// Learns that a name no longer leads to a file that was as `st` says.
-    fn name_is_gone(&self, st: &libc::stat, path: &Path) {
+    fn name_is_gone(&self, st: &Stat, path: &Path) {
         let key = attr::key(st);
         if st.st_nlink <= 1 || is_dir(st) {
             let node = self.inodes.find_backing(key);
@@ -242,7 +219,7 @@ impl<V: Volume> Shared<V> {
     }
 }
 
-fn moved_file(st: &libc::stat) -> Moved {
+fn moved_file(st: &Stat) -> Moved {
     Moved {
         key: attr::key(st),
         is_dir: is_dir(st),

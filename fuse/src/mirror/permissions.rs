@@ -4,6 +4,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use fuser::{AccessFlags, Errno};
+use rustix::fs::Stat;
 
 use super::Shared;
 use super::sys::{Res, check, cstr, is_dir};
@@ -13,8 +14,8 @@ use crate::volume::{Caller, OpenRequest, Volume};
 impl<V: Volume> Shared<V> {
     /// Returns the mode of a new file. In a mount that is open to all users (mode 0777), a file
     /// that all may read is one that all may write. They could replace it anyway.
-    fn shared_mode(&self, mode: u32, parent: &libc::stat) -> Res<u32> {
-        let is_open = |dir: &libc::stat| dir.st_mode & 0o7777 == 0o777;
+    fn shared_mode(&self, mode: u32, parent: &Stat) -> Res<u32> {
+        let is_open = |dir: &Stat| dir.st_mode & 0o7777 == 0o777;
         let is_ordinary = mode & 0o7644 == 0o644;
         let is_shared = self.allow_other
             && is_ordinary

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -14,18 +14,28 @@ use fuser::{
 };
 
 use super::attributes::Change;
-use super::handles::{Kind, Opened, mark, writable};
+use super::handles::{Kind, mark, writable};
 use super::locks::Asked;
-use super::sys::{Res, sync};
+use super::sys::{Res, errno, sync};
 use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller};
 use crate::attr;
 use crate::inode::Node;
-use crate::volume::{LockRange, OpenRequest, Volume};
+use crate::volume::{Caller, LockRange, OpenRequest, Volume};
 
 fn done(reply: ReplyEmpty, result: Res<()>) {
     match result {
         Ok(()) => reply.ok(),
         Err(e) => reply.error(e),
+    }
+}
+
+fn request_to_open(path: &Path, flags: OpenFlags, caller: Caller) -> OpenRequest<'_> {
+    OpenRequest {
+        path,
+        writable: writable(flags.0),
+        create: false,
+        flags: flags.0,
+        caller,
     }
 }
 
@@ -173,8 +183,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
         let link = self.shared.node(ino).and_then(|n| {
             self.shared.volume.may_follow(&n.path())?;
-            rustix::fs::readlinkat(&*self.shared.root, n.path(), Vec::new())
-                .map_err(|e| Errno::from_i32(e.raw_os_error()))
+            rustix::fs::readlinkat(&*self.shared.root, n.path(), Vec::new()).map_err(errno)
         });
         match link {
             Ok(target) => reply.data(target.as_bytes()),
@@ -194,8 +203,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(false, move |s| {
-            let make = |parent: Arc<Node>| s.make_node(&parent, &name, mode, rdev, caller);
-            s.reply_entry(reply, s.node(parent).and_then(make));
+            let make = |path: PathBuf| s.make_node(&path, mode, rdev, caller);
+            s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
 
@@ -210,8 +219,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(false, move |s| {
-            let make = |parent: Arc<Node>| s.make_dir(&parent, &name, mode, caller);
-            s.reply_entry(reply, s.node(parent).and_then(make));
+            let make = |path: PathBuf| s.make_dir(&path, mode, caller);
+            s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
 
@@ -245,8 +254,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
         self.shared.do_hooked(false, move |s| {
-            let make = |parent: Arc<Node>| s.make_symlink(&parent, &name, &target, caller);
-            s.reply_entry(reply, s.node(parent).and_then(make));
+            let make = |path: PathBuf| s.make_symlink(&path, &target, caller);
+            s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
 
@@ -298,29 +307,16 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             return self.shared.open_own(&node, reply);
         }
         let path = node.path();
-        let request = OpenRequest {
-            path: &path,
-            writable: writable(flags.0),
-            create: false,
-            flags: flags.0,
-            caller: caller(req),
-        };
+        let caller = caller(req);
+        let request = request_to_open(&path, flags, caller);
         if !node.is_virtual
             && let Err(e) = self.shared.check_access(&node, &request, flags.0)
         {
             return reply.error(e);
         }
-        let (writable, caller) = (request.writable, request.caller);
         let opening = self.shared.openings.begin(Some(node.ino));
         let open = move |s: &Arc<Shared<V>>| {
-            let request = OpenRequest {
-                path: &node.path(),
-                writable,
-                create: false,
-                flags: flags.0,
-                caller,
-            };
-            s.open_now(&node, &request, reply);
+            s.open_now(&node, &request_to_open(&node.path(), flags, caller), reply);
             drop(opening);
         };
         if self.shared.volume.open_may_block(&request) {
@@ -409,10 +405,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             // There is nothing to do on close, and the kernel never asks again.
             return reply.error(Errno::ENOSYS);
         }
-        match self.shared.any_node(ino) {
-            Ok(node) => self.shared.unlock(node, lock_owner, LockRange::ALL, reply),
-            Err(e) => reply.error(e),
-        }
+        let unlock = |node: Arc<Node>| self.shared.unlock(&node, lock_owner, LockRange::ALL);
+        done(reply, self.shared.any_node(ino).map(unlock));
     }
 
     fn getlk(
@@ -454,7 +448,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         };
         match Asked::new(req, fh, lock_owner, range, typ, pid) {
             Some(asked) => self.shared.lock(node, asked.blocking(sleep), reply),
-            None => self.shared.unlock(node, lock_owner, range, reply),
+            None => {
+                self.shared.unlock(&node, lock_owner, range);
+                reply.ok();
+            }
         }
     }
 
@@ -476,13 +473,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             return reply.ok();
         }
         self.shared.do_hooked(false, move |s| {
-            s.release_locks(node.clone(), fh, move |s| {
-                s.drop_handle(&node, fh, flags.0);
-                if !node.is_virtual || mark(fh) != 0 {
-                    s.volume.released(&node.path(), writable(flags.0), mark(fh));
-                }
-                reply.ok();
-            });
+            s.release_locks(&node, fh);
+            s.drop_handle(&node, fh, flags.0);
+            if !node.is_virtual || mark(fh) != 0 {
+                s.volume.released(&node.path(), writable(flags.0), mark(fh));
+            }
+            reply.ok();
         });
     }
 
@@ -558,7 +554,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                 u32::try_from(st.f_namemax).unwrap_or(255),
                 u32::try_from(st.f_frsize).unwrap_or(4096),
             ),
-            Err(e) => reply.error(Errno::from_i32(e.raw_os_error())),
+            Err(e) => reply.error(errno(e)),
         }
     }
 
@@ -620,21 +616,15 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(false, move |s| {
             let _opening = s.openings.begin(None);
-            let create = |parent: Arc<Node>| s.create(&parent, &name, mode, flags, caller, &reply);
-            let (
-                a,
-                Opened {
-                    handle,
-                    flags,
-                    backing,
-                },
-            ) = match s.node(parent).and_then(create) {
+            let create = |path| s.create(path, mode, flags, caller, &reply);
+            let (a, opened) = match s.new_path(parent, &name).and_then(create) {
                 Ok(made) => made,
                 Err(e) => return reply.error(e),
             };
             // One time for both: the kernel looks the name up once more when it is over.
             let keep = s.keep_attributes(&a).min(s.keep_name(name.as_ref()));
-            match backing {
+            let (handle, flags) = (opened.handle, opened.flags);
+            match opened.backing {
                 Some(id) => reply.created_passthrough(&keep, &a, Generation(0), handle, flags, &id),
                 None => reply.created(&keep, &a, Generation(0), handle, flags),
             }

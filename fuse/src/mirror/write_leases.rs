@@ -14,7 +14,7 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, FileType};
 use rustix::fs::FallocateFlags;
 
-use super::sys::{Res, os};
+use super::sys::{Res, errno};
 use super::{KEEP, KEEP_FILE_ATTRIBUTES, NO_KEEP, Shared};
 use crate::cache::intent::Intent;
 use crate::cache::{Cache, LEASE};
@@ -83,14 +83,14 @@ impl<V: Volume> Shared<V> {
         let (path, file) = (node.path(), node.open_file().ok_or(Errno::EBADF)?);
         let check = || self.volume.may_write_cached(&path, &file);
         check()?;
-        node.cached.backlog.write_to(&file).map_err(|e| os(&e))?;
+        node.cached.backlog.write_to(&file)?;
         let is_first = {
             let _changing = node.cached.changing.lock();
             match cache.begin_writes(node) {
                 Ok(is_first) => is_first,
                 // The file has no name, or its mode lets no one read it. Its close writes it back.
                 Err(e) if matches!(e.kind(), NOT_FOUND | DENIED) => return Ok(true),
-                Err(e) => return Err(os(&e)),
+                Err(e) => return Err(e.into()),
             }
         };
         self.volume.before_cached_write(&path, is_first);
@@ -119,7 +119,7 @@ fn has_room(file: &File) -> bool {
 fn reserve(file: &File, offset: u64, len: u64) -> Res<()> {
     use rustix::io::Errno as Os;
     match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, offset, len) {
-        Err(e @ (Os::NOSPC | Os::DQUOT)) => Err(os(&e.into())),
+        Err(e @ (Os::NOSPC | Os::DQUOT)) => Err(errno(e)),
         // Not every file system reserves. The backlog keeps what it refuses later.
         _ => Ok(()),
     }

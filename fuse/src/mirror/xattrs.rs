@@ -3,14 +3,15 @@
 //! Access control lists are refused, as on a file system without them; `cp` then uses `chmod`. The
 //! kernel would enforce them only with `FUSE_POSIX_ACL`, which adds requests to path lookups.
 
-use std::ffi::{CString, OsStr};
+use std::ffi::OsStr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use fuser::Errno;
+use rustix::fs::{XattrFlags, fgetxattr, lgetxattr, llistxattr, lremovexattr, lsetxattr};
 
 use super::Shared;
-use super::sys::{Res, check, cstr, last};
+use super::sys::{Res, errno};
 use crate::inode::Node;
 use crate::volume::Volume;
 
@@ -22,56 +23,25 @@ impl<V: Volume> Shared<V> {
     /// Sets an attribute.
     pub(super) fn set_xattr(&self, node: &Node, name: &OsStr, value: &[u8], flags: i32) -> Res<()> {
         refuse_acl(name)?;
-        let (path, name) = (self.xattr_path(node)?, cstr(Path::new(name))?);
-        // SAFETY: both strings are NUL-terminated, `value` lives through the call.
-        check(unsafe {
-            libc::lsetxattr(
-                path.as_ptr(),
-                name.as_ptr(),
-                value.as_ptr().cast(),
-                value.len(),
-                flags,
-            )
-        })
-        .map(|_| ())
+        let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
+        lsetxattr(self.xattr_path(node)?, name, value, flags).map_err(errno)
     }
 
     /// Reads an attribute and returns its length. An empty buffer asks for the length alone.
     pub(super) fn get_xattr(&self, node: &Node, name: &OsStr, buf: &mut [u8]) -> Res<usize> {
         refuse_acl(name)?;
-        let name = cstr(Path::new(name))?;
         // The kernel asks for capabilities at each first write after a look at the attributes.
-        if let Some(file) = node.open_file() {
-            // SAFETY: the string is NUL-terminated, the buffer has this length, the descriptor is
-            // open.
-            return xattr_len(unsafe {
-                libc::fgetxattr(
-                    file.as_raw_fd(),
-                    name.as_ptr(),
-                    buf.as_mut_ptr().cast(),
-                    buf.len(),
-                )
-            });
+        match node.open_file() {
+            Some(file) => fgetxattr(&file, name, buf).map_err(errno),
+            None => lgetxattr(self.xattr_path(node)?, name, buf).map_err(errno),
         }
-        let path = self.xattr_path(node)?;
-        // SAFETY: both strings are NUL-terminated, the buffer has this length.
-        xattr_len(unsafe {
-            libc::lgetxattr(
-                path.as_ptr(),
-                name.as_ptr(),
-                buf.as_mut_ptr().cast(),
-                buf.len(),
-            )
-        })
     }
 
     /// Reads the names of all attributes, each ended by NUL, and returns their length.
     pub(super) fn list_xattrs(&self, node: &Node, buf: &mut [u8]) -> Res<usize> {
         let mut all = vec![0_u8; MAX_LIST_LEN];
-        let path = self.xattr_path(node)?;
-        // SAFETY: the string is NUL-terminated, the buffer has this length.
-        let len = unsafe { libc::llistxattr(path.as_ptr(), all.as_mut_ptr().cast(), all.len()) };
-        let names = all[..xattr_len(len)?].split_inclusive(|byte| *byte == 0);
+        let len = llistxattr(self.xattr_path(node)?, &mut all[..]).map_err(errno)?;
+        let names = all[..len].split_inclusive(|byte| *byte == 0);
         let shown: Vec<u8> = names
             .filter(|name| !name.starts_with(ACL_PREFIX))
             .flatten()
@@ -87,30 +57,23 @@ impl<V: Volume> Shared<V> {
 
     /// Removes an attribute.
     pub(super) fn remove_xattr(&self, node: &Node, name: &OsStr) -> Res<()> {
-        let (path, name) = (self.xattr_path(node)?, cstr(Path::new(name))?);
-        // SAFETY: both strings are NUL-terminated and live through the call.
-        check(unsafe { libc::lremovexattr(path.as_ptr(), name.as_ptr()) }).map(|_| ())
+        lremovexattr(self.xattr_path(node)?, name).map_err(errno)
     }
 
     /// Returns a path that reaches a node from anywhere, through our own descriptor of the backing
     /// directory.
-    fn xattr_path(&self, node: &Node) -> Res<CString> {
+    fn xattr_path(&self, node: &Node) -> Res<PathBuf> {
         if node.is_virtual {
             return Err(Errno::EOPNOTSUPP);
         }
         let base = PathBuf::from(format!("/proc/thread-self/fd/{}", self.root.as_raw_fd()));
         let path = self.reach(node)?;
         // "/." makes the link itself resolve when the node is the root.
-        cstr(&base.join(if path.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            &path
+        Ok(base.join(match path.as_os_str().is_empty() {
+            true => Path::new("."),
+            false => &path,
         }))
     }
-}
-
-fn xattr_len(n: libc::ssize_t) -> Res<usize> {
-    usize::try_from(n).map_err(|_| last())
 }
 
 fn refuse_acl(name: &OsStr) -> Res<()> {

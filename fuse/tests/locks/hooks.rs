@@ -1,4 +1,4 @@
-//! The volume learns of locks that it cares for before they are granted, and after they have ended.
+//! The volume learns of locks that it cares for before they are granted.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use fuse::{
-    Caller, Errno, Flow, Invalidator, LockKind, LockRange, LockRequest, Op, OpenAnswer,
-    OpenRequest, VirtualFile, Volume,
+    Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest,
+    VirtualFile, Volume,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -26,11 +26,9 @@ const RANGE: LockRange = LockRange {
 
 /// What to do when someone wants to write.
 type Answer = Box<dyn Fn(&Hooked, &LockRequest) -> Result<(), Errno> + Send + Sync>;
-type Ended = Box<dyn Fn(&Hooked) + Send + Sync>;
 
 struct Hooked {
     before: Answer,
-    ended: Ended,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -38,38 +36,34 @@ struct Hooked {
 #[derive(Default)]
 struct State {
     asked: usize,
-    unlocked: usize,
     is_open: bool,
-    /// The volume's own handle of the file, and a way to ask for locks. Its own requests are none that it is asked about.
-    own: Option<Arc<(File, Invalidator)>>,
+    /// The volume's own handle of the file. The volume is not asked about its own requests.
+    own: Option<Arc<File>>,
 }
 
 impl Hooked {
     fn new(
         before: impl Fn(&Hooked, &LockRequest) -> Result<(), Errno> + Send + Sync + 'static,
-        ended: impl Fn(&Hooked) + Send + Sync + 'static,
     ) -> Arc<Hooked> {
         Arc::new(Hooked {
             before: Box::new(before),
-            ended: Box::new(ended),
             state: Mutex::default(),
             changed: Condvar::new(),
         })
     }
 
-    fn own(&self) -> Option<Arc<(File, Invalidator)>> {
+    fn own(&self) -> Option<Arc<File>> {
         self.state.lock().own.clone()
     }
 
     /// Locks or unlocks the byte for the volume itself. Not with the state locked: the mount asks us.
     fn lock_own(&self, kind: i32) {
         let own = self.own().unwrap();
-        fcntl(&own.0, libc::F_OFD_SETLK, kind, WRITE).unwrap();
+        fcntl(&own, libc::F_OFD_SETLK, kind, WRITE).unwrap();
     }
 
-    fn counts(&self) -> (usize, usize) {
-        let state = self.state.lock();
-        (state.asked, state.unlocked)
+    fn asked_count(&self) -> usize {
+        self.state.lock().asked
     }
 }
 
@@ -107,11 +101,6 @@ impl Volume for Hooked {
         self.changed.notify_all();
         (self.before)(self, request)
     }
-    fn unlocked(&self, _path: &Path, range: LockRange) {
-        assert_eq!(range, RANGE);
-        (self.ended)(self);
-        self.state.lock().unlocked += 1;
-    }
 }
 
 /// A program that locks the volume's byte, and ends as it is told.
@@ -127,21 +116,18 @@ fn lock_program() {
     wait_to_go_on();
 }
 
-/// The volume holds the lock of writers itself, lends it to a program that wants it, and takes it back.
+/// The volume holds the lock of writers itself, lends it to a program that wants it, and can
+/// take it back once the program has let go.
 #[test]
 fn a_volume_lends_its_own_lock() {
     let lend = |hooked: &Hooked, _: &LockRequest| {
         hooked.lock_own(libc::F_UNLCK);
         Ok(())
     };
-    let take_back = |hooked: &Hooked| {
-        let own = hooked.own().unwrap();
-        assert_eq!(own.1.lock_holders("file".as_ref(), RANGE), []);
-        hooked.lock_own(libc::F_WRLCK);
-    };
-    let volume = Hooked::new(lend, take_back);
+
+    let volume = Hooked::new(lend);
     let mount = TestMount::start(testkit::fixture!(), volume.clone());
-    let own = (open(&mount.path("file")), mount.invalidator());
+    let own = open(&mount.path("file"));
     volume.state.lock().own = Some(Arc::new(own));
     volume.lock_own(libc::F_WRLCK);
     let is_ours = || {
@@ -152,12 +138,14 @@ fn a_volume_lends_its_own_lock() {
         let told = format!("{}\n{end}", mount.path("file").display());
         let mut program = Program::start("hooks::lock_program", &told);
         program.hear("done");
-        assert_eq!(is_ours(), end == "unlock");
+        assert_eq!(mount.holders("file").is_empty(), end == "unlock");
         match end {
             "kill" => program.kill(),
             _ => program.succeed(),
         }
-        wait_for("the lock to be ours again", is_ours);
+        wait_for("the lock to end", || mount.holders("file").is_empty());
+        volume.lock_own(libc::F_WRLCK);
+        assert!(is_ours());
     }
     volume.state.lock().own = None;
 }
@@ -173,7 +161,7 @@ fn others_are_served_while_many_wait_for_a_lock() {
             .wait_while_for(&mut state, is_closed, PATIENCE);
         Ok(())
     };
-    let volume = Hooked::new(wait, |_| {});
+    let volume = Hooked::new(wait);
     let mount = TestMount::start(testkit::fixture!(), volume.clone());
     let programs: Vec<_> = (0..WAITING)
         .map(|_| {
@@ -183,7 +171,7 @@ fn others_are_served_while_many_wait_for_a_lock() {
             })
         })
         .collect();
-    wait_for("all to ask", || volume.counts().0 == WAITING);
+    wait_for("all to ask", || volume.asked_count() == WAITING);
     let (done, is_done) = channel();
     let (file, other) = (open(&mount.path("file")), mount.path("other"));
     std::thread::spawn(move || {
@@ -192,14 +180,14 @@ fn others_are_served_while_many_wait_for_a_lock() {
         done.send(std::fs::write(other, "x")).unwrap();
     });
     let served = is_done.recv_timeout(PATIENCE / 2);
-    assert_eq!(volume.counts(), (WAITING, 0), "a reader was asked about");
+    assert_eq!(volume.asked_count(), WAITING, "a reader was asked about");
     volume.state.lock().is_open = true;
     volume.changed.notify_all();
     for program in programs {
         program.join().unwrap();
     }
     served.unwrap().unwrap();
-    wait_for("all to end", || volume.counts() == (WAITING, WAITING));
+    wait_for("all to end", || mount.holders("file").is_empty());
 }
 
 #[test]
@@ -208,7 +196,7 @@ fn a_lock_that_is_refused_or_taken_is_not_granted() {
         true => Ok(()),
         false => Err(Errno::EROFS),
     };
-    let volume = Hooked::new(answer, |_| {});
+    let volume = Hooked::new(answer);
     let mount = TestMount::start(testkit::fixture!(), volume.clone());
     let (a, b) = (open(&mount.path("file")), open(&mount.path("file")));
     let lock = |file, kind| {
@@ -218,13 +206,13 @@ fn a_lock_that_is_refused_or_taken_is_not_granted() {
     assert!(mount.holders("file").is_empty());
     volume.state.lock().is_open = true;
     lock(&a, libc::F_WRLCK).unwrap();
-    assert_eq!(volume.counts(), (2, 0));
-    // Allowed, but someone has it: the volume learns that it has come to nothing.
+    assert_eq!(volume.asked_count(), 2);
+    // Allowed, but someone has it.
     assert_eq!(lock(&b, libc::F_WRLCK), Err(libc::EAGAIN));
-    assert_eq!(volume.counts(), (3, 1));
-    // Readers do not concern it; that there is no writer any more does.
+    assert_eq!(volume.asked_count(), 3);
+    // The volume is not asked about readers.
     lock(&a, libc::F_RDLCK).unwrap();
-    assert_eq!(volume.counts(), (3, 2));
+    assert_eq!(volume.asked_count(), 3);
     lock(&a, libc::F_UNLCK).unwrap();
-    assert_eq!(volume.counts(), (3, 2));
+    assert_eq!(volume.asked_count(), 3);
 }

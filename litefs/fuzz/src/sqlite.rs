@@ -78,31 +78,34 @@ fn repair_wal(file: &mut [u8]) -> Option<()> {
     Some(())
 }
 
+fn reader_of(file: &[u8]) -> Option<(WalHeader, WalReader<'_>)> {
+    let header = WalHeader::decode(file).ok()?;
+    let reader = WalReader::new(header, header.start(), &file[WAL_HEADER_LEN..]);
+    Some((header, reader))
+}
+
 fn check_wal(input: &[u8]) -> Option<()> {
-    let _ = WalReader::of_file(input).map(|mut reader| reader.next_commit());
+    let _ = reader_of(input).map(|(_, mut reader)| reader.next_frame());
     let mut file = input.to_vec();
     repair_wal(&mut file)?;
-    let mut reader = WalReader::of_file(&file).unwrap();
-    let header = *reader.header();
+    let (header, mut reader) = reader_of(&file).unwrap();
     let (mut again, mut sum) = (header.encode().to_vec(), header.checksum());
-    while let Some(commit) = reader.next_commit() {
-        for frame in commit.frames() {
-            assert_eq!(
-                wal::frame_offset(header.page_size, frame.frame_no),
-                again.len() as u64
-            );
-            let head = WalFrameHeader::next(
-                &header,
-                sum,
-                frame.header.pgno,
-                frame.header.commit,
-                frame.data,
-            );
-            again.extend_from_slice(&head.encode());
-            again.extend_from_slice(frame.data);
-            sum = head.checksum;
-        }
-        assert_eq!(commit.end.checksum, sum);
+    while let Some(frame) = reader.next_frame() {
+        assert_eq!(
+            wal::frame_offset(header.page_size, frame.frame_no),
+            again.len() as u64
+        );
+        let head = WalFrameHeader::next(
+            &header,
+            sum,
+            frame.header.pgno,
+            frame.header.commit,
+            frame.data,
+        );
+        again.extend_from_slice(&head.encode());
+        again.extend_from_slice(frame.data);
+        sum = head.checksum;
+        assert_eq!(reader.cursor().checksum, sum);
     }
     assert!(file.starts_with(&again) && reader.end().is_some());
     (again.len() > WAL_HEADER_LEN).then_some(())
@@ -120,7 +123,7 @@ fn database() -> Vec<u8> {
 fn check_database(input: &[u8]) -> Option<()> {
     let leaves = journal::freelist_leaves(input).unwrap();
     let header = DbHeader::parse(input)?;
-    assert!((480..=header.page_size.get()).contains(&header.usable_len()));
+    assert!(header.page_size.get() - u32::from(header.reserved) >= 480);
     let page_count = header::page_count(&header, input.len() as u64);
     assert!(
         leaves
@@ -158,7 +161,8 @@ fn check_journal(input: &[u8]) -> Option<()> {
     let changed = journal::changed_pages(input, PAGE_COUNT).unwrap();
     for (pgno, offset) in &all.pages {
         assert!(offset + u64::from(all.page_size.get()) <= input.len() as u64);
-        assert_eq!(changed.contains(*pgno), pgno.get() <= PAGE_COUNT);
+        let is_changed = changed.journaled_or_new.contains(pgno) || changed.leaves.contains(pgno);
+        assert_eq!(is_changed, pgno.get() <= PAGE_COUNT);
     }
     let playback = journal::playback(input).unwrap();
     for page in &playback.pages {
@@ -178,7 +182,7 @@ pub(crate) fn index(mx_frame: u32) -> Vec<u8> {
     };
     let mut index = WalIndex::new(Vec::new());
     index.build([Pgno::ONE; 3], &header).unwrap();
-    let shm = index.into_shm();
+    let shm = index.shm();
     [
         &header.encode(),
         &shm[PAGE_NUMBERS_OFFSET..][..PAGE_NUMBERS_LEN],

@@ -8,9 +8,8 @@ use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use super::DbName;
 
@@ -24,7 +23,6 @@ pub struct ChangeHub {
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    arrived: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +84,6 @@ impl Shared {
     fn wake(&self, mut state: parking_lot::MutexGuard<'_, State>) {
         let waker = state.waker.take();
         drop(state);
-        self.arrived.notify_one();
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -110,18 +107,6 @@ impl Changes {
     /// name.
     pub async fn recv(&mut self) -> Option<Vec<DbName>> {
         poll_fn(|cx| self.poll(cx)).await
-    }
-
-    /// Waits on this thread for names, for at most `timeout`; empty when it passed or the hub is
-    /// gone.
-    #[must_use]
-    pub fn recv_timeout(&mut self, timeout: Duration) -> Vec<DbName> {
-        let mut state = self.0.state.lock();
-        if state.order.is_empty() && !state.is_closed {
-            self.0.arrived.wait_for(&mut state, timeout);
-        }
-        state.present.clear();
-        state.order.drain(..).collect()
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<DbName>>> {
@@ -156,7 +141,7 @@ mod tests {
         assert_eq!(changes.take(), [db("b"), db("a"), db("c")]);
         assert!(changes.take().is_empty());
         hub.publish(&db("a"));
-        assert_eq!(changes.recv_timeout(Duration::ZERO), [db("a")]);
+        assert_eq!(changes.take(), [db("a")]);
     }
 
     #[tokio::test]

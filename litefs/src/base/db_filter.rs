@@ -47,8 +47,7 @@ impl FromStr for DbPattern {
     type Err = DbPatternError;
 
     fn from_str(s: &str) -> Result<Self, Self::Err> {
-        let part_is_good = |p: &str| !p.is_empty() && p != "." && p != "..";
-        if s.len() > MAX_DB_NAME_LEN || s.contains('\0') || !s.split('/').all(part_is_good) {
+        if s.parse::<DbName>().is_err() {
             return Err(DbPatternError(s.chars().take(80).collect()));
         }
         Ok(DbPattern(s.into()))

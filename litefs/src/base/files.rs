@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+pub(crate) use disk::{if_found, read_full};
 use fuse::{Current, CurrentMetadata};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
@@ -15,18 +16,11 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     s.into()
 }
 
-/// Reads as much as there is, up to the length of `buf`.
-pub(crate) fn read_full(file: &File, buf: &mut [u8], offset: u64) -> std::io::Result<usize> {
-    let mut done = 0;
-    while done < buf.len() {
-        match file.read_at(&mut buf[done..], offset + done as u64) {
-            Ok(0) => break,
-            Ok(n) => done += n,
-            Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
-        }
-    }
-    Ok(done)
+/// Fills `buf` from a file. The part past the file's end becomes zeros.
+pub(crate) fn read_padded(file: &File, buf: &mut [u8], offset: u64) -> std::io::Result<()> {
+    let len = read_full(file, buf, offset)?;
+    buf[len..].fill(0);
+    Ok(())
 }
 
 /// Returns the length of a backing file as programs see it, or 0 if there is no such file.

@@ -1,8 +1,9 @@
 //! Mounts, as the kernel lists them in `/proc`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use fuse::parse_mountinfo;
 use serde::{Deserialize, Serialize};
 
 /// A mount as the kernel names it in `/proc`, while the machine runs.
@@ -95,35 +96,4 @@ impl MountRecord {
             }
         }
     }
-}
-
-/// A line of `mountinfo`.
-pub(crate) struct MountInfo<'a> {
-    pub(crate) id: u64,
-    pub(crate) device: &'a str,
-    /// The file or directory of the file system that the mount shows.
-    pub(crate) root: PathBuf,
-    pub(crate) at: PathBuf,
-    pub(crate) kind: &'a str,
-}
-
-/// Parses `mountinfo`; see proc(5).
-pub(crate) fn parse_mountinfo(table: &str) -> impl Iterator<Item = MountInfo<'_>> {
-    table.lines().filter_map(|line| {
-        let (head, tail) = line.split_once(" - ")?;
-        let mut head = head.split(' ');
-        let id = head.next()?.parse().ok()?;
-        let device = head.nth(1)?;
-        let mut paths = head.map(|path| {
-            let path = path.replace("\\040", " ").replace("\\011", "\t");
-            PathBuf::from(path.replace("\\012", "\n").replace("\\134", "\\"))
-        });
-        Some(MountInfo {
-            id,
-            device,
-            root: paths.next()?,
-            at: paths.next()?,
-            kind: tail.split(' ').next()?,
-        })
-    })
 }

@@ -1,6 +1,6 @@
 //! Freezes the files that programs have open, and puts copies in their places.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use super::survivors::{Survivor, main_of};
 use super::{frozen, mapped_index};
-use crate::base::files::with_suffix;
+use crate::base::files::{if_found, with_suffix};
+use crate::db::DbError;
 
 /// Why programs could not be cut off.
 #[derive(Debug, thiserror::Error)]
@@ -22,22 +23,8 @@ pub enum CutOffError {
         source: io::Error,
     },
     /// A file could not be replaced.
-    #[error("{what} {path}")]
-    Io {
-        /// The operation that failed.
-        what: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-}
-
-impl CutOffError {
-    fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CutOffError {
-        let path = path.to_owned();
-        move |source| CutOffError::Io { what, path, source }
-    }
+    #[error(transparent)]
+    Io(#[from] DbError),
 }
 
 /// Cuts programs off from the databases that they have open: puts copies in the files' places.
@@ -84,14 +71,14 @@ pub fn replace(main: &Path, tmp: &Path, marker: &Path, may_write: bool) -> Resul
     let names = ["", "-wal", "-journal"].map(|suffix| with_suffix(main, suffix));
     let names: Vec<PathBuf> = names.into_iter().filter(|p| p.is_file()).collect();
     let text: Vec<String> = names.iter().map(|p| p.display().to_string()).collect();
-    write_synced(marker, text.join("\n").as_bytes()).map_err(CutOffError::io("write", marker))?;
+    write_synced(marker, text.join("\n").as_bytes()).map_err(DbError::io("write", marker))?;
     let shm = with_suffix(main, "-shm");
     let result = replace_all(&names, &shm, tmp, may_write);
     if result.is_err() {
         resume(marker);
         result?;
     }
-    fs::remove_file(marker).map_err(CutOffError::io("remove", marker))
+    Ok(fs::remove_file(marker).map_err(DbError::io("remove", marker))?)
 }
 
 /// Makes files writable again that an interrupted [`cut_off`] left immutable.
@@ -131,24 +118,24 @@ fn replace_all(
     for path in names {
         let mut how = File::options();
         how.read(true).write(main_of(path) == *path);
-        let file = how.open(path).map_err(CutOffError::io("open", path))?;
+        let file = how.open(path).map_err(DbError::io("open", path))?;
         if may_write {
             freeze(&file, path)?;
         }
-        let stamp = stamp(&file).map_err(CutOffError::io("stat", path))?;
+        let stamp = stamp(&file).map_err(DbError::io("stat", path))?;
         olds.push(Old {
             path: path.clone(),
             file,
             stamp,
         });
     }
-    let mut copies: BTreeMap<&Path, File> = BTreeMap::new();
+    let mut copies = Vec::new();
     for old in &olds {
         let copy = tmp.join(format!("{:016x}", rand::random::<u64>()));
-        let made = copy_file(&old.file, &copy).map_err(CutOffError::io("copy", &old.path))?;
+        let made = copy_file(&old.file, &copy).map_err(DbError::io("copy", &old.path))?;
         if may_write {
             // The name of an immutable file cannot be replaced.
-            set_immutable(&old.file, false).map_err(CutOffError::io("unlock", &old.path))?;
+            set_immutable(&old.file, false).map_err(DbError::io("unlock", &old.path))?;
         }
         #[expect(
             clippy::disallowed_methods,
@@ -158,26 +145,24 @@ fn replace_all(
         if may_write {
             freeze(&old.file, &old.path)?;
         }
-        renamed.map_err(CutOffError::io("replace", &old.path))?;
-        copies.insert(&old.path, made);
+        renamed.map_err(DbError::io("replace", &old.path))?;
+        copies.push((old, made));
     }
-    for old in &olds {
-        // A program may have written while the file was not frozen. No program uses the copy yet.
-        if stamp(&old.file).map_err(CutOffError::io("stat", &old.path))? != old.stamp
-            && let Some(copy) = copies.get(old.path.as_path())
-        {
-            copy_into(&old.file, copy).map_err(CutOffError::io("copy", &old.path))?;
+    // A program may have written while the file was not frozen. No program uses the copy yet.
+    for (old, copy) in &copies {
+        if stamp(&old.file).map_err(DbError::io("stat", &old.path))? != old.stamp {
+            copy_into(&old.file, copy).map_err(DbError::io("copy", &old.path))?;
         }
     }
     if let Some(dir) = names.first().and_then(|p| p.parent()) {
         File::open(dir)
             .and_then(|d| d.sync_all())
-            .map_err(CutOffError::io("sync directory", dir))?;
+            .map_err(DbError::io("sync directory", dir))?;
     }
     end_index(shm)?;
     // Not before: after a power cut the name might stand for the old file.
-    for old in olds.iter().filter(|old| main_of(&old.path) == old.path) {
-        if let Some(copy) = copies.get(old.path.as_path()) {
+    for (old, copy) in &copies {
+        if main_of(&old.path) == old.path {
             end_reads(old, copy, may_write)?;
         }
     }
@@ -185,23 +170,18 @@ fn replace_all(
 }
 
 /// Removes a wal-index: its mapping belongs to the old mount, and the next opener makes another.
-fn end_index(shm: &Path) -> Result<(), CutOffError> {
+fn end_index(shm: &Path) -> Result<(), DbError> {
     let index = File::options().read(true).write(true).open(shm);
-    match fs::remove_file(shm) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            return Err(CutOffError::io("remove", shm)(e));
-        }
-        _ => {}
-    }
+    if_found(fs::remove_file(shm)).map_err(DbError::io("remove", shm))?;
     match index {
-        Ok(index) => frozen::end_by_index(&index).map_err(CutOffError::io("write", shm)),
+        Ok(index) => frozen::end_by_index(&index).map_err(DbError::io("write", shm)),
         Err(_) => Ok(()),
     }
 }
 
 /// Ends the reading of a main file whose copy is in its place.
 fn end_reads(old: &Old, copy: &File, may_write: bool) -> Result<(), CutOffError> {
-    let io = |what| CutOffError::io(what, &old.path);
+    let io = |what| DbError::io(what, &old.path);
     let mut header = [0; frozen::DATABASE_HEADER_LEN];
     if copy.read_at(&mut header, 0).map_err(io("read"))? < header.len() {
         return Ok(()); // not yet a database

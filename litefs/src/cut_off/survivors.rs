@@ -28,10 +28,11 @@ use std::fs;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 
+use fuse::parse_mountinfo;
 use parking_lot::Mutex;
 
 use crate::base::files::{is_database, with_suffix};
-use crate::base::mounts::{MountRecord, parse_mountinfo};
+use crate::base::mounts::MountRecord;
 
 /// A program that has a file of a former mount open.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

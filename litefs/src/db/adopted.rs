@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ltx::{Checksum, Pos};
+use ltx::Pos;
 
 use super::log::{Log, LogOptions, Older, RecordMeta, ltx_meta};
 use super::upkeep::saved_state::SavedState;
@@ -30,24 +30,14 @@ impl Db {
         checksums
             .persist(&RealDisk, meta, pos, extra.to_string().as_bytes(), true)
             .map_err(|error| DbError::io("write", meta)(std::io::Error::other(error)))?;
+        // The epoch is 0, so any primary's history wins over this one.
         let base = RecordMeta {
-            // Before the first epoch: any primary's history wins over this one.
-            epoch: 0,
-            min_txid: pos.txid,
-            max_txid: pos.txid,
-            pre_apply_checksum: Checksum::EMPTY,
-            post_apply_checksum: pos.post_apply_checksum,
             timestamp_ms,
-            commit: page_count,
-            page_size,
-            wal: None,
+            ..RecordMeta::at(pos, page_size, page_count)
         };
         Log::open(Arc::new(RealDisk), meta, LogOptions::new(ltx_meta))
             .and_then(|(log, _)| log.restart(&base, Older::Remove))
-            .map_err(|source| DbError::Log {
-                db: name.to_string(),
-                source,
-            })
+            .map_err(DbError::of_log(name))
     }
 
     /// Reads the name of a directory's database from its page checksums.

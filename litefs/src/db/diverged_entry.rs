@@ -13,7 +13,7 @@ pub const METADATA: &str = "lost.json";
 const CRC_LINE: &str = "crc32 ";
 
 /// Why another history replaced the local one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
     /// Another node was elected, and does not have it.
@@ -25,6 +25,7 @@ pub enum Reason {
     /// A former primary has pages that its log lacks.
     NotInLog,
     /// There are only files.
+    #[default]
     Unknown,
 }
 
@@ -101,7 +102,7 @@ pub struct Copied {
 }
 
 /// One entry of diverged transactions: the contents of `lost.json`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Entry {
     /// Version of the format, 1.

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use ltx::{Checksum, PageSize, Pos};
+use ltx::{PageSize, Pos};
 
 use super::log::{Log, Older, RecordMeta};
 use super::{Db, DbError, Marker, NodeContext, PageChecksums};
@@ -80,10 +80,7 @@ impl Db {
         meta: &Path,
         ended: &Ended,
     ) -> Result<(), DbError> {
-        let log_error = |source| DbError::Log {
-            db: name.to_string(),
-            source,
-        };
+        let log_error = DbError::of_log(name);
         let (log, opened) =
             Log::open(node.disk.clone(), meta, node.log_options).map_err(log_error)?;
         if opened.end.is_some() {
@@ -115,9 +112,8 @@ impl Db {
         if inner.pos != Pos::ZERO || inner.page_count > 0 || self.log.end().is_some() {
             return Ok(());
         }
-        self.log
-            .restart(&base_after(ended), Older::Remove)
-            .map_err(self.files.log_error())?;
+        self.history
+            .restart_log(&base_after(ended), Older::Remove)?;
         inner.pos = ended.pos;
         self.status
             .publish(&inner, inner.unconfirmed_pos(), ended.when_ms);
@@ -129,13 +125,7 @@ impl Db {
 fn base_after(ended: &Ended) -> RecordMeta {
     RecordMeta {
         epoch: ended.epoch,
-        min_txid: ended.pos.txid,
-        max_txid: ended.pos.txid,
-        pre_apply_checksum: Checksum::EMPTY,
-        post_apply_checksum: ended.pos.post_apply_checksum,
         timestamp_ms: ended.when_ms,
-        commit: 0,
-        page_size: PageSize::DEFAULT,
-        wal: None,
+        ..RecordMeta::at(ended.pos, PageSize::DEFAULT, 0)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use ltx::{LtxError, Pos};
 
 use super::log;
+use crate::base::DbName;
 
 /// Why something could not be done to a database.
 #[derive(Debug, thiserror::Error)]
@@ -207,8 +208,18 @@ pub enum Busy {
 
 impl DbError {
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DbError {
-        let path = path.to_owned();
-        move |source| DbError::Io { what, path, source }
+        move |source| {
+            let path = path.to_owned();
+            DbError::Io { what, path, source }
+        }
+    }
+
+    /// Returns a function that names the database in an error of its log.
+    pub(super) fn of_log(db: &DbName) -> impl Fn(log::Error) -> DbError + Copy {
+        move |source| {
+            let db = db.to_string();
+            DbError::Log { db, source }
+        }
     }
 
     /// Returns whether the pages or the request are at fault, and not the disk or a lock. Trying
@@ -237,4 +248,12 @@ impl DbError {
             _ => libc::EIO,
         }
     }
+}
+
+/// Opens a file, or returns `None` if it is missing.
+pub(super) fn open_if_found<'a, T>(
+    path: &'a Path,
+    open: impl FnOnce(&'a Path) -> io::Result<T>,
+) -> Result<Option<T>, DbError> {
+    crate::base::files::if_found(open(path)).map_err(DbError::io("open", path))
 }

@@ -8,7 +8,7 @@ use std::fs::File;
 
 use fuse::Current;
 use ltx::{PageSize, Pgno, page_checksum};
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
+use sqlite_format::wal::{frame_offset, page_offset};
 use sqlite_format::{journal, page_sum, wal_index};
 
 use super::range::RangeMeta;
@@ -94,7 +94,7 @@ impl<'a> OldPages<'a> {
             WalFrames::Written(frame_of) => frame_of(pgno)?,
             WalFrames::Captured(programs) => self.captured_frame_of(programs, pgno, page_size)?,
         };
-        let offset = frame_offset(page_size, frame_no) + WAL_FRAME_HEADER_LEN as u64;
+        let offset = page_offset(page_size, frame_no);
         read_page(self.wal()?, page, offset)
     }
 

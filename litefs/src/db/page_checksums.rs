@@ -15,9 +15,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{io, thread};
 
+use bytes::Buf;
 use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
-use crate::base::disk::{Disk, OpenMode, Step};
+use super::DbError;
+use crate::base::disk::{Disk, OpenMode};
 
 /// Names of the disk operations of the table.
 pub mod steps {
@@ -46,16 +48,8 @@ const SCAN_CHUNK_LEN: usize = 1 << 20;
 #[non_exhaustive]
 pub enum Error {
     /// The disk refused.
-    #[error("{step} {}", path.display())]
-    Io {
-        /// The step that failed.
-        step: Step,
-        /// To which file or directory.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] DbError),
     /// The table is not that of the position (INV-SUM-2).
     #[error("page checksums add up to {total}, position is {at}")]
     NotAtPos {
@@ -173,15 +167,6 @@ impl PageChecksums {
         self.sums.resize(page_count, 0);
     }
 
-    /// Returns the first page whose checksum is unknown.
-    #[must_use]
-    pub fn first_unknown(&self) -> Option<Pgno> {
-        let lock = self.page_size.lock_pgno();
-        self.known()
-            .position(|(pgno, sum)| sum == 0 && pgno != lock)
-            .and_then(pgno_at)
-    }
-
     /// Returns the checksums by [`Pgno::index`]; zero stands for "not known".
     #[must_use]
     pub fn to_raw(&self) -> Vec<u64> {
@@ -220,23 +205,10 @@ impl PageChecksums {
             .filter(move |pgno| *pgno != lock)
     }
 
-    /// Returns the first page that is not the same in both.
-    #[must_use]
-    pub fn first_difference(&self, other: &PageChecksums) -> Option<Pgno> {
-        self.differing_pages(other).next()
-    }
-
     /// Returns the pages whose checksums are known, in order.
     pub fn pages(&self) -> impl DoubleEndedIterator<Item = (Pgno, Checksum)> + '_ {
         let known = self.sums.iter().enumerate().filter(|(_, sum)| **sum != 0);
         known.filter_map(|(i, sum)| Some((pgno_at(i)?, Checksum::new(*sum))))
-    }
-
-    fn known(&self) -> impl Iterator<Item = (Pgno, u64)> + '_ {
-        self.sums
-            .iter()
-            .enumerate()
-            .filter_map(|(i, sum)| Some((pgno_at(i)?, *sum)))
     }
 
     /// Computes the table of a database file with up to so many threads.
@@ -302,13 +274,13 @@ impl PageChecksums {
         }
         let extra_len = u32::try_from(extra.len()).map_err(|_| Error::ExtraTooLong(extra.len()))?;
         disk.create_dir_all(steps::MKDIR, dir)
-            .map_err(|e| io_error(steps::MKDIR, dir, e))?;
+            .map_err(DbError::io(steps::MKDIR, dir))?;
         let (path, generation) = next_file(disk, dir);
         let bytes = self.encode(at, extra, extra_len, generation);
         write_file(disk, &path, &bytes, durable)?;
         if durable {
             disk.sync_dir(steps::SYNC_DIR, dir)
-                .map_err(|e| io_error(steps::SYNC_DIR, dir, e))?;
+                .map_err(DbError::io(steps::SYNC_DIR, dir))?;
         }
         Ok(())
     }
@@ -352,6 +324,12 @@ impl PageChecksums {
     }
 }
 
+impl Default for PageChecksums {
+    fn default() -> PageChecksums {
+        PageChecksums::new(PageSize::DEFAULT)
+    }
+}
+
 fn pgno_at(index: usize) -> Option<Pgno> {
     Pgno::new(u32::try_from(index).ok()?.checked_add(1)?)
 }
@@ -367,8 +345,7 @@ fn scan_part(
     for chunk in sums.chunks_mut(SCAN_CHUNK_LEN / page_size.len()) {
         let bytes = &mut bytes[..chunk.len() * page_size.len()];
         let offset = index as u64 * u64::from(page_size.get());
-        let n = crate::base::files::read_full(file, bytes, offset)?;
-        bytes[n..].fill(0);
+        crate::base::files::read_padded(file, bytes, offset)?;
         for (sum, page) in chunk.iter_mut().zip(bytes.chunks_exact(page_size.len())) {
             if let Some(pgno) = pgno_at(index)
                 && pgno != page_size.lock_pgno()
@@ -379,14 +356,6 @@ fn scan_part(
         }
     }
     Ok(())
-}
-
-fn io_error(step: Step, path: &Path, source: io::Error) -> Error {
-    Error::Io {
-        step,
-        path: path.to_owned(),
-        source,
-    }
 }
 
 /// Returns the file to write next and the number that makes it the newer one.
@@ -402,26 +371,26 @@ fn generation(disk: &dyn Disk, path: &Path) -> Option<u64> {
     let mut header = [0; HEADER_LEN];
     disk.read_exact_at(steps::LOOK, &file, &mut header, 0)
         .ok()?;
-    (header[..8] == MAGIC).then(|| be_u64(&header, 24))
+    (header[..8] == MAGIC).then(|| (&header[24..]).get_u64())
 }
 
 fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8], durable: bool) -> Result<(), Error> {
     let file = disk
         .open(steps::OPEN, path, OpenMode::Create)
-        .map_err(|e| io_error(steps::OPEN, path, e))?;
+        .map_err(DbError::io(steps::OPEN, path))?;
     disk.write_all_at(steps::WRITE, &file, bytes, 0)
-        .map_err(|e| io_error(steps::WRITE, path, e))?;
+        .map_err(DbError::io(steps::WRITE, path))?;
     let len = bytes.len() as u64;
     let old_len = disk
         .len(steps::CUT, &file)
-        .map_err(|e| io_error(steps::CUT, path, e))?;
+        .map_err(DbError::io(steps::CUT, path))?;
     if old_len > len {
         disk.set_len(steps::CUT, &file, len)
-            .map_err(|e| io_error(steps::CUT, path, e))?;
+            .map_err(DbError::io(steps::CUT, path))?;
     }
     if durable {
         disk.sync_data(steps::SYNC, &file)
-            .map_err(|e| io_error(steps::SYNC, path, e))?;
+            .map_err(DbError::io(steps::SYNC, path))?;
     }
     Ok(())
 }
@@ -436,11 +405,11 @@ fn load_file(disk: &dyn Disk, path: &Path) -> Result<(u64, Loaded), Unusable> {
 
 fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
     let header: &[u8; HEADER_LEN] = bytes.first_chunk().ok_or(Unusable::CutShort)?;
-    if header[..8] != MAGIC || be_u32(header, 8) != VERSION {
+    if header[..8] != MAGIC || (&header[8..]).get_u32() != VERSION {
         return Err(Unusable::Foreign);
     }
-    let extra_len = be_u32(header, 20) as usize;
-    let page_count = be_u32(header, 16) as usize;
+    let extra_len = (&header[20..]).get_u32() as usize;
+    let page_count = (&header[16..]).get_u32() as usize;
     let sums_at = HEADER_LEN + extra_len;
     let crc_at = sums_at + page_count * 8;
     let body = bytes.get(..crc_at).ok_or(Unusable::CutShort)?;
@@ -450,13 +419,13 @@ fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
     if crc != crc32fast::hash(body).to_be_bytes() {
         return Err(Unusable::Crc);
     }
-    let page_size = PageSize::new(be_u32(header, 12)).ok_or(Unusable::Field("page size"))?;
+    let page_size = PageSize::new((&header[12..]).get_u32()).ok_or(Unusable::Field("page size"))?;
     let (places, _) = body[sums_at..].as_chunks::<8>();
     let sums = places.iter().map(|n| u64::from_be_bytes(*n)).collect();
     let checksums = PageChecksums::of(page_size, sums);
     let at = Pos {
-        txid: Txid(be_u64(header, 32)),
-        post_apply_checksum: Checksum::new(be_u64(header, 40)),
+        txid: Txid((&header[32..]).get_u64()),
+        post_apply_checksum: Checksum::new((&header[40..]).get_u64()),
     };
     if checksums.total != at.post_apply_checksum {
         return Err(Unusable::Field("position")); // INV-SUM-2
@@ -466,19 +435,7 @@ fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
         at,
         extra: body[HEADER_LEN..sums_at].to_vec(),
     };
-    Ok((be_u64(header, 24), loaded))
-}
-
-fn be_u32(bytes: &[u8; HEADER_LEN], at: usize) -> u32 {
-    let mut n = [0; 4];
-    n.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_be_bytes(n)
-}
-
-fn be_u64(bytes: &[u8; HEADER_LEN], at: usize) -> u64 {
-    let mut n = [0; 8];
-    n.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_be_bytes(n)
+    Ok(((&header[24..]).get_u64(), loaded))
 }
 
 #[cfg(test)]
@@ -527,9 +484,8 @@ mod tests {
         for n in 1..lock.get() {
             table.set(pgno(n), Checksum::new(n.into()));
         }
-        assert_eq!(table.first_unknown(), None);
         other.truncate(lock.get() - 1);
-        assert_eq!(other.first_difference(&table), Some(Pgno::ONE));
+        assert_eq!(other.differing_pages(&table).next(), Some(Pgno::ONE));
         assert!(table.differing_pages(&table).next().is_none());
     }
 
@@ -543,7 +499,6 @@ mod tests {
         assert_eq!(differing(&b, &a), [2, 4]);
         b.truncate(2);
         b.truncate(5);
-        assert_eq!(b.first_unknown(), Some(pgno(3)));
         assert_eq!(differing(&b, &a), [2, 3, 4, 5]);
         assert_eq!(differing(&b, &b), [3, 4, 5]);
     }

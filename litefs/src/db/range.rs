@@ -1,7 +1,7 @@
 //! Ranges of transactions, in the form in which nodes exchange them.
 
 use bytes::Bytes;
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
+use ltx::{Checksum, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
 
 use super::DbError;
 use super::log::{Record, RecordMeta};
@@ -131,6 +131,25 @@ pub(super) fn to_log(meta: &RangeMeta) -> Result<RecordMeta, DbError> {
         page_size,
         wal: None,
     })
+}
+
+/// Returns the header that litefs gives to the LTX file of a range.
+pub(super) fn ltx_header(meta: &RecordMeta, node_id: u64) -> Header {
+    Header {
+        flags: HeaderFlags::TRACKED,
+        page_size: meta.page_size,
+        commit: meta.commit,
+        min_txid: meta.min_txid,
+        max_txid: meta.max_txid,
+        timestamp_ms: meta.timestamp_ms,
+        pre_apply_checksum: (meta.min_txid.0 > 1).then_some(meta.pre_apply_checksum),
+        wal_offset: 0,
+        wal_size: 0,
+        // The log's own record holds the WAL cursor.
+        wal_salt1: 0,
+        wal_salt2: 0,
+        node_id,
+    }
 }
 
 pub(crate) fn from_log(meta: &RecordMeta) -> RangeMeta {

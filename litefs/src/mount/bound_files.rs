@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use fuse::parse_mountinfo;
 use parking_lot::Mutex;
 
-use crate::base::mounts::{MountRecord, parse_mountinfo};
+use crate::base::mounts::MountRecord;
 
 /// How long a table of mounts counts. Reading one costs as much as an open.
 const FRESH: Duration = Duration::from_secs(1);

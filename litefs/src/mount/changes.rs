@@ -27,13 +27,11 @@ impl LiteVolume {
                 if let Role::Wal(main) | Role::Journal(main) = Role::of(path)
                     && !self.is_own(caller)
                     && self.has_main(&main)
+                    && let Some(db) = self.become_database(&main)?
                 {
-                    let db = self.become_database(&main)?;
-                    if let Some(db) = db {
-                        db.primary()
-                            .capture_before_journal()
-                            .map_err(|e| refuse(&db, "capture before a journal", &e))?;
-                    }
+                    db.primary()
+                        .capture_before_journal()
+                        .map_err(|e| refuse(&db, "capture before a journal", &e))?;
                 }
             }
             Op::Truncate { path, size } => return self.before_truncate(path, *size),
@@ -73,9 +71,8 @@ impl LiteVolume {
                 data,
                 ..
             } if data.len() >= journal::JOURNAL_HEADER_LEN => {
-                if let Role::Journal(main) = Role::of(path)
-                    && journal::is_zeroed_header(&data[..journal::JOURNAL_HEADER_LEN])
-                    && let Some(db) = self.owner(&main)
+                if journal::is_zeroed_header(&data[..journal::JOURNAL_HEADER_LEN])
+                    && let Some(db) = self.owner_by(path, "-journal")
                 {
                     self.commit_journal(&db)?;
                 }
@@ -123,93 +120,75 @@ impl LiteVolume {
     }
 
     fn before_truncate(&self, path: &Path, size: u64) -> Result<Flow, Errno> {
-        match Role::of(path) {
+        let role = Role::of(path);
+        let Some(db) = self.owner(role.main(path)) else {
+            return Ok(Flow::Proceed);
+        };
+        let primary = db.primary();
+        let mut is_done = false;
+        match role {
             Role::Main => {
-                if let Some(db) = self.store.at(path) {
-                    // The checkpoint hook.
-                    let captured = match size {
-                        0 => db.primary().capture_wal(),
-                        _ => db.primary().capture_at_checkpoint(),
-                    };
-                    captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
-                    if size == 0 {
-                        db.primary()
-                            .mark_replaced()
-                            .map_err(|e| refuse(&db, "note before it is emptied", &e))?;
-                    }
+                // The checkpoint hook.
+                let captured = match size {
+                    0 => primary.capture_wal(),
+                    _ => primary.capture_at_checkpoint(),
+                };
+                captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
+                if size == 0 {
+                    let noted = primary.mark_replaced();
+                    noted.map_err(|e| refuse(&db, "note before it is emptied", &e))?;
                 }
             }
-            Role::Wal(main) => {
-                if let Some(db) = self.owner(&main) {
-                    let captured = match size {
-                        0 => db.primary().capture_last_of_wal(),
-                        _ => db.primary().capture_for_good(),
-                    };
-                    captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
-                    if size == 0
-                        && db
-                            .primary()
-                            .empty_wal_visibly()
-                            .map_err(|e| refuse(&db, "empty the wal", &e))?
-                    {
-                        return Ok(Flow::Done);
-                    }
+            Role::Wal(_) => {
+                let captured = match size {
+                    0 => primary.capture_last_of_wal(),
+                    _ => primary.capture_for_good(),
+                };
+                captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
+                if size == 0 {
+                    let emptied = primary.empty_wal_visibly();
+                    is_done = emptied.map_err(|e| refuse(&db, "empty the wal", &e))?;
                 }
             }
-            Role::Journal(main) if size == 0 => {
-                if let Some(db) = self.owner(&main) {
-                    self.commit_journal(&db)?;
-                }
-            }
-            Role::Shm(main) if size == FRESH_SHM_LEN && self.owner(&main).is_some() => {
-                let is_written = self.write_fresh_index(path, &main).unwrap_or(false);
-                return Ok(if is_written {
-                    Flow::Done
-                } else {
-                    Flow::Proceed
-                });
+            Role::Journal(_) if size == 0 => self.commit_journal(&db)?,
+            Role::Shm(main) if size == FRESH_SHM_LEN => {
+                is_done = self.write_fresh_index(path, &main).unwrap_or(false);
             }
             _ => {}
         }
-        Ok(Flow::Proceed)
+        Ok(if is_done { Flow::Done } else { Flow::Proceed })
     }
 
     fn before_unlink(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
-        match Role::of(path) {
+        let role = Role::of(path);
+        let Some(db) = self.owner(role.main(path)) else {
+            return Ok(());
+        };
+        match role {
             Role::Main => {
-                if let Some(db) = self.store.at(path) {
-                    db.primary()
-                        .capture_wal()
-                        .map_err(|e| refuse(&db, "capture before removal", &e))?;
-                }
+                let captured = db.primary().capture_wal();
+                captured.map_err(|e| refuse(&db, "capture before removal", &e))?;
             }
-            Role::Wal(main) => {
-                if let Some(db) = self.owner(&main) {
-                    db.primary()
-                        .capture_last_of_wal()
-                        .map_err(|e| refuse(&db, "capture before wal removal", &e))?;
-                    db.programs().wal_loses_name();
-                }
+            Role::Wal(_) => {
+                let captured = db.primary().capture_last_of_wal();
+                captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
+                db.programs().wal_loses_name();
             }
-            Role::Journal(main) => match self.owner(&main) {
-                Some(db) if self.is_own(caller) => self.commit_journal(&db)?,
-                Some(db) if db.programs().admit_journal_writer() => {
-                    let committed = self.commit_journal(&db);
-                    db.programs().journal_writer_left();
-                    committed?;
-                }
-                // litefs is rolling the transaction back, so its commit must fail.
-                Some(_) => return Err(Errno::EACCES),
-                None => {}
-            },
+            Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db)?,
+            Role::Journal(_) if db.programs().admit_journal_writer() => {
+                let committed = self.commit_journal(&db);
+                db.programs().journal_writer_left();
+                committed?;
+            }
+            // litefs is rolling the transaction back, so its commit must fail.
+            Role::Journal(_) => return Err(Errno::EACCES),
             Role::Shm(_) => {}
         }
         Ok(())
     }
 
     fn before_rename(&self, from: &Path, to: &Path, exchange: bool) -> Result<(), Errno> {
-        let mut touched = self.store.below(from);
-        touched.extend(self.store.below(to));
+        let mut touched = self.renamed_by(from, to);
         if let Role::Wal(main) | Role::Journal(main) = Role::of(from) {
             touched.extend(self.owner(&main));
         }
@@ -218,10 +197,7 @@ impl LiteVolume {
                 .capture_wal()
                 .map_err(|e| refuse(&db, "capture before rename", &e))?;
         }
-        let of_wal = |path| match Role::of(path) {
-            Role::Wal(main) => self.owner(&main),
-            _ => None,
-        };
+        let of_wal = |path| self.owner_by(path, "-wal");
         for db in self
             .store
             .at(to)
@@ -257,12 +233,10 @@ impl LiteVolume {
     pub(super) fn after_on_primary(&self, op: &Op<'_>) {
         match op {
             Op::Truncate { path, .. } => {
-                if let Role::Wal(main) = Role::of(path)
-                    && let Some(db) = self.owner(&main)
-                {
+                if let Some(db) = self.owner_by(path, "-wal") {
                     db.primary().wal_replaced();
                     if db.primary().is_replaced() {
-                        self.watcher.look_at(&main);
+                        self.watcher.look_at(&db.paths().relative);
                     }
                 }
             }

@@ -162,10 +162,7 @@ impl LiteVolume {
             return Vec::new();
         }
         let journals = self.node.journals_of(super_journal);
-        let of_journal = |path: &PathBuf| match Role::of(path) {
-            Role::Journal(main) => self.owner(&main),
-            _ => None,
-        };
+        let of_journal = |path: &PathBuf| self.owner_by(path, "-journal");
         journals.iter().filter_map(of_journal).collect()
     }
 
@@ -220,9 +217,7 @@ impl LiteVolume {
         let is_refused = match op {
             Op::Unlink { path } | Op::Truncate { path, size: 0 } => is_borrowed(path),
             Op::Rename { from, to, .. } => {
-                let mut all = self.store.below(from);
-                all.extend(self.store.below(to));
-                all.iter().any(|db| db.is_borrowed())
+                self.renamed_by(from, to).iter().any(|db| db.is_borrowed())
             }
             _ => false,
         };

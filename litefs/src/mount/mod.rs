@@ -112,6 +112,21 @@ impl LiteVolume {
         self.store.at(main)
     }
 
+    /// Returns the database whose name is `path` without a suffix, such as `-wal`.
+    fn owner_by(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
+        self.store.at(&strip_suffix(path, suffix)?)
+    }
+
+    /// Returns whether a replicated database with pages has this name.
+    fn has_pages(&self, main: &Path) -> bool {
+        (self.store.at(main)).is_some_and(|db| db.published().page_count > 0)
+    }
+
+    /// Returns the databases that a rename moves or replaces.
+    fn renamed_by(&self, from: &Path, to: &Path) -> Vec<Arc<Db>> {
+        [self.store.below(from), self.store.below(to)].concat()
+    }
+
     /// Returns the database whose pages are in a file, if programs may not write it. Only programs
     /// without POSIX locks get as far as a write or a sync of such a file
     /// (`db::replica::foreign_writes`).
@@ -126,19 +141,13 @@ impl LiteVolume {
 
     /// Returns whether a companion's name belongs to a file that is, or could become, a database.
     fn has_main(&self, main: &Path) -> bool {
-        self.store
-            .at(main)
-            .is_some_and(|db| db.published().page_count > 0)
+        self.has_pages(main)
             || std::fs::symlink_metadata(self.node.dirs.files.join(main)).is_ok_and(|m| m.is_file())
     }
 
     /// Returns whether programs may write the file at a path, which may be a companion.
     fn is_primary_at(&self, path: &Path) -> bool {
-        let main = match Role::of(path) {
-            Role::Main => path.to_owned(),
-            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => main,
-        };
-        match self.store.at(&main) {
+        match self.store.at(Role::of(path).main(path)) {
             Some(db) if db.published().page_count > 0 => db.is_writable(),
             // A program may be about to fill the empty file.
             Some(db) if db.is_writable() => self.node.is_primary(),
@@ -177,34 +186,24 @@ impl LiteVolume {
             | Op::Write { path, .. }
             | Op::Fsync { path } => self.is_primary_at(path),
             Op::Rename { from, to, .. } => {
-                let all = self
-                    .store
-                    .below(from)
-                    .into_iter()
-                    .chain(self.store.below(to));
+                let all = self.renamed_by(from, to);
                 let is_ours = |db: Arc<Db>| db.is_writable() || db.published().page_count == 0;
                 self.is_primary_at(from) && self.is_primary_at(to) && all.into_iter().all(is_ours)
             }
             Op::Link { from, to } => self.is_primary_at(from) && self.is_primary_at(to),
-            _ => self.node.is_primary(),
         }
     }
 
     /// Returns the database whose WAL a program may write through a handle.
     fn wal_user_of(&self, path: &Path, writable: bool, mark: u8) -> Option<Arc<Db>> {
-        match Role::of(path) {
-            Role::Wal(main) if writable && mark != MARK_OWN => self.owner(&main),
-            _ => None,
-        }
+        (writable && mark != MARK_OWN).then(|| self.owner_by(path, "-wal"))?
     }
 
     /// Returns the database whose `-pos` file is at a path. A primary captures first, so that a
     /// program sees the position of its own commit.
     fn position_at(&self, path: &Path) -> Option<Arc<Db>> {
         let db = self.owner_of_virtual(path, "-pos")?;
-        if db.is_writable()
-            && let Err(error) = db.primary().capture_now()
-        {
+        if let Err(error) = db.primary().capture_now() {
             // The watcher tries again.
             tracing::warn!(db = %db.name(), error = chain(&error), "cannot capture");
         }
@@ -222,7 +221,7 @@ impl LiteVolume {
     /// A real file keeps its name, if it is older than the database or came from the primary. So
     /// `shop-pos` may be a database beside `shop`, which then has no position file.
     fn owner_of_virtual(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
-        let db = self.store.at(&strip_suffix(path, suffix)?)?;
+        let db = self.owner_by(path, suffix)?;
         (!is_real_file(&self.node.dirs.files.join(path))).then_some(db)
     }
 
@@ -411,18 +410,13 @@ impl fuse::Volume for LiteVolume {
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
-        let Role::Shm(main) = Role::of(path) else {
-            return false;
-        };
         wants_to_write
             && request.pid != std::process::id()
-            && self.store.at(&main).is_some_and(|db| !db.is_writable())
+            && (self.owner_by(path, "-shm")).is_some_and(|db| !db.is_writable())
     }
 
     fn before_lock(&self, path: &Path, _request: &LockRequest) -> Result<(), Errno> {
-        if let Role::Shm(main) = Role::of(path)
-            && let (Some(db), Some(loans)) = (self.store.at(&main), self.store.loans.get())
-        {
+        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get()) {
             loans.wanted(&db);
         }
         // The lock itself decides whether the program may write. litefs holds it while writes are
@@ -487,15 +481,11 @@ impl fuse::Volume for LiteVolume {
                 loans.lock_closed(&db);
             }
         } else if mark == MARK_JOURNAL {
-            if let Role::Journal(main) = Role::of(path)
-                && let Some(db) = self.owner(&main)
-            {
+            if let Some(db) = self.owner_by(path, "-journal") {
                 db.programs().journal_writer_left();
             }
         } else if mark == MARK_INDEX {
-            if let Role::Shm(main) = Role::of(path)
-                && let Some(db) = self.store.at(&main)
-            {
+            if let Some(db) = self.owner_by(path, "-shm") {
                 db.programs().index_closed();
             }
         } else if mark == MARK_PLAIN && writable && self.is_primary_at(path) {
@@ -529,15 +519,9 @@ impl fuse::Volume for LiteVolume {
             return Ok(Flow::Proceed);
         }
         let is_database = |path: &Path| match Role::of(path) {
-            Role::Main => self
-                .store
-                .at(path)
-                .is_some_and(|db| db.published().page_count > 0),
+            Role::Main => self.has_pages(path),
             Role::Wal(main) | Role::Journal(main) => self.has_main(&main),
-            Role::Shm(main) => self
-                .store
-                .at(&main)
-                .is_some_and(|db| db.published().page_count > 0),
+            Role::Shm(main) => self.has_pages(&main),
         };
         let refused = match op {
             Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
@@ -557,7 +541,6 @@ impl fuse::Volume for LiteVolume {
             Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
                 matches!(Role::of(path), Role::Wal(_)) || db.replica().was_written_by_program()
             }),
-            _ => false,
         };
         match op {
             // SQLite says that the database is read-only, not that it cannot be opened.

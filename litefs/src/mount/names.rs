@@ -31,6 +31,14 @@ impl Role {
             Role::Main
         }
     }
+
+    /// Returns the name of the database that the file at `path`, which has this role, belongs to.
+    pub(super) fn main<'a>(&'a self, path: &'a Path) -> &'a Path {
+        match self {
+            Role::Main => path,
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => main,
+        }
+    }
 }
 
 /// Takes a suffix off the last part of a path, if something is left of it.

@@ -11,7 +11,7 @@ use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
 use sqlite_format::wal_index::{self, WalIndexHeader};
 
-use super::names::{Role, strip_suffix};
+use super::names::Role;
 use super::{LiteVolume, MARK_READER, refuse};
 use crate::base::chain;
 use crate::base::files::{current_len, is_empty_file};
@@ -77,9 +77,7 @@ impl LiteVolume {
     /// file.
     pub(super) fn write_fresh_index(&self, path: &Path, main: &Path) -> std::io::Result<bool> {
         let files = &self.node.dirs.files;
-        let wal = strip_suffix(path, "-shm")
-            .map(|db| crate::base::files::with_suffix(&db, "-wal"))
-            .unwrap_or_default();
+        let wal = crate::base::files::with_suffix(main, "-wal");
         if current_len(&files.join(wal)) > 0 {
             return Ok(false);
         }

@@ -14,9 +14,10 @@ use super::rekey::Layout;
 use crate::base::clock;
 use crate::base::disk::Disk;
 use crate::db::diverged::{
-    Copied, DATABASE, DIR, Entry, Logged, METADATA, Reason, TRANSACTIONS, UNFINISHED, copy,
+    Copied, DATABASE, DIR, Entry, METADATA, Reason, TRANSACTIONS, UNFINISHED, copy,
     discard_steps as steps, entry_id,
 };
+use crate::db::files::inspect::read_header;
 use crate::db::log::{self, Record, read_apart};
 use crate::db::page_checksums::PageChecksums;
 use crate::encryption::{self, Key, RECORD_OVERHEAD};
@@ -93,13 +94,7 @@ pub fn list(metas: &Path) -> io::Result<Vec<Kept>> {
         all.extend(entries(&meta, &name));
         all.extend(strays(&meta, &name));
     }
-    all.sort_by(|a, b| {
-        (a.entry.when_ms, &a.entry.database, &a.entry.id).cmp(&(
-            b.entry.when_ms,
-            &b.entry.database,
-            &b.entry.id,
-        ))
-    });
+    all.sort_by(|a, b| order(&a.entry).cmp(&order(&b.entry)));
     Ok(all)
 }
 
@@ -236,6 +231,14 @@ fn is_finished(path: &Path) -> bool {
     path.extension().is_none_or(|e| e != UNFINISHED)
 }
 
+fn order(entry: &Entry) -> (i64, &str, &str) {
+    (entry.when_ms, &entry.database, &entry.id)
+}
+
+fn total_len(files: &[PathBuf]) -> u64 {
+    files.iter().flat_map(fs::metadata).map(|m| m.len()).sum()
+}
+
 fn dirs(path: &Path) -> io::Result<Vec<PathBuf>> {
     let all = fs::read_dir(path)?.filter_map(Result::ok);
     Ok(all.map(|e| e.path()).filter(|path| path.is_dir()).collect())
@@ -271,7 +274,7 @@ fn read_entry(path: PathBuf, name: &str) -> Kept {
     entry.id = id;
     let len = |path: &PathBuf| fs::metadata(path).map_or(0, |m| m.len());
     let lacks = |is_there: bool, wanted: u64, path: &Option<PathBuf>| {
-        is_there && path.as_ref().map(&len) != Some(wanted)
+        is_there && path.as_ref().map(len) != Some(wanted)
     };
     // The entry has the lengths without encryption.
     let is_encrypted = |layout: Layout, name| matches!(layout.key(&path.join(name)), Ok(Some(_)));
@@ -293,7 +296,7 @@ fn read_entry(path: PathBuf, name: &str) -> Kept {
     }
     Kept {
         entry,
-        bytes: files.iter().map(len).sum(),
+        bytes: total_len(&files),
         files,
         database,
         transactions,
@@ -345,10 +348,7 @@ fn stray(name: &str, path: PathBuf, files: Vec<PathBuf>, database: Option<PathBu
     }
     Kept {
         entry,
-        bytes: files
-            .iter()
-            .map(|f| fs::metadata(f).map_or(0, |m| m.len()))
-            .sum(),
+        bytes: total_len(&files),
         files,
         database,
         transactions: None,
@@ -360,12 +360,7 @@ fn stray(name: &str, path: PathBuf, files: Vec<PathBuf>, database: Option<PathBu
 
 fn copied(path: &Path) -> Option<Copied> {
     let bytes = fs::metadata(path).ok()?.len();
-    let mut head = [0; sqlite_format::header::DB_HEADER_LEN];
-    let file = File::open(path).ok()?;
-    std::os::unix::fs::FileExt::read_exact_at(&file, &mut head, 0).ok()?;
-    let page_size = sqlite_format::header::DbHeader::parse(&head)?
-        .page_size
-        .get();
+    let page_size = read_header(&File::open(path).ok()?)?.page_size.get();
     Some(Copied {
         bytes,
         page_size,
@@ -386,16 +381,7 @@ fn unknown(id: &str, name: &str, files: &[PathBuf]) -> Entry {
         database: name.to_owned(),
         when_ms: modified.max().unwrap_or(0),
         reason: Reason::Unknown,
-        node_id: String::new(),
-        hostname: String::new(),
-        last: String::new(),
-        epoch: 0,
-        fork: None,
-        winner: None,
-        lost_count: None,
-        transactions: Logged::default(),
-        copy: None,
-        note: None,
+        ..Entry::default()
     }
 }
 

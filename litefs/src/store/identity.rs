@@ -10,7 +10,6 @@
 //! The databases stay in every case.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
@@ -19,6 +18,7 @@ use consensus::{Error, Fault};
 use super::data_dir::DataDir;
 use crate::base::chain;
 use crate::base::disk::{Disk, RealDisk};
+use crate::base::files::if_found;
 use crate::config::IfCopied;
 
 /// What to do with a data directory that must not be the node that it was.
@@ -130,10 +130,6 @@ fn read_line(path: &Path) -> Option<String> {
 }
 
 fn remove(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).with_context(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    let removed = if_found(fs::remove_file(path)).map(drop);
+    removed.with_context(|| format!("remove {}", path.display()))
 }

@@ -23,6 +23,9 @@ pub(crate) use recovery::recover;
 
 use ltx::{Checksum, Pos};
 
+use crate::base::files::if_found;
+use crate::db::DbError;
+
 /// The original's names for a database's file, WAL, rollback journal and directory of LTX files.
 pub(crate) const DATABASE: &str = "database";
 pub(crate) const WAL: &str = "wal";
@@ -33,12 +36,8 @@ pub(crate) const LTX: &str = "ltx";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum Error {
-    #[error("{what} {}", path.display())]
-    Io {
-        what: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] DbError),
     #[error(
         "the pages have checksum {found}, but the last LTX file ends at {expected}: `wal` or \
          `journal` is missing, a file is damaged, or LiteFS is still writing"
@@ -69,13 +68,6 @@ pub(crate) enum Error {
     },
 }
 
-impl Error {
-    fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-        let path = path.to_owned();
-        move |source| Error::Io { what, path, source }
-    }
-}
-
 /// Returns whether a directory in `dbs` is one of the original: of a database, or of one that was
 /// removed.
 pub(crate) fn is_original(meta: &Path) -> bool {
@@ -101,20 +93,12 @@ fn quoted(path: impl AsRef<Path>) -> String {
     shlex::try_quote(&word).map_or_else(|_| word.to_string(), Into::into)
 }
 
-/// Turns "no such file" into `None`.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 /// Lists a directory in the order of its names. A missing directory is empty.
-fn list(dir: &Path) -> Result<Vec<PathBuf>, Error> {
-    let entries = if_found(std::fs::read_dir(dir)).map_err(Error::io("list", dir))?;
+fn list(dir: &Path) -> Result<Vec<PathBuf>, DbError> {
+    let entries = if_found(std::fs::read_dir(dir)).map_err(DbError::io("list", dir))?;
     let paths = entries.into_iter().flatten().map(|entry| Ok(entry?.path()));
     let paths: io::Result<Vec<PathBuf>> = paths.collect();
-    let mut paths = paths.map_err(Error::io("list", dir))?;
+    let mut paths = paths.map_err(DbError::io("list", dir))?;
     paths.sort();
     Ok(paths)
 }

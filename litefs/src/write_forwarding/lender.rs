@@ -178,10 +178,7 @@ impl Lender {
                     if let Err(error) = db.write_access().grant_writes() {
                         self.roles.leave_closed(db, &error);
                     }
-                    return Err(NodeError::Io {
-                        what: format!("lend {}: {}", db.name(), chain(&error)),
-                        source: std::io::Error::from_raw_os_error(error.errno()),
-                    });
+                    return Err(disk_error(&format!("lend {}", db.name()), &error));
                 }
             },
         }
@@ -296,10 +293,7 @@ impl LoansApi for Lender {
         let is_open = self
             .roles
             .reopen(lent.epoch, || self.leased_epoch(), [&db])
-            .map_err(|error| NodeError::Io {
-                what: format!("take {name} back: {}", chain(&error)),
-                source: std::io::Error::from_raw_os_error(error.errno()),
-            })?;
+            .map_err(|error| disk_error(&format!("take {name} back"), &error))?;
         let node = &self.roles.ports.node;
         if !is_open && node.takes_writes() && node.role.epoch.load(Ordering::Acquire) == lent.epoch
         {
@@ -364,10 +358,7 @@ impl LoansApi for Lender {
                     return Err(refused(chain(&error)));
                 }
                 Err(error) => {
-                    return Err(NodeError::Io {
-                        what: format!("take a transaction of {name}: {}", chain(&error)),
-                        source: std::io::Error::from_raw_os_error(error.errno()),
-                    });
+                    return Err(disk_error(&format!("take a transaction of {name}"), &error));
                 }
             }
         };
@@ -396,6 +387,13 @@ fn refused(what: String) -> NodeError {
 
 fn over(name: &DbName) -> NodeError {
     refused(format!("the loan of {name} is over"))
+}
+
+fn disk_error(what: &str, error: &DbError) -> NodeError {
+    NodeError::Io {
+        what: format!("{what}: {}", chain(error)),
+        source: std::io::Error::from_raw_os_error(error.errno()),
+    }
 }
 
 impl std::fmt::Debug for Lender {

@@ -1,8 +1,8 @@
 //! The `Disk` port: every file operation of the daemon that a crash or a full disk could interrupt.
 //!
 //! Each call names its [`Step`], such as `"log.append"`, so that a test can fail exactly that one.
-//! [`RealDisk`] does the work. [`FailingDisk`] wraps it and fails on cue. `litefs::steps` lists
-//! all steps.
+//! Every operation runs inside [`Disk::change`]. [`RealDisk`] just runs it, and [`FailingDisk`]
+//! fails on cue. `litefs::steps` lists all steps.
 //!
 //! Debug builds and the feature `failpoints` also read these variables. In other builds the hook is
 //! an empty inline function.
@@ -64,13 +64,25 @@ pub trait Disk: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// As `open(2)`.
-    fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File>;
+    fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(true);
+        match mode {
+            OpenMode::Read => &mut options,
+            OpenMode::Write => options.write(true),
+            OpenMode::Create => options.write(true).create(true).truncate(false),
+            OpenMode::Truncate => options.write(true).create(true).truncate(true),
+        };
+        with_result(self, step, || options.open(path))
+    }
 
     /// Reads at an offset. The read is short only at the end of the file.
     ///
     /// # Errors
     /// As `pread(2)`.
-    fn read_at(&self, step: Step, file: &File, buf: &mut [u8], offset: u64) -> io::Result<usize>;
+    fn read_at(&self, step: Step, file: &File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        with_result(self, step, || read_full(file, buf, offset))
+    }
 
     /// Writes all parts, one after the other, at an offset; usually one system call.
     ///
@@ -82,25 +94,36 @@ pub trait Disk: fmt::Debug + Send + Sync {
         file: &File,
         parts: &mut [IoSlice<'_>],
         offset: u64,
-    ) -> io::Result<()>;
+    ) -> io::Result<()> {
+        self.change(step, &mut || write_parts(file, parts, offset))
+    }
 
     /// Makes a file's bytes and length survive a power loss.
     ///
     /// # Errors
     /// As `fdatasync(2)`. Unsynced bytes may be lost even if a second call succeeds.
-    fn sync_data(&self, step: Step, file: &File) -> io::Result<()>;
+    fn sync_data(&self, step: Step, file: &File) -> io::Result<()> {
+        self.change(step, &mut || {
+            SYNC_COUNT.fetch_add(1, Ordering::Relaxed);
+            file.sync_data()
+        })
+    }
 
     /// Truncates a file, or extends it with zeros.
     ///
     /// # Errors
     /// As `ftruncate(2)`.
-    fn set_len(&self, step: Step, file: &File, len: u64) -> io::Result<()>;
+    fn set_len(&self, step: Step, file: &File, len: u64) -> io::Result<()> {
+        self.change(step, &mut || file.set_len(len))
+    }
 
     /// Returns a file's length in bytes.
     ///
     /// # Errors
     /// As `fstat(2)`.
-    fn len(&self, step: Step, file: &File) -> io::Result<u64>;
+    fn len(&self, step: Step, file: &File) -> io::Result<u64> {
+        with_result(self, step, || Ok(file.metadata()?.len()))
+    }
 
     /// Moves a file or directory, replacing a file at `to`, and syncs the parents of both names.
     ///
@@ -108,33 +131,60 @@ pub trait Disk: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// As `rename(2)` and `fsync(2)`; in the second case the move has happened, maybe not durably.
-    fn rename(&self, step: Step, from: &Path, to: &Path) -> io::Result<()>;
+    fn rename(&self, step: Step, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(step, &mut || {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "this is the durable rename itself"
+            )]
+            fs::rename(from, to)?;
+            // Journaling file systems commit both names at once; POSIX promises it only per
+            // directory.
+            if let Some(parent) = to.parent() {
+                File::open(parent)?.sync_all()?;
+            }
+            match from.parent() {
+                Some(parent) if Some(parent) != to.parent() => File::open(parent)?.sync_all(),
+                _ => Ok(()),
+            }
+        })
+    }
 
     /// Removes a file. The removal is durable only after [`sync_dir`](Disk::sync_dir).
     ///
     /// # Errors
     /// As `unlink(2)`.
-    fn remove_file(&self, step: Step, path: &Path) -> io::Result<()>;
+    fn remove_file(&self, step: Step, path: &Path) -> io::Result<()> {
+        self.change(step, &mut || fs::remove_file(path))
+    }
 
     /// Makes a directory and its parents, unless they exist.
     ///
     /// # Errors
     /// As `mkdir(2)`.
-    fn create_dir_all(&self, step: Step, path: &Path) -> io::Result<()>;
+    fn create_dir_all(&self, step: Step, path: &Path) -> io::Result<()> {
+        self.change(step, &mut || fs::create_dir_all(path))
+    }
 
     /// Makes the names in a directory survive a power loss.
     ///
     /// # Errors
     /// As `open(2)` and `fsync(2)`.
-    fn sync_dir(&self, step: Step, path: &Path) -> io::Result<()>;
+    fn sync_dir(&self, step: Step, path: &Path) -> io::Result<()> {
+        self.change(step, &mut || File::open(path)?.sync_all())
+    }
 
     /// Returns the names in a directory, in no order.
     ///
     /// # Errors
     /// As `readdir(3)`.
-    fn list_dir(&self, step: Step, path: &Path) -> io::Result<Vec<OsString>>;
+    fn list_dir(&self, step: Step, path: &Path) -> io::Result<Vec<OsString>> {
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name());
+        with_result(self, step, || fs::read_dir(path)?.map(name).collect())
+    }
 
-    /// Runs a change that has no method of its own: a copy, a new owner, the removal of a tree.
+    /// Runs one step. All other methods do their work inside this one. Callers use it for a change
+    /// that has no method of its own, such as a copy or a new owner.
     ///
     /// # Errors
     /// Those of `change`.
@@ -156,7 +206,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// # Errors
     /// As [`remove_file`](Disk::remove_file).
     fn remove_if_present(&self, step: Step, path: &Path) -> io::Result<()> {
-        ignore_missing(self.remove_file(step, path))
+        if_found(self.remove_file(step, path)).map(drop)
     }
 
     /// Removes a directory and its contents, unless it is missing.
@@ -164,7 +214,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// # Errors
     /// As [`fs::remove_dir_all`].
     fn remove_tree(&self, step: Step, path: &Path) -> io::Result<()> {
-        ignore_missing(self.change(step, &mut || fs::remove_dir_all(path)))
+        if_found(self.change(step, &mut || fs::remove_dir_all(path))).map(drop)
     }
 
     /// Writes a whole file and syncs it. Its name is durable only after a sync of the directory.
@@ -216,11 +266,63 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+/// Runs a step that returns a value.
+fn with_result<T>(
+    disk: &(impl Disk + ?Sized),
+    step: Step,
+    mut call: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let mut result = None;
+    disk.change(step, &mut || call().map(|value| result = Some(value)))?;
+    result.ok_or_else(|| io::Error::other("the step did not run"))
+}
+
+/// Turns the error "not found" into `None`.
+///
+/// # Errors
+/// All other errors of `result`.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
+}
+
+/// Reads as much as there is, up to the length of `buf`.
+///
+/// # Errors
+/// As `pread(2)`.
+pub fn read_full(file: &File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buf.len() {
+        match file.read_at(&mut buf[done..], offset + done as u64) {
+            Ok(0) => break,
+            Ok(n) => done += n,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(done)
+}
+
+fn write_parts(file: &File, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    IoSlice::advance_slices(&mut parts, 0);
+    while !parts.is_empty() {
+        match rustix::io::pwritev(file, parts, offset) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(n) => {
+                IoSlice::advance_slices(&mut parts, n);
+                offset += n as u64;
+            }
+            Err(rustix::io::Errno::INTR) => {}
+            Err(e @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => {
+                NO_ROOM_COUNT.fetch_add(1, Ordering::Relaxed);
+                return Err(e.into());
+            }
+            Err(e) => return Err(e.into()),
+        }
+    }
+    Ok(())
 }
 
 static SYNC_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -250,125 +352,7 @@ impl Activity {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
-impl Disk for RealDisk {
-    fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File> {
-        crash_point(step);
-        let mut options = OpenOptions::new();
-        options.read(true);
-        match mode {
-            OpenMode::Read => &mut options,
-            OpenMode::Write => options.write(true),
-            OpenMode::Create => options.write(true).create(true).truncate(false),
-            OpenMode::Truncate => options.write(true).create(true).truncate(true),
-        }
-        .open(path)
-    }
-
-    fn read_at(
-        &self,
-        step: Step,
-        file: &File,
-        mut buf: &mut [u8],
-        mut offset: u64,
-    ) -> io::Result<usize> {
-        crash_point(step);
-        let wanted = buf.len();
-        while !buf.is_empty() {
-            match file.read_at(buf, offset) {
-                Ok(0) => break,
-                Ok(n) => {
-                    buf = &mut buf[n..];
-                    offset += n as u64;
-                }
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return Err(e),
-            }
-        }
-        Ok(wanted - buf.len())
-    }
-
-    fn write_parts_at(
-        &self,
-        step: Step,
-        file: &File,
-        mut parts: &mut [IoSlice<'_>],
-        mut offset: u64,
-    ) -> io::Result<()> {
-        crash_point(step);
-        IoSlice::advance_slices(&mut parts, 0);
-        while !parts.is_empty() {
-            match rustix::io::pwritev(file, parts, offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(n) => {
-                    IoSlice::advance_slices(&mut parts, n);
-                    offset += n as u64;
-                }
-                Err(rustix::io::Errno::INTR) => {}
-                Err(e @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => {
-                    NO_ROOM_COUNT.fetch_add(1, Ordering::Relaxed);
-                    return Err(e.into());
-                }
-                Err(e) => return Err(e.into()),
-            }
-        }
-        Ok(())
-    }
-
-    fn sync_data(&self, step: Step, file: &File) -> io::Result<()> {
-        crash_point(step);
-        SYNC_COUNT.fetch_add(1, Ordering::Relaxed);
-        file.sync_data()
-    }
-
-    fn set_len(&self, step: Step, file: &File, len: u64) -> io::Result<()> {
-        crash_point(step);
-        file.set_len(len)
-    }
-
-    fn len(&self, step: Step, file: &File) -> io::Result<u64> {
-        crash_point(step);
-        Ok(file.metadata()?.len())
-    }
-
-    fn rename(&self, step: Step, from: &Path, to: &Path) -> io::Result<()> {
-        crash_point(step);
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "this is the durable rename itself"
-        )]
-        fs::rename(from, to)?;
-        // Journaling file systems commit both names at once; POSIX promises it only per directory.
-        if let Some(parent) = to.parent() {
-            File::open(parent)?.sync_all()?;
-        }
-        match from.parent() {
-            Some(parent) if Some(parent) != to.parent() => File::open(parent)?.sync_all(),
-            _ => Ok(()),
-        }
-    }
-
-    fn remove_file(&self, step: Step, path: &Path) -> io::Result<()> {
-        crash_point(step);
-        fs::remove_file(path)
-    }
-
-    fn create_dir_all(&self, step: Step, path: &Path) -> io::Result<()> {
-        crash_point(step);
-        fs::create_dir_all(path)
-    }
-
-    fn sync_dir(&self, step: Step, path: &Path) -> io::Result<()> {
-        crash_point(step);
-        File::open(path)?.sync_all()
-    }
-
-    fn list_dir(&self, step: Step, path: &Path) -> io::Result<Vec<OsString>> {
-        crash_point(step);
-        fs::read_dir(path)?
-            .map(|entry| Ok(entry?.file_name()))
-            .collect()
-    }
-}
+impl Disk for RealDisk {}
 
 /// Kills this process if `LITEFS_CRASH_AT` names this call of this step.
 #[cfg(any(debug_assertions, feature = "failpoints"))]
@@ -440,7 +424,6 @@ pub enum Failure {
 /// A [`RealDisk`] that fails on cue, for tests.
 #[derive(Debug, Default)]
 pub struct FailingDisk {
-    real: RealDisk,
     rules: Mutex<Vec<(String, u64, Failure)>>,
     seen: Mutex<HashMap<Step, u64>>,
     crashed: AtomicBool,
@@ -492,10 +475,12 @@ impl FailingDisk {
         let i = rules.iter().position(|(s, n, _)| s == step && n == count)?;
         Some(rules.remove(i).2)
     }
+}
 
-    fn run<T>(&self, step: Step, real: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+impl Disk for FailingDisk {
+    fn change(&self, step: Step, change: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         let Some(failure) = self.next_failure(step) else {
-            return real();
+            return RealDisk.change(step, change);
         };
         match failure {
             Failure::Errno(errno) | Failure::Torn { errno, .. } => {
@@ -503,32 +488,12 @@ impl FailingDisk {
             }
             Failure::Crash | Failure::CrashAfter => {
                 if failure == Failure::CrashAfter {
-                    let _ = real();
+                    let _ = RealDisk.change(step, change);
                 }
                 self.crashed.store(true, Ordering::Relaxed);
                 Err(io::Error::other("simulated crash"))
             }
         }
-    }
-
-    fn write_torn(&self, file: &File, parts: &[IoSlice<'_>], len: usize, at: u64) {
-        let bytes: Vec<u8> = parts.iter().flat_map(|p| p.iter().copied()).collect();
-        let len = len.min(bytes.len());
-        let _ = file.write_all_at(&bytes[..len], at);
-    }
-}
-
-impl Disk for FailingDisk {
-    fn change(&self, step: Step, change: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
-        self.run(step, || self.real.change(step, change))
-    }
-
-    fn open(&self, step: Step, path: &Path, mode: OpenMode) -> io::Result<File> {
-        self.run(step, || self.real.open(step, path, mode))
-    }
-
-    fn read_at(&self, step: Step, file: &File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.run(step, || self.real.read_at(step, file, buf, offset))
     }
 
     fn write_parts_at(
@@ -546,41 +511,10 @@ impl Disk for FailingDisk {
             _ => None,
         });
         if let Some(len) = torn {
-            self.write_torn(file, parts, len, offset);
+            let bytes: Vec<u8> = parts.iter().flat_map(|p| p.iter().copied()).collect();
+            let _ = file.write_all_at(&bytes[..len.min(bytes.len())], offset);
         }
-        self.run(step, || self.real.write_parts_at(step, file, parts, offset))
-    }
-
-    fn sync_data(&self, step: Step, file: &File) -> io::Result<()> {
-        self.run(step, || self.real.sync_data(step, file))
-    }
-
-    fn set_len(&self, step: Step, file: &File, len: u64) -> io::Result<()> {
-        self.run(step, || self.real.set_len(step, file, len))
-    }
-
-    fn len(&self, step: Step, file: &File) -> io::Result<u64> {
-        self.run(step, || self.real.len(step, file))
-    }
-
-    fn rename(&self, step: Step, from: &Path, to: &Path) -> io::Result<()> {
-        self.run(step, || self.real.rename(step, from, to))
-    }
-
-    fn remove_file(&self, step: Step, path: &Path) -> io::Result<()> {
-        self.run(step, || self.real.remove_file(step, path))
-    }
-
-    fn create_dir_all(&self, step: Step, path: &Path) -> io::Result<()> {
-        self.run(step, || self.real.create_dir_all(step, path))
-    }
-
-    fn sync_dir(&self, step: Step, path: &Path) -> io::Result<()> {
-        self.run(step, || self.real.sync_dir(step, path))
-    }
-
-    fn list_dir(&self, step: Step, path: &Path) -> io::Result<Vec<OsString>> {
-        self.run(step, || self.real.list_dir(step, path))
+        self.change(step, &mut || write_parts(file, parts, offset))
     }
 }
 

@@ -80,6 +80,12 @@ impl PageSize {
     pub const fn offset(self, pgno: Pgno) -> u64 {
         pgno.index() as u64 * self.0 as u64
     }
+
+    /// Returns the length of a database of `page_count` pages, in bytes.
+    #[must_use]
+    pub const fn len_of(self, page_count: u32) -> u64 {
+        page_count as u64 * self.0 as u64
+    }
 }
 
 impl fmt::Display for PageSize {

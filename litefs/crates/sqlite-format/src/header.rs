@@ -26,19 +26,11 @@ pub const DB_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// SQLite refuses a page with fewer usable bytes.
 const MIN_USABLE_LEN: u32 = 480;
 
-/// Tells whether the bytes begin as a SQLite database does.
-#[must_use]
-pub fn is_sqlite(bytes: &[u8]) -> bool {
-    bytes.starts_with(DB_MAGIC)
-}
-
 /// The fields that the daemon needs from a database's first 100 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DbHeader {
     /// Page size in bytes.
     pub page_size: PageSize,
-    /// Journal mode a writer needs: 2 is WAL.
-    pub write_version: u8,
     /// Journal mode a reader needs: 2 is WAL.
     pub read_version: u8,
     /// Bytes at the end of each page that SQLite leaves alone.
@@ -49,8 +41,6 @@ pub struct DbHeader {
     pub page_count_in_header: Option<u32>,
     /// First trunk page of the free list.
     pub freelist_trunk: Option<Pgno>,
-    /// Pages on the free list, trunks and leaves.
-    pub freelist_count: u32,
 }
 
 impl DbHeader {
@@ -58,7 +48,7 @@ impl DbHeader {
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<DbHeader> {
         let bytes = bytes.get(..DB_HEADER_LEN)?;
-        if !is_sqlite(bytes) {
+        if !bytes.starts_with(DB_MAGIC) {
             return None;
         }
         let page_size = decode_page_size(u16::from_be_bytes([bytes[16], bytes[17]]))?;
@@ -71,13 +61,11 @@ impl DbHeader {
         let valid = page_count != 0 && be32(bytes, 92)? == change_counter;
         Some(DbHeader {
             page_size,
-            write_version: bytes[18],
             read_version: bytes[19],
             reserved,
             change_counter,
             page_count_in_header: valid.then_some(page_count),
             freelist_trunk: Pgno::new(be32(bytes, 32)?),
-            freelist_count: be32(bytes, 36)?,
         })
     }
 
@@ -85,13 +73,11 @@ impl DbHeader {
     pub const fn unreadable(page_size: PageSize) -> DbHeader {
         DbHeader {
             page_size,
-            write_version: 1,
             read_version: 1,
             reserved: 0,
             change_counter: 0,
             page_count_in_header: None,
             freelist_trunk: None,
-            freelist_count: 0,
         }
     }
 
@@ -99,12 +85,6 @@ impl DbHeader {
     #[must_use]
     pub const fn is_wal(&self) -> bool {
         self.read_version == 2
-    }
-
-    /// Returns the bytes of a page that SQLite uses.
-    #[must_use]
-    pub const fn usable_len(&self) -> u32 {
-        self.page_size.get() - self.reserved as u32
     }
 }
 
@@ -122,7 +102,7 @@ pub fn page_count(header: &DbHeader, file_size: u64) -> u32 {
 }
 
 /// Decodes the header's two bytes of page size, in which 1 stands for 65536.
-fn decode_page_size(n: u16) -> Option<PageSize> {
+pub(crate) fn decode_page_size(n: u16) -> Option<PageSize> {
     PageSize::new(if n == 1 { 65536 } else { u32::from(n) })
 }
 
@@ -151,10 +131,7 @@ mod tests {
             assert_eq!(header.page_size.get(), 1 << shift);
             assert_eq!(page_count(&header, bytes.len() as u64), 3);
             assert_eq!(header.page_count_in_header, Some(3));
-            assert_eq!(
-                (header.freelist_trunk, header.freelist_count),
-                (Pgno::new(3), 1)
-            );
+            assert_eq!(header.freelist_trunk, Pgno::new(3));
             assert!(!header.is_wal());
         }
         let bytes = real(4096, "PRAGMA journal_mode=wal; CREATE TABLE t(x);");

@@ -402,14 +402,6 @@ pub struct ChangedPages {
     pub old_first_page: Option<Vec<u8>>,
 }
 
-impl ChangedPages {
-    /// Tells whether the transaction may have changed a page.
-    #[must_use]
-    pub fn contains(&self, pgno: Pgno) -> bool {
-        self.journaled_or_new.contains(&pgno) || self.leaves.contains(&pgno)
-    }
-}
-
 /// Returns every page up to `final_page_count` that the transaction of this journal may have
 /// changed (INV-JOURNAL-1).
 ///

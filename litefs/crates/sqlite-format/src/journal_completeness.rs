@@ -228,7 +228,7 @@ fn check(old: &[u8], point: &CommitPoint, rolled_back: bool, met: &mut Met) -> R
     }
     let missed: Vec<_> = changed
         .iter()
-        .filter(|p| !candidates.contains(**p))
+        .filter(|p| !candidates.journaled_or_new.contains(*p) && !candidates.leaves.contains(*p))
         .collect();
     if !missed.is_empty() {
         let count = journaled.len();

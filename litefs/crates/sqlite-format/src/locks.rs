@@ -41,12 +41,6 @@ impl LockRange {
     pub const fn end(self) -> u64 {
         self.start + self.len
     }
-
-    /// Tells whether some byte is in both.
-    #[must_use]
-    pub const fn overlaps(self, other: LockRange) -> bool {
-        self.start < other.end() && other.start < self.end()
-    }
 }
 
 /// Locks in the database file.

@@ -57,7 +57,6 @@ fn two_descriptors_conflict_and_conversion_is_refused() {
         b.conflict(LockKind::Read, shm::ALL_BUT_DMS).unwrap(),
         Some(LockKind::Write)
     );
-    assert!(shm::ALL_BUT_DMS.overlaps(shm::READ[4]) && !shm::ALL_BUT_DMS.overlaps(shm::DMS));
 }
 
 #[test]

@@ -353,6 +353,12 @@ pub const fn frame_offset(page_size: PageSize, frame_no: u32) -> u64 {
     WAL_HEADER_LEN as u64 + (frame_no as u64).saturating_sub(1) * frame_len(page_size)
 }
 
+/// Returns where the page of a frame begins in the log, in bytes. Frames count from 1.
+#[must_use]
+pub const fn page_offset(page_size: PageSize, frame_no: u32) -> u64 {
+    frame_offset(page_size, frame_no) + WAL_FRAME_HEADER_LEN as u64
+}
+
 /// A place between two frames: all that is needed to go on from there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct WalCursor {
@@ -426,24 +432,6 @@ impl<'a> WalReader<'a> {
         }
     }
 
-    /// Makes a reader of a whole log, header included.
-    /// # Errors
-    /// As [`WalHeader::decode`].
-    pub fn of_file(bytes: &'a [u8]) -> Result<WalReader<'a>, WalHeaderError> {
-        let header = WalHeader::decode(bytes)?;
-        Ok(WalReader::new(
-            header,
-            header.start(),
-            &bytes[WAL_HEADER_LEN..],
-        ))
-    }
-
-    /// Returns the log's header.
-    #[must_use]
-    pub const fn header(&self) -> &WalHeader {
-        &self.header
-    }
-
     /// Returns the place after the last frame given.
     #[must_use]
     pub const fn cursor(&self) -> WalCursor {
@@ -477,24 +465,6 @@ impl<'a> WalReader<'a> {
         }
     }
 
-    /// Gives the frames up to the next commit frame and with it; frames without one are left out.
-    pub fn next_commit(&mut self) -> Option<WalCommit<'a>> {
-        let (start, bytes) = (self.cursor, self.bytes);
-        loop {
-            let frame = self.next_frame()?;
-            if frame.header.commit != 0 {
-                let len = bytes.len() - self.bytes.len();
-                return Some(WalCommit {
-                    start,
-                    end: self.cursor,
-                    commit: frame.header.commit,
-                    page_size: self.header.page_size,
-                    bytes: &bytes[..len],
-                });
-            }
-        }
-    }
-
     fn check_frame(&self) -> Result<WalFrame<'a>, WalEnd> {
         let partial = match self.bytes.len() {
             0 => WalEnd::Bytes,
@@ -520,36 +490,6 @@ impl<'a> WalReader<'a> {
             frame_no,
             header,
             data,
-        })
-    }
-}
-
-/// One committed transaction of a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WalCommit<'a> {
-    /// The place before its first frame.
-    pub start: WalCursor,
-    /// The place after its commit frame.
-    pub end: WalCursor,
-    /// Pages in the database after it, never 0.
-    pub commit: u32,
-    page_size: PageSize,
-    bytes: &'a [u8],
-}
-
-impl<'a> WalCommit<'a> {
-    /// Iterates over its frames in the order written; a page may come several times, and the last
-    /// counts.
-    pub fn frames(&self) -> impl Iterator<Item = WalFrame<'a>> + use<'a> {
-        let (first_no, bytes) = (self.start.frame_no + 1, self.bytes);
-        let frames = bytes.chunks_exact(WAL_FRAME_HEADER_LEN + self.page_size.len());
-        (first_no..).zip(frames).filter_map(|(frame_no, frame)| {
-            let (head, data) = frame.split_first_chunk()?;
-            Some(WalFrame {
-                frame_no,
-                header: WalFrameHeader::decode(head)?,
-                data,
-            })
         })
     }
 }

@@ -32,6 +32,7 @@ use std::ops::Range;
 use ltx::{PageSize, Pgno};
 
 use super::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
+use crate::header::decode_page_size;
 
 /// Length of a block in bytes; the file has a whole number of them.
 pub const BLOCK_LEN: usize = 32768;
@@ -344,11 +345,6 @@ impl<S: Shm> WalIndex<S> {
         &self.shm
     }
 
-    /// Gives the memory back.
-    pub fn into_shm(self) -> S {
-        self.shm
-    }
-
     /// Reads the header as a reader does: first copy, barrier, second copy.
     /// # Errors
     /// As [`WalIndexHeader::decode_copies`]; `Torn` is worth another try.
@@ -567,11 +563,6 @@ impl<S: Shm> WalIndex<S> {
         self.shm.store_u32(BACKFILL_AT, frame_no);
     }
 
-    /// Returns how many frames a checkpoint set out to copy.
-    pub fn backfill_attempted(&self) -> u32 {
-        self.word(BACKFILL_ATTEMPTED_AT)
-    }
-
     /// Sets how many frames a checkpoint sets out to copy, before it does. Needs the checkpoint
     /// lock.
     pub fn set_backfill_attempted(&mut self, frame_no: u32) {
@@ -675,10 +666,6 @@ const fn next_slot(slot: u32) -> u32 {
 )]
 const fn encode_page_size(page_size: PageSize) -> u16 {
     (page_size.get() | page_size.get() >> 16) as u16
-}
-
-fn decode_page_size(n: u16) -> Option<PageSize> {
-    PageSize::new(if n == 1 { 65536 } else { u32::from(n) })
 }
 
 /// Memory of this process alone, for tests and for building an index before it is shared.

@@ -78,7 +78,7 @@ fn a_flipped_bit_or_a_torn_copy_is_refused() {
     ));
     index.publish(&empty_header()).unwrap();
     assert_eq!(index.header().unwrap(), empty_header());
-    let good = index.into_shm();
+    let good = index.shm().clone();
     for at in 0..HEADER_LEN {
         let mut bytes = good.clone();
         bytes[at] ^= 4;
@@ -125,7 +125,7 @@ fn restart_frees_the_read_marks() {
     assert_eq!(
         (
             built.mx_frame,
-            index.backfill_attempted(),
+            index.word(BACKFILL_ATTEMPTED_AT),
             index.read_mark(1)
         ),
         (3, 3, 3)
@@ -139,7 +139,10 @@ fn restart_frees_the_read_marks() {
         marks,
         [0, 0, READ_MARK_UNUSED, READ_MARK_UNUSED, READ_MARK_UNUSED]
     );
-    assert_eq!((index.backfill(), index.backfill_attempted()), (0, 0));
+    assert_eq!(
+        (index.backfill(), index.word(BACKFILL_ATTEMPTED_AT)),
+        (0, 0)
+    );
 }
 
 /// An operation on an index.
@@ -342,10 +345,11 @@ fn sqlite_reads_what_we_wrote(frame_count: u32) {
     let header = theirs.header().unwrap();
     assert!(header.mx_frame > frame_count && header.change == built.change + 1);
     let log = std::fs::read(dir.path().join("db-wal")).unwrap();
-    let mut reader = WalReader::of_file(&log).unwrap();
+    let wal = WalHeader::decode(&log).unwrap();
+    let mut reader = WalReader::new(wal, wal.start(), &log[crate::wal::WAL_HEADER_LEN..]);
     let mut last = BTreeMap::new();
-    while let Some(commit) = reader.next_commit() {
-        last.extend(commit.frames().map(|f| (f.header.pgno, f.frame_no)));
+    while let Some(frame) = reader.next_frame() {
+        last.insert(frame.header.pgno, frame.frame_no);
     }
     assert_eq!(reader.cursor().checksum, header.frame_checksum);
     assert_eq!(reader.cursor().frame_no, header.mx_frame);
@@ -458,7 +462,7 @@ fn a_live_reader_sees_what_is_published_and_keeps_its_snapshot() {
     };
     index.publish(&header).unwrap();
     let file = OpenOptions::new().write(true).open(&shm_path).unwrap();
-    let memory = index.into_shm();
+    let memory = index.shm().clone();
     // SQLite's locks and read marks in between are not ours to write.
     let write = std::os::unix::fs::FileExt::write_all_at;
     write(&file, &memory[136..], 136).unwrap();

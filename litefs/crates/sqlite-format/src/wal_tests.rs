@@ -30,11 +30,22 @@ fn log(header: &WalHeader, frames: &[(u32, u32, u8)]) -> Vec<u8> {
     bytes
 }
 
+/// Returns the frame number and the page count of each commit, and why the log ends.
 fn commits(bytes: &[u8]) -> (Vec<(u32, u32)>, WalEnd) {
-    let mut reader = WalReader::of_file(bytes).unwrap();
-    let commits = std::iter::from_fn(|| reader.next_commit());
-    let commits = commits.map(|c| (c.end.frame_no, c.commit)).collect();
+    let mut reader = reader_of(bytes).unwrap();
+    let frames = std::iter::from_fn(|| reader.next_frame());
+    let commits = frames.map(|f| (f.frame_no, f.header.commit));
+    let commits = commits.filter(|(_, commit)| *commit > 0).collect();
     (commits, reader.end().unwrap())
+}
+
+fn reader_of(bytes: &[u8]) -> Option<WalReader<'_>> {
+    let header = WalHeader::decode(bytes).ok()?;
+    Some(WalReader::new(
+        header,
+        header.start(),
+        &bytes[WAL_HEADER_LEN..],
+    ))
 }
 
 const FRAMES: &[(u32, u32, u8)] = &[
@@ -54,23 +65,21 @@ fn reader_ok() {
         assert_eq!(WalHeader::decode(&bytes), Ok(header));
         assert_eq!(commits(&bytes), (vec![(2, 2), (5, 3)], WalEnd::Bytes));
 
-        let mut reader = WalReader::of_file(&bytes).unwrap();
-        let first = reader.next_commit().unwrap();
-        assert_eq!((first.start, first.end), (header.start(), reader.cursor()));
-        let second = reader.next_commit().unwrap();
-        let frames: Vec<_> = second
-            .frames()
+        let mut reader = reader_of(&bytes).unwrap();
+        reader.next_frame().unwrap();
+        reader.next_frame().unwrap();
+        let cursor = reader.cursor();
+        let rest: Vec<_> = std::iter::from_fn(|| reader.next_frame()).collect();
+        let frames: Vec<_> = rest
+            .iter()
             .map(|f| (f.frame_no, f.header.pgno.get(), f.data[511]))
             .collect();
-        assert_eq!(frames, [(3, 2, 3), (4, 1, 4), (5, 3, 5)]);
+        assert_eq!(frames, [(3, 2, 3), (4, 1, 4), (5, 3, 5), (6, 1, 6)]);
 
-        let offset = usize::try_from(first.end.offset(header.page_size)).unwrap();
-        let mut resumed = WalReader::new(header, first.end, &bytes[offset..]);
-        assert_eq!(resumed.next_commit(), Some(second));
-        assert_eq!(
-            (resumed.next_commit(), resumed.cursor().frame_no),
-            (None, 6)
-        );
+        let offset = usize::try_from(cursor.offset(header.page_size)).unwrap();
+        let mut resumed = WalReader::new(header, cursor, &bytes[offset..]);
+        assert!(std::iter::from_fn(|| resumed.next_frame()).eq(rest));
+        assert_eq!(resumed.cursor().frame_no, 6);
     }
 }
 
@@ -210,16 +219,17 @@ fn checksum_equals_the_word_by_word_definition() {
 
 /// Returns the database after the committed part of a log, as our reader sees it.
 fn apply(db: &mut BTreeMap<u32, Vec<u8>>, wal: &[u8]) -> usize {
-    let Ok(mut reader) = WalReader::of_file(wal) else {
+    let Some(mut reader) = reader_of(wal) else {
         return 0;
     };
-    let mut count = 0;
-    while let Some(commit) = reader.next_commit() {
-        for frame in commit.frames() {
-            db.insert(frame.header.pgno.get(), frame.data.to_vec());
+    let (mut count, mut uncommitted) = (0, Vec::new());
+    while let Some(frame) = reader.next_frame() {
+        uncommitted.push((frame.header.pgno.get(), frame.data.to_vec()));
+        if frame.header.commit > 0 {
+            db.extend(uncommitted.drain(..));
+            db.retain(|pgno, _| *pgno <= frame.header.commit);
+            count += 1;
         }
-        db.retain(|pgno, _| *pgno <= commit.commit);
-        count += 1;
     }
     count
 }
@@ -309,7 +319,7 @@ proptest! {
     #[test]
     fn any_bytes_are_read_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..3000)) {
         let mut reader = WalReader::new(HEADER, HEADER.start(), &bytes);
-        while reader.next_commit().is_some() {}
+        while reader.next_frame().is_some() {}
         prop_assert!(reader.end().is_some());
         prop_assert!(WalHeader::decode(&bytes).is_err());
     }

@@ -198,12 +198,7 @@ impl Log {
         Ok(Segment {
             file: Some(Arc::new(file)),
             first: meta.min_txid,
-            entries: vec![Entry {
-                min_txid: meta.min_txid,
-                max_txid: meta.max_txid,
-                offset,
-                len,
-            }],
+            entries: vec![Entry::of(meta, offset, len)],
             len: offset + len,
             last: *meta,
             begun_ms: meta.timestamp_ms,

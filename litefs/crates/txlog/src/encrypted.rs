@@ -91,12 +91,8 @@ pub fn rekey_segment(
         segment::decode_header(&header).map_err(invalid)?,
     )?;
     out.write_all(&segment::with_key(header, to))?;
-    if let Some((meta, remove_older)) = scan.base {
-        out.write_all(&record::encode_header(
-            &meta,
-            Kind::Base { remove_older },
-            b"",
-        ))?;
+    if let Some((meta, older)) = scan.base {
+        out.write_all(&record::encode_header(&meta, Kind::Base(older), b""))?;
     }
     for entry in &scan.entries {
         let mut bytes = vec![0; usize::try_from(entry.len).map_err(io::Error::other)?];

@@ -196,7 +196,7 @@ impl Log {
         };
         self.check_sealed(&sealed, meta, bytes, segment)?;
         let path = self.paths.sealed(&sealed);
-        let tmp = tmp_path(&path);
+        let tmp = path.with_extension("ltx.tmp");
         let file = self.open_file(steps::SEAL_OPEN, &tmp, OpenMode::Truncate)?;
         let written = self
             .disk
@@ -347,10 +347,8 @@ impl Log {
     }
 
     fn remove(&self, step: disk::Step, path: &Path) -> Result<(), Error> {
-        match self.disk.remove_file(step, path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(step, path, e)),
-            _ => Ok(()),
-        }
+        let removed = self.disk.remove_if_present(step, path);
+        removed.map_err(|e| Error::io(step, path, e))
     }
 }
 
@@ -381,12 +379,6 @@ fn compact_records<E: Into<BoxError>>(
         })?;
     }
     Ok(files.pop().map(|bytes| (meta, bytes)))
-}
-
-fn tmp_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".tmp");
-    name.into()
 }
 
 impl State {

@@ -178,14 +178,7 @@ impl Recovery<'_> {
         };
         let scan = self.scan(path, &file, first)?;
         Ok(match scan.base {
-            Some((_, remove_older)) if n == header.len() && scan.fault.is_none() => Some((
-                first,
-                if remove_older {
-                    Older::Remove
-                } else {
-                    Older::Quarantine
-                },
-            )),
+            Some((_, older)) if n == header.len() && scan.fault.is_none() => Some((first, older)),
             _ => None,
         })
     }
@@ -345,7 +338,7 @@ impl Recovery<'_> {
                 sealed.remove(twin);
                 i += 1;
             } else if let Err(fault) = self.verify(&sealed[twin])? {
-                self.condemn_sealed(&path, fault)?;
+                self.condemn_at(&path, 0, fault)?;
                 sealed.remove(twin);
             } else if is_whole {
                 self.remove(&segment.path)?;
@@ -417,7 +410,7 @@ impl Recovery<'_> {
         }
         match self.verify(file)? {
             Ok(meta) => state.end = Some(meta),
-            Err(fault) => self.condemn_sealed(&self.paths.sealed(file), fault)?,
+            Err(fault) => self.condemn_at(&self.paths.sealed(file), 0, fault)?,
         }
         Ok(true)
     }
@@ -439,21 +432,15 @@ impl Recovery<'_> {
     }
 
     fn condemn(&mut self, segment: &Found) -> Result<(), Error> {
-        let kept = quarantine(self.disk, self.paths, &segment.path)?;
-        self.findings.push(Finding::Damaged {
-            path: segment.path.clone(),
-            offset: segment.scan.good_len,
-            fault: segment.scan.fault.clone().unwrap_or(Fault::CutShort),
-            kept,
-        });
-        Ok(())
+        let fault = segment.scan.fault.clone().unwrap_or(Fault::CutShort);
+        self.condemn_at(&segment.path, segment.scan.good_len, fault)
     }
 
-    fn condemn_sealed(&mut self, path: &Path, fault: Fault) -> Result<(), Error> {
+    fn condemn_at(&mut self, path: &Path, offset: u64, fault: Fault) -> Result<(), Error> {
         let kept = quarantine(self.disk, self.paths, path)?;
         self.findings.push(Finding::Damaged {
             path: path.to_owned(),
-            offset: 0,
+            offset,
             fault,
             kept,
         });

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use ltx::{Checksum, PageSize, Pos, Txid};
+
+use super::Older;
 
 /// Length of a record before its LTX bytes.
 pub(super) const RECORD_HEADER_LEN: usize = 96;
@@ -42,6 +44,23 @@ pub struct RecordMeta {
 }
 
 impl RecordMeta {
+    /// Describes a database of `commit` pages at a position, for the base of a log. The caller adds
+    /// what else it knows.
+    #[must_use]
+    pub fn at(pos: Pos, page_size: PageSize, commit: u32) -> RecordMeta {
+        RecordMeta {
+            epoch: 0,
+            min_txid: pos.txid,
+            max_txid: pos.txid,
+            pre_apply_checksum: Checksum::EMPTY,
+            post_apply_checksum: pos.post_apply_checksum,
+            timestamp_ms: 0,
+            commit,
+            page_size,
+            wal: None,
+        }
+    }
+
     /// Returns the position of a database that has this range.
     #[must_use]
     pub fn pos(&self) -> Pos {
@@ -144,10 +163,7 @@ pub(super) enum Kind {
     /// A range of transactions.
     Transactions,
     /// The start of a log after a snapshot: a position, and no bytes.
-    Base {
-        /// Whether what came before may be removed; it is kept in quarantine otherwise.
-        remove_older: bool,
-    },
+    Base(Older),
 }
 
 /// The first bytes of a record, before its CRC is known to hold.
@@ -199,33 +215,31 @@ pub(super) fn encode_header(meta: &RecordMeta, kind: Kind, ltx: &[u8]) -> [u8; R
     assert!(ltx.len() <= MAX_LTX_LEN, "record of {} bytes", ltx.len());
     let flags = match kind {
         Kind::Transactions => 0,
-        Kind::Base { remove_older } => FLAG_BASE | if remove_older { FLAG_REMOVE_OLDER } else { 0 },
+        Kind::Base(Older::Remove) => FLAG_BASE | FLAG_REMOVE_OLDER,
+        Kind::Base(Older::Quarantine) => FLAG_BASE,
     } | if meta.wal.is_some() { FLAG_WAL } else { 0 };
     let wal = meta.wal.unwrap_or_default();
     let len = u32::try_from(ltx.len()).unwrap_or(u32::MAX);
     let mut out = [0; RECORD_HEADER_LEN];
-    let mut put = Put {
-        out: &mut out,
-        at: 0,
-    };
-    put.u32(len + u32::try_from(FIXED_LEN).unwrap_or(0));
-    put.u32(0); // the CRC, below
-    put.u32(len);
-    put.u32(flags);
-    put.u64(meta.epoch);
-    put.u64(meta.min_txid.0);
-    put.u64(meta.max_txid.0);
-    put.u64(meta.pre_apply_checksum.get());
-    put.u64(meta.post_apply_checksum.get());
-    put.u64(meta.timestamp_ms.cast_unsigned());
-    put.u32(meta.commit);
-    put.u32(meta.page_size.get());
-    put.u32(wal.salt1);
-    put.u32(wal.salt2);
-    put.u32(wal.frame_no);
-    put.u32(wal.checksum1);
-    put.u32(wal.checksum2);
-    put.u32(0);
+    let mut rest = &mut out[..];
+    rest.put_u32(len + u32::try_from(FIXED_LEN).unwrap_or(0));
+    rest.put_u32(0); // the CRC, below
+    rest.put_u32(len);
+    rest.put_u32(flags);
+    rest.put_u64(meta.epoch);
+    rest.put_u64(meta.min_txid.0);
+    rest.put_u64(meta.max_txid.0);
+    rest.put_u64(meta.pre_apply_checksum.get());
+    rest.put_u64(meta.post_apply_checksum.get());
+    rest.put_u64(meta.timestamp_ms.cast_unsigned());
+    rest.put_u32(meta.commit);
+    rest.put_u32(meta.page_size.get());
+    rest.put_u32(wal.salt1);
+    rest.put_u32(wal.salt2);
+    rest.put_u32(wal.frame_no);
+    rest.put_u32(wal.checksum1);
+    rest.put_u32(wal.checksum2);
+    rest.put_u32(0);
     let mut crc = crc_start(&out);
     crc.update(ltx);
     out[4..8].copy_from_slice(&crc.finalize().to_be_bytes());
@@ -242,7 +256,8 @@ pub(super) fn decode_fields(
         return Err(Fault::Field("flags"));
     }
     let kind = match (flags & FLAG_BASE != 0, flags & FLAG_REMOVE_OLDER != 0) {
-        (true, remove_older) => Kind::Base { remove_older },
+        (true, true) => Kind::Base(Older::Remove),
+        (true, false) => Kind::Base(Older::Quarantine),
         (false, false) => Kind::Transactions,
         (false, true) => return Err(Fault::Field("flags")),
     };
@@ -294,33 +309,12 @@ pub(super) fn decode(bytes: &Bytes) -> Result<(Record, usize), Fault> {
     Ok((Record { meta, ltx }, end))
 }
 
-struct Put<'a> {
-    out: &'a mut [u8; RECORD_HEADER_LEN],
-    at: usize,
-}
-
-impl Put<'_> {
-    fn u32(&mut self, n: u32) {
-        self.out[self.at..self.at + 4].copy_from_slice(&n.to_be_bytes());
-        self.at += 4;
-    }
-
-    fn u64(&mut self, n: u64) {
-        self.out[self.at..self.at + 8].copy_from_slice(&n.to_be_bytes());
-        self.at += 8;
-    }
-}
-
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut n = [0; 4];
-    n.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_be_bytes(n)
+    (&bytes[at..]).get_u32()
 }
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut n = [0; 8];
-    n.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_be_bytes(n)
+    (&bytes[at..]).get_u64()
 }
 
 #[cfg(test)]
@@ -389,7 +383,7 @@ mod tests {
             min_txid: Txid(10),
             ..meta()
         };
-        let base = Kind::Base { remove_older: true };
+        let base = Kind::Base(Older::Remove);
         for (meta, kind, ltx) in [
             (backwards, Kind::Transactions, &b"x"[..]),
             (meta(), Kind::Transactions, b""),

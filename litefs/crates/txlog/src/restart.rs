@@ -33,9 +33,7 @@ impl Log {
         let _upkeep = self.upkeep.lock();
         let mut writer = self.writer.lock();
         let _syncer = self.syncer.lock();
-        let kind = Kind::Base {
-            remove_older: older == Older::Remove,
-        };
+        let kind = Kind::Base(older);
         if !record::range_is_valid(meta, kind) {
             return Err(Error::invalid(meta, 0));
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ltx::{PageSize, Pos, Txid};
 
 use super::record::{self, Kind, Prefix, RECORD_HEADER_LEN, RecordMeta, u32_at, u64_at};
-use super::{Fault, steps};
+use super::{Fault, Older, steps};
 use crate::encryption::{Key, KeyId};
 use disk::Disk;
 
@@ -24,6 +24,17 @@ pub(super) struct Entry {
     pub(super) max_txid: Txid,
     pub(super) offset: u64,
     pub(super) len: u64,
+}
+
+impl Entry {
+    pub(super) fn of(meta: &RecordMeta, offset: u64, len: u64) -> Entry {
+        Entry {
+            min_txid: meta.min_txid,
+            max_txid: meta.max_txid,
+            offset,
+            len,
+        }
+    }
 }
 
 /// A segment whose records are known.
@@ -102,13 +113,13 @@ pub(super) fn key_of(header: &[u8; SEGMENT_HEADER_LEN]) -> Option<KeyId> {
 }
 
 /// The contents of a segment file, as far as they can be trusted.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Scan {
     /// The key that the header names, if that is good.
     pub(super) key: Option<KeyId>,
     pub(super) entries: Vec<Entry>,
     /// The base record, if the segment begins with one, and whether older files may be removed.
-    pub(super) base: Option<(RecordMeta, bool)>,
+    pub(super) base: Option<(RecordMeta, Older)>,
     /// Position that the first record applies to, or that of the base.
     pub(super) begin: Option<Pos>,
     /// Meta of the last good record, or of the base.
@@ -125,14 +136,8 @@ impl Scan {
     pub(super) fn read(disk: &dyn Disk, file: &File, first: Txid) -> io::Result<Scan> {
         let file_len = disk.len(steps::OPEN_SCAN, file)?;
         let mut scan = Scan {
-            key: None,
-            entries: Vec::new(),
-            base: None,
-            begin: None,
-            last: None,
-            good_len: 0,
             file_len,
-            fault: None,
+            ..Scan::default()
         };
         let mut input = Window::new(disk, file, file_len);
         if let Err(fault) = scan.read_header(&mut input, first)? {
@@ -183,19 +188,16 @@ impl Scan {
             return Ok(Err(fault));
         }
         let begin = match kind {
-            Kind::Base { .. } => meta.pos(),
-            Kind::Transactions => meta.pre_apply_pos(),
+            Kind::Base(older) => {
+                self.base = Some((meta, older));
+                meta.pos()
+            }
+            Kind::Transactions => {
+                self.entries.push(Entry::of(&meta, offset, len));
+                meta.pre_apply_pos()
+            }
         };
         self.begin.get_or_insert(begin);
-        match kind {
-            Kind::Base { remove_older } => self.base = Some((meta, remove_older)),
-            Kind::Transactions => self.entries.push(Entry {
-                min_txid: meta.min_txid,
-                max_txid: meta.max_txid,
-                offset,
-                len,
-            }),
-        }
         self.last = Some(meta);
         self.good_len += len;
         Ok(Ok(()))
@@ -204,11 +206,11 @@ impl Scan {
     /// Checks INV-LOG-1 within the segment.
     fn check_order(&self, meta: &RecordMeta, kind: Kind, first: Txid) -> Result<(), Fault> {
         match (self.last, kind) {
-            (None, Kind::Base { .. }) if meta.max_txid.next() == first => Ok(()),
+            (None, Kind::Base(_)) if meta.max_txid.next() == first => Ok(()),
             (None, Kind::Transactions) if meta.min_txid == first => Ok(()),
             (None, _) => Err(Fault::Field("first transaction")),
             (Some(last), Kind::Transactions) if last.pos() == meta.pre_apply_pos() => Ok(()),
-            (Some(_), Kind::Base { .. }) => Err(Fault::Field("base")),
+            (Some(_), Kind::Base(_)) => Err(Fault::Field("base")),
             (Some(last), Kind::Transactions) => Err(Fault::Gap {
                 end: last.pos(),
                 next: meta.pre_apply_pos(),

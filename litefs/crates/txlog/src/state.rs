@@ -121,12 +121,7 @@ impl State {
     /// Publishes a record that was written to the last segment.
     pub(super) fn add(&mut self, meta: &RecordMeta, offset: u64, len: u64) {
         if let Some(segment) = self.segments.back_mut() {
-            segment.entries.push(Entry {
-                min_txid: meta.min_txid,
-                max_txid: meta.max_txid,
-                offset,
-                len,
-            });
+            segment.entries.push(Entry::of(meta, offset, len));
             segment.len = offset + len;
             segment.last = *meta;
         }

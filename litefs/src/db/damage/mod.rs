@@ -173,9 +173,7 @@ impl Damage {
         let Some(view) = View::open_as(&self.files.paths, true, inner.page_size)? else {
             return Ok(None);
         };
-        let mut sums = view
-            .checksums()
-            .map_err(DbError::io("read", &self.files.paths.main))?;
+        let mut sums = view.checksums()?;
         self.overlook_damage(inner, &mut sums);
         if !view.has_header_in_file {
             on_lost_header(&mut sums);

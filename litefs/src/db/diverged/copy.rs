@@ -40,7 +40,7 @@ pub(in crate::db) fn write(
         view.page(pgno, &mut page)?;
         to.write_all_at(&page, view.page_size.offset(pgno))?;
     }
-    to.set_len(u64::from(view.page_count) * u64::from(view.page_size.get()))
+    to.set_len(view.page_size.len_of(view.page_count))
 }
 
 /// Reads a copy, and returns the checksums of its pages.

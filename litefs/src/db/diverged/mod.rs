@@ -38,10 +38,9 @@ use std::path::{Path, PathBuf};
 
 use ltx::{Checksum, Pos, Txid};
 
-use crate::base::DbName;
-use crate::base::disk::{OpenMode, crash_point};
+use crate::base::disk::{Disk, OpenMode, crash_point};
 use crate::db::log::{Log, Milestone, Older, write_apart};
-use crate::db::{Content, DbError, DbFiles, DbPaths, Marker, NodeContext, View};
+use crate::db::{Content, DbError, DbFiles, Marker, View};
 
 pub use super::diverged_entry::{Copied, Entry, Logged, METADATA, Reason, Winner};
 
@@ -178,9 +177,6 @@ pub(super) struct Divergence {
 
 /// Saves the diverged transactions of one database.
 pub(super) struct Diverged<'a> {
-    pub(super) name: &'a DbName,
-    pub(super) paths: &'a DbPaths,
-    pub(super) node: &'a NodeContext,
     pub(super) files: &'a DbFiles,
     pub(super) log: &'a Log,
 }
@@ -194,16 +190,33 @@ impl Diverged<'_> {
 
     /// Notes durably that the local history is saved. The files are meaningless until they reach
     /// `target`.
-    pub(super) fn mark_diverged_saved(&self, target: Pos) -> Result<(), DbError> {
-        let (mark, tmp) = (
-            self.files.begin_marker(Marker::DivergedSaved),
-            self.paths.meta.join("giving-way.tmp"),
-        );
-        self.node
-            .disk
+    fn mark_diverged_saved(&self, target: Pos) -> Result<(), DbError> {
+        let mark = self.files.begin_marker(Marker::DivergedSaved);
+        let tmp = mark.with_extension("tmp");
+        self.disk()
             .write_synced(steps::MARK, &tmp, target.to_string().as_bytes())
-            .and_then(|()| self.node.disk.rename(steps::MARK, &tmp, &mark))
+            .and_then(|()| self.disk().rename(steps::MARK, &tmp, &mark))
             .map_err(DbError::io("write", &mark))
+    }
+
+    /// Keeps the history that ends at `last`, and marks that the winner's history takes its place.
+    /// `winner` is the epoch and the position of that history.
+    pub(super) fn save_and_mark(
+        &self,
+        reason: Reason,
+        last: Pos,
+        fork: Option<Pos>,
+        winner: (u64, Pos),
+    ) -> Result<Older, DbError> {
+        let older = self.save_diverged(&Divergence {
+            reason,
+            last,
+            fork,
+            winner: Some(winner),
+            note: None,
+        })?;
+        self.mark_diverged_saved(winner.1)?;
+        Ok(older)
     }
 
     /// Returns whether the files may be a mix of a saved history and its replacement.
@@ -222,7 +235,11 @@ impl Diverged<'_> {
     }
 
     fn diverged_dir(&self) -> PathBuf {
-        self.paths.meta.join(DIR)
+        self.files.paths.meta.join(DIR)
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        &*self.files.node.disk
     }
 
     /// Removes the unfinished entries that a crash or a full disk left.
@@ -232,8 +249,7 @@ impl Diverged<'_> {
         };
         for dir in dirs.filter_map(Result::ok).map(|entry| entry.path()) {
             if dir.extension().is_some_and(|e| e == UNFINISHED) {
-                self.node
-                    .disk
+                self.disk()
                     .remove_tree(steps::CLEAN, &dir)
                     .map_err(DbError::io("remove", &dir))?;
             }
@@ -245,7 +261,7 @@ impl Diverged<'_> {
     /// the old log may be removed.
     pub(super) fn save_diverged(&self, divergence: &Divergence) -> Result<Older, DbError> {
         let dir = self.diverged_dir();
-        let id = entry_id(self.name.as_str(), &divergence.last.to_string());
+        let id = entry_id(self.files.name.as_str(), &divergence.last.to_string());
         let (path, tmp) = (dir.join(&id), dir.join(format!("{id}.{UNFINISHED}")));
         if let Ok(kept) = Entry::read(&path)
             && is_as_whole(&kept, divergence.fork)
@@ -255,28 +271,21 @@ impl Diverged<'_> {
             // The log may be removed if the entry has all of it.
             return Ok(older(kept.transactions.is_whole));
         }
-        let made = self.make_entry(divergence, &id, &tmp);
-        let (entry, older) = match made {
-            Ok(made) => made,
-            Err(error) => {
-                // Free the space. The database and its log are unchanged.
-                let _ = self.node.disk.remove_tree(steps::CLEAN, &tmp);
-                return Err(error);
-            }
-        };
+        let (entry, older) = self.make_entry(divergence, &id, &tmp).inspect_err(|_| {
+            // Free the space. The database and its log are unchanged.
+            let _ = self.disk().remove_tree(steps::CLEAN, &tmp);
+        })?;
         if path.exists() {
-            self.node
-                .disk
+            self.disk()
                 .remove_tree(steps::REPLACE, &path)
                 .map_err(DbError::io("remove", &path))?;
         }
-        self.node
-            .disk
+        self.disk()
             .rename(steps::RENAME, &tmp, &path)
             .map_err(DbError::io("rename", &path))?;
         crash_point(steps::KEPT);
         self.say_kept(&entry, &path);
-        if let Some(tell) = self.node.hooks.on_diverged.get() {
+        if let Some(tell) = self.files.node.hooks.on_diverged.get() {
             tell(&entry);
         }
         Ok(older)
@@ -287,7 +296,7 @@ impl Diverged<'_> {
         let winner = entry.winner.as_ref().map(|w| w.pos.as_str());
         if entry.copy.is_none() && entry.note.is_some() {
             tracing::error!(
-                db = %self.name, was = last, now = winner, %reason, lost = entry.lost_count,
+                db = %self.files.name, was = last, now = winner, %reason, lost = entry.lost_count,
                 note = entry.note.as_deref(), dir = %path.display(),
                 "this node's history has diverged and is replaced; only the transactions are \
                  kept: see `litefs lost show {id}`, and use `litefs lost discard` on entries that \
@@ -296,7 +305,7 @@ impl Diverged<'_> {
             return;
         }
         tracing::warn!(
-            db = %self.name, was = last, now = winner, %reason, lost = entry.lost_count, dir = %path.display(),
+            db = %self.files.name, was = last, now = winner, %reason, lost = entry.lost_count, dir = %path.display(),
             "this node's history has diverged and is replaced; a copy is kept: see `litefs lost \
              show {id}`, and run `litefs lost discard {id}` once you do not need it"
         );
@@ -308,14 +317,14 @@ impl Diverged<'_> {
         id: &str,
         tmp: &Path,
     ) -> Result<(Entry, Older), DbError> {
-        let disk = &self.node.disk;
+        let disk = self.disk();
         disk.remove_tree(steps::DIR, tmp)
             .map_err(DbError::io("remove", tmp))?;
         disk.create_dir_all(steps::DIR, tmp)
             .map_err(DbError::io("create directory", tmp))?;
         // The rename makes the entry durable. This sync does the same for its parent.
-        disk.sync_dir(steps::DIR, &self.paths.meta)
-            .map_err(DbError::io("sync", &self.paths.meta))?;
+        disk.sync_dir(steps::DIR, &self.files.paths.meta)
+            .map_err(DbError::io("sync", &self.files.paths.meta))?;
         let path = tmp.join(TRANSACTIONS);
         let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
         let apart = write_apart(self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
@@ -343,7 +352,7 @@ impl Diverged<'_> {
         let entry = Entry {
             version: 1,
             id: id.to_owned(),
-            database: self.name.to_string(),
+            database: self.files.name.to_string(),
             when_ms: crate::base::clock::wall_ms(),
             reason: match divergence.reason {
                 // A winner of a later epoch means that this node lost an election.
@@ -352,8 +361,8 @@ impl Diverged<'_> {
                 }
                 reason => reason,
             },
-            node_id: format!("{:016X}", self.node.node_id),
-            hostname: self.node.hostname.clone(),
+            node_id: format!("{:016X}", self.files.node.node_id),
+            hostname: self.files.node.hostname.clone(),
             last: divergence.last.to_string(),
             epoch,
             fork: divergence.fork.map(|fork| fork.to_string()),
@@ -387,10 +396,10 @@ impl Diverged<'_> {
         path: &Path,
         need: Need,
     ) -> Result<(Option<Copied>, Option<String>), DbError> {
-        let Some(view) = View::open(self.paths, true)? else {
+        let Some(view) = View::open(&self.files.paths, true)? else {
             return Ok((None, None));
         };
-        let bytes = u64::from(view.page_count) * u64::from(view.page_size.get());
+        let bytes = view.page_size.len_of(view.page_count);
         let copies = copies_in(&self.diverged_dir());
         let are_many = copies.len() >= KEPT_COPIES;
         if need != Need::Always && are_many && copies.iter().sum::<u64>() + bytes > KEPT_BYTES {
@@ -400,18 +409,18 @@ impl Diverged<'_> {
             );
             return Ok((None, Some(note)));
         }
-        let free_len = crate::base::files::free_len(&self.paths.meta);
+        let free_len = crate::base::files::free_len(&self.files.paths.meta);
         if need == Need::IfRoom && free_len.is_some_and(|free_len| bytes > free_len / 2) {
             let note =
                 "the whole database was not copied: it would take over half of the free space";
             return Ok((None, Some(note.to_owned())));
         }
-        let disk = &self.node.disk;
+        let disk = self.disk();
         let copy = || -> std::io::Result<Checksum> {
-            let key = self.node.log_options.key;
+            let key = self.files.node.log_options.key;
             let file = disk.open(steps::DATABASE, path, OpenMode::Truncate)?;
             disk.change(steps::DATABASE, &mut || {
-                copy::write(&view, &self.paths.main, key, &file)
+                copy::write(&view, &self.files.paths.main, key, &file)
             })?;
             disk.sync_all(steps::DATABASE_SYNC, &file)?;
             let sums = copy::checksums(path, key, view.page_size, view.page_count)?;

@@ -8,7 +8,7 @@ use crate::db::log::WalCursor;
 use crate::db::{Busy, DbError, DbFiles, PageChecksums, Stamp};
 
 /// The part of a database's state that a change of the role keeps.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::db) struct Content {
     pub(in crate::db) pos: Pos,
     /// `None` while there are no pages.
@@ -30,29 +30,12 @@ pub(in crate::db) struct Content {
 }
 
 /// Whether litefs may still write pages. A change of the role leaves this as it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::db) enum Lifecycle {
+    #[default]
     Open,
     /// The node is about to unmount (INV-CLOSE-1). This state is final.
     Closed,
-}
-
-impl Default for Content {
-    fn default() -> Content {
-        Content {
-            pos: Pos::ZERO,
-            page_size: None,
-            page_count: 0,
-            checksums: PageChecksums::new(PageSize::DEFAULT),
-            cursor: None,
-            stamp: None,
-            file: FileState::Captured,
-            stand_in: None,
-            trouble: None,
-            lifecycle: Lifecycle::Open,
-            encoded: Vec::new(),
-        }
-    }
 }
 
 impl Content {
@@ -100,8 +83,9 @@ impl Content {
 }
 
 /// Whether the database file is the one that was captured. Otherwise `Marker::Replaced` exists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::db) enum FileState {
+    #[default]
     Captured,
     /// It was captured before any SQLite used its WAL, so a program may still be copying it.
     Provisional,

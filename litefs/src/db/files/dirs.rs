@@ -18,18 +18,14 @@ fn is_made(dir: &Path) -> bool {
     rustix::fs::lgetxattr(dir, MADE, &mut [0u8; 1]).is_ok()
 }
 
-/// Fails if the name of a database leads to a link, a pipe or a device.
-pub(in crate::db) fn refuse_special_files(files: &Path, relative: &Path) -> Result<(), DbError> {
-    match super::paths::special_file_on(files, relative) {
-        Some(path) => Err(DbError::SpecialFile { path }),
-        None => Ok(()),
-    }
-}
-
 impl DbFiles {
-    /// Checks this database for special files. Programs can take its names while it is dropped.
+    /// Fails if a name of this database leads to a link, a pipe or a device. Programs can take its
+    /// names while it is dropped.
     pub(in crate::db) fn refuse_special_files(&self) -> Result<(), DbError> {
-        refuse_special_files(&self.node.dirs.files, &self.paths.relative)
+        match super::paths::special_file_on(&self.node.dirs.files, &self.paths.relative) {
+            Some(path) => Err(DbError::SpecialFile { path }),
+            None => Ok(()),
+        }
     }
 
     /// Makes directories, and tells the kernel of each new one.

@@ -27,25 +27,12 @@ impl DbFiles {
             let mut page = vec![0; view.page_size.len()];
             for pgno in view.wal_pages().filter(|p| p.get() <= view.page_count) {
                 view.page(pgno, &mut page).map_err(io())?;
-                self.node
-                    .disk
-                    .write_all_at(steps::FOLD_PAGE, &main, &page, view.page_size.offset(pgno))
-                    .map_err(io())?;
+                main.write_page(steps::FOLD_PAGE, view.page_size, pgno, &page)?;
             }
             if view.wal_end.is_some() {
-                self.node
-                    .disk
-                    .set_len(
-                        steps::FOLD_CUT,
-                        &main,
-                        u64::from(view.page_count) * u64::from(view.page_size.get()),
-                    )
-                    .map_err(io())?;
+                main.resize(steps::FOLD_CUT, view.page_size.len_of(view.page_count))?;
             }
-            self.node
-                .disk
-                .sync_data(steps::FILES_SYNC, &main)
-                .map_err(io())?;
+            main.sync(steps::FILES_SYNC)?;
         }
         Ok(())
     }

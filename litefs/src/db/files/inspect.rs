@@ -7,7 +7,8 @@ use fuse::{Current, CurrentMetadata};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal;
 
-use crate::base::files::{current_len, read_full, with_suffix};
+use crate::base::files::{current_len, read_full, read_padded, with_suffix};
+use crate::db::error::open_if_found;
 use crate::db::{DbError, DbFiles, Stamp};
 
 /// What the rollback journal holds.
@@ -69,17 +70,12 @@ impl DbFiles {
     }
 
     pub(in crate::db) fn journal_state(&self) -> Result<JournalState, DbError> {
-        let journal = match File::open(&self.paths.journal) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(JournalState::None),
-            Err(e) => return Err(DbError::io("open", &self.paths.journal)(e)),
+        let Some(journal) = open_if_found(&self.paths.journal, File::open)? else {
+            return Ok(JournalState::None);
         };
         let mut head = [0; 28];
         let n =
             read_full(&journal, &mut head, 0).map_err(DbError::io("read", &self.paths.journal))?;
-        if n == 0 {
-            return Ok(JournalState::None);
-        }
         if journal::is_hot_header(&head[..n]) {
             return Ok(JournalState::Hot);
         }
@@ -131,7 +127,7 @@ impl DbFiles {
             return Ok(true); // nothing was written under its protection
         };
         let io = || DbError::io("read", &self.paths.main);
-        let len = u64::from(plan.page_count) * u64::from(plan.page_size.get());
+        let len = plan.page_size.len_of(plan.page_count);
         if main.metadata().map_err(io())?.len() > len {
             return Ok(false);
         }
@@ -139,8 +135,7 @@ impl DbFiles {
         for (pgno, offset) in plan.pages {
             let [old, now] = &mut pages;
             read_full(&journal, old, offset).map_err(DbError::io("read", &self.paths.journal))?;
-            let n = read_full(&main, now, plan.page_size.offset(pgno)).map_err(io())?;
-            now[n..].fill(0);
+            read_padded(&main, now, plan.page_size.offset(pgno)).map_err(io())?;
             if old != now {
                 return Ok(false);
             }
@@ -160,7 +155,7 @@ impl DbFiles {
 }
 
 /// Reads the header of a database file, if it has one.
-pub(in crate::db) fn read_header(main: &File) -> Option<DbHeader> {
+pub(crate) fn read_header(main: &File) -> Option<DbHeader> {
     let mut head = [0; DB_HEADER_LEN];
     main.read_exact_at(&mut head, 0).ok()?;
     DbHeader::parse(&head)

@@ -18,7 +18,7 @@ mod cache;
 pub(super) mod content;
 pub(super) mod dirs;
 mod fold;
-pub(super) mod inspect;
+pub(crate) mod inspect;
 pub(super) mod locks;
 pub(super) mod markers;
 pub(super) mod overwrite;
@@ -28,16 +28,16 @@ mod permissions;
 pub(super) mod rollback;
 pub(super) mod stamp;
 pub(crate) mod super_journal;
-pub(super) mod view;
+pub(crate) mod view;
 
 use std::fs::File;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::base::disk::{OpenMode, Step};
 use crate::base::files::with_suffix;
 use crate::base::{DbName, parallel};
+use crate::db::error::open_if_found;
 use crate::db::{Busy, DbError, DbPaths, NodeContext, log, steps};
 
 /// Works on the files of one database. It takes no lock of the database.
@@ -85,11 +85,7 @@ impl DbFiles {
     fn sync_each(&self, paths: &[&Path]) -> Result<(), DbError> {
         let mut files = Vec::new();
         for path in paths {
-            match File::open(path) {
-                Ok(file) => files.push((file, *path)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(DbError::io("open", path)(error)),
-            }
+            files.extend(open_if_found(path, File::open)?.map(|file| (file, *path)));
         }
         parallel::try_each(&files, |(file, path)| {
             let synced = match *path == self.dir() {
@@ -145,10 +141,7 @@ impl DbFiles {
     }
 
     pub(super) fn log_error(&self) -> impl Fn(log::Error) -> DbError {
-        |source| DbError::Log {
-            db: self.name.to_string(),
-            source,
-        }
+        DbError::of_log(&self.name)
     }
 
     pub(super) fn ltx_error(&self) -> impl Fn(ltx::LtxError) -> DbError {

@@ -11,9 +11,10 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use ltx::Pgno;
+use ltx::{PageSize, Pgno};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
+use crate::base::disk::{Disk, Step};
 use crate::base::files::{read_full, with_suffix};
 use crate::db::log::Log;
 use crate::db::{Content, DbError, DbFiles, Marker, steps};
@@ -30,6 +31,33 @@ impl std::ops::Deref for Overwrite<'_> {
 
     fn deref(&self) -> &File {
         &self.file
+    }
+}
+
+impl Overwrite<'_> {
+    /// Writes one page.
+    pub(in crate::db) fn write_page(
+        &self,
+        step: Step,
+        size: PageSize,
+        pgno: Pgno,
+        page: &[u8],
+    ) -> Result<(), DbError> {
+        self.write(|disk| disk.write_all_at(step, &self.file, page, size.offset(pgno)))
+    }
+
+    /// Truncates the file, or extends it with zeros.
+    pub(in crate::db) fn resize(&self, step: Step, len: u64) -> Result<(), DbError> {
+        self.write(|disk| disk.set_len(step, &self.file, len))
+    }
+
+    /// Makes the bytes and the length durable.
+    pub(in crate::db) fn sync(&self, step: Step) -> Result<(), DbError> {
+        self.write(|disk| disk.sync_data(step, &self.file))
+    }
+
+    fn write(&self, call: impl FnOnce(&dyn Disk) -> io::Result<()>) -> Result<(), DbError> {
+        call(&*self.files.node.disk).map_err(DbError::io("write", &self.files.paths.main))
     }
 }
 
@@ -179,11 +207,7 @@ impl DbFiles {
     }
 
     /// Returns whether the first page in the file is the one that was captured last.
-    pub(in crate::db) fn has_captured_first_page(
-        &self,
-        inner: &Content,
-        file: &std::fs::File,
-    ) -> bool {
+    pub(in crate::db) fn has_captured_first_page(&self, inner: &Content, file: &File) -> bool {
         let Some(page_size) = inner.page_size else {
             return false;
         };

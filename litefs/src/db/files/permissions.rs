@@ -10,16 +10,13 @@ use std::path::Path;
 
 use super::owner::{give, ids};
 use crate::base::Permissions;
-use crate::base::files::{open_regular, with_suffix};
+use crate::base::files::{if_found, open_regular, with_suffix};
 use crate::db::{DbError, DbFiles, Marker, Published, steps};
 
 /// Returns the stored permissions. A damaged file counts as missing.
 fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
-    match fs::read(meta.join(Marker::Private.file_name())) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let bytes = if_found(fs::read(meta.join(Marker::Private.file_name())))?;
+    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 fn directory_of(main: &Path) -> io::Result<Metadata> {

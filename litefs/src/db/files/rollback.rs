@@ -110,34 +110,15 @@ impl DbFiles {
 
     /// Writes back the pages that a journal saved.
     fn play_back(&self, log: &Log, journal: &File, plan: journal::Playback) -> Result<(), DbError> {
-        let io = || DbError::io("write", &self.paths.main);
         let main = self.open_to_roll_back(log)?;
-        self.node
-            .disk
-            .set_len(
-                steps::ROLL_BACK_CUT,
-                &main,
-                u64::from(plan.page_count) * u64::from(plan.page_size.get()),
-            )
-            .map_err(io())?;
+        main.resize(steps::ROLL_BACK_CUT, plan.page_size.len_of(plan.page_count))?;
         let mut page = vec![0; plan.page_size.len()];
         for (pgno, offset) in plan.pages {
             journal
                 .read_exact_at(&mut page, offset)
                 .map_err(DbError::io("read", &self.paths.journal))?;
-            self.node
-                .disk
-                .write_all_at(
-                    steps::ROLL_BACK_PAGE,
-                    &main,
-                    &page,
-                    plan.page_size.offset(pgno),
-                )
-                .map_err(io())?;
+            main.write_page(steps::ROLL_BACK_PAGE, plan.page_size, pgno, &page)?;
         }
-        self.node
-            .disk
-            .sync_data(steps::FILES_SYNC, &main)
-            .map_err(io())
+        main.sync(steps::FILES_SYNC)
     }
 }

@@ -2,16 +2,19 @@
 
 use std::collections::HashMap;
 use std::fs::File;
+use std::path::PathBuf;
 
 use fuse::Current;
 use ltx::{PageSize, Pgno, page_checksum};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::page_sum;
 use sqlite_format::wal::{
-    WAL_HEADER_LEN, WalCursor, WalEnd, WalFrameHeader, WalHeader, WalReader, frame_offset,
+    WAL_HEADER_LEN, WalCursor, WalEnd, WalFrameHeader, WalHeader, WalReader, page_offset,
 };
 
-use crate::base::files::read_full;
+use crate::base::files::{if_found, read_full, read_padded};
+use crate::db::error::open_if_found;
+use crate::db::files::inspect::read_header;
 use crate::db::{DbError, DbFiles, DbPaths, PageChecksums, log};
 
 /// Reads pages. The files may change meanwhile, so the caller compares checksums or holds locks.
@@ -20,6 +23,8 @@ pub(in crate::db) struct View {
     pub(in crate::db) page_size: PageSize,
     pub(in crate::db) page_count: u32,
     pub(in crate::db) header: DbHeader,
+    /// The path of `main`, for errors.
+    path: PathBuf,
     main: Current,
     wal: Option<Current>,
     /// Page to its last committed frame.
@@ -46,20 +51,17 @@ impl View {
         with_wal: bool,
         page_size: Option<PageSize>,
     ) -> Result<Option<View>, DbError> {
-        let main = match Current::open(&paths.main) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(DbError::io("open", &paths.main)(e)),
+        let Some(main) = open_if_found(&paths.main, Current::open)? else {
+            return Ok(None);
         };
         let mut head = [0; DB_HEADER_LEN];
         let io = || DbError::io("read", &paths.main);
         let len = main.metadata().map_err(io())?.len();
         let n = read_full(&main, &mut head, 0).map_err(io())?;
-        let in_file_header = (n == head.len()).then(|| DbHeader::parse(&head)).flatten();
-        let (wal, frames, wal_end, page_count_in_wal) = if with_wal {
-            read_wal(paths)?
-        } else {
-            (None, HashMap::new(), None, None)
+        let in_file_header = DbHeader::parse(&head[..n]);
+        let (wal, frames, wal_end, page_count_in_wal) = match with_wal {
+            true => read_wal(paths)?,
+            false => Wal::default(),
         };
         let in_wal = || -> Result<Option<DbHeader>, DbError> {
             // The first page may be in the WAL alone.
@@ -69,8 +71,7 @@ impl View {
                 return Ok(None);
             };
             let mut head = [0; DB_HEADER_LEN];
-            let at = frame_offset(wal_header.page_size, *frame)
-                + sqlite_format::wal::WAL_FRAME_HEADER_LEN as u64;
+            let at = page_offset(wal_header.page_size, *frame);
             read_full(wal, &mut head, at).map_err(DbError::io("read", &paths.wal))?;
             Ok(DbHeader::parse(&head))
         };
@@ -95,6 +96,7 @@ impl View {
             page_size,
             page_count,
             header,
+            path: paths.main.clone(),
             main,
             wal,
             frames,
@@ -111,17 +113,14 @@ impl View {
         }
         let len = self.main.metadata().map_or(0, |m| m.len());
         let said = self.header.page_count_in_header.unwrap_or(0);
-        u64::from(said) * u64::from(self.page_size.get()) <= len
+        self.page_size.len_of(said) <= len
     }
 
     /// Reads a page into `buf`, as a checkpoint would write it. Bytes past the end of the file are
     /// zeros.
     pub(in crate::db) fn page(&self, pgno: Pgno, buf: &mut [u8]) -> std::io::Result<()> {
         if let (Some(wal), Some(frame)) = (&self.wal, self.frames.get(&pgno)) {
-            let at = frame_offset(self.page_size, *frame)
-                + sqlite_format::wal::WAL_FRAME_HEADER_LEN as u64;
-            let n = read_full(wal, buf, at)?;
-            buf[n..].fill(0);
+            read_padded(wal, buf, page_offset(self.page_size, *frame))?;
             if self.has_page_sums {
                 page_sum::put(buf);
             }
@@ -132,9 +131,7 @@ impl View {
 
     /// Reads a page from the database file alone.
     pub(in crate::db) fn page_in_file(&self, pgno: Pgno, buf: &mut [u8]) -> std::io::Result<()> {
-        let n = read_full(&self.main, buf, self.page_size.offset(pgno))?;
-        buf[n..].fill(0);
-        Ok(())
+        read_padded(&self.main, buf, self.page_size.offset(pgno))
     }
 
     pub(in crate::db) fn main(&self) -> &Current {
@@ -143,7 +140,18 @@ impl View {
 
     /// Computes the checksum of every page. A truncated file without a WAL gives fewer than
     /// `page_count`.
-    pub(in crate::db) fn checksums(&self) -> std::io::Result<PageChecksums> {
+    pub(in crate::db) fn checksums(&self) -> Result<PageChecksums, DbError> {
+        self.scan().map_err(DbError::io("read", &self.path))
+    }
+
+    /// Reads the first page.
+    pub(in crate::db) fn first_page(&self) -> Result<Vec<u8>, DbError> {
+        let mut page = vec![0; self.page_size.len()];
+        let read = self.page(Pgno::ONE, &mut page);
+        read.map(|()| page).map_err(DbError::io("read", &self.path))
+    }
+
+    fn scan(&self) -> std::io::Result<PageChecksums> {
         let (len, page_len) = (self.main.metadata()?.len(), u64::from(self.page_size.get()));
         let in_file = match self.header.page_count_in_header {
             Some(_) => len / page_len,
@@ -183,9 +191,7 @@ impl DbFiles {
         let Some(view) = View::open(&self.paths, true)? else {
             return Ok(None);
         };
-        let mut page = vec![0; view.page_size.len()];
-        view.page(Pgno::ONE, &mut page)
-            .map_err(DbError::io("read", &self.paths.main))?;
+        let mut page = view.first_page()?;
         page.truncate(DB_HEADER_LEN);
         Ok(DbHeader::parse(&page).map(|_| page))
     }
@@ -193,12 +199,7 @@ impl DbFiles {
 
 /// Returns whether the pages of a database file have checksums of their own.
 pub(in crate::db) fn has_page_sums(main: &File) -> bool {
-    let mut head = [0; DB_HEADER_LEN];
-    let header = match read_full(main, &mut head, 0) {
-        Ok(n) if n == head.len() => DbHeader::parse(&head),
-        _ => None,
-    };
-    header.is_some_and(|header| {
+    read_header(main).is_some_and(|header| {
         let mut page = vec![0; header.page_size.len()];
         header.reserved > 0
             && read_full(main, &mut page, 0).is_ok_and(|n| n == page.len())
@@ -219,19 +220,12 @@ type Wal = (
 
 /// Finds the committed frames of a WAL.
 fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
-    let none = (None, HashMap::new(), None, None);
     let io = || DbError::io("read", &paths.wal);
-    let wal = match Current::open(&paths.wal) {
-        Ok(file) => file,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(none),
-        Err(e) => return Err(io()(e)),
+    let Some(wal) = if_found(Current::open(&paths.wal)).map_err(io())? else {
+        return Ok(Wal::default());
     };
-    let mut head = [0; WAL_HEADER_LEN];
-    if read_full(&wal, &mut head, 0).map_err(io())? < head.len() {
-        return Ok(none);
-    }
-    let Ok(header) = WalHeader::decode(&head) else {
-        return Ok(none);
+    let Some(header) = read_wal_header(&wal).map_err(io())? else {
+        return Ok(Wal::default());
     };
     let mut frames = HashMap::new();
     let (mut end, mut page_count) = (header.start(), None);
@@ -258,6 +252,13 @@ fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
         }
     }
     Ok((Some(wal), frames, Some((header, end)), page_count))
+}
+
+/// Reads the header of a WAL. A WAL that is too short, or whose header is invalid, has none.
+pub(crate) fn read_wal_header(wal: &File) -> std::io::Result<Option<WalHeader>> {
+    let mut head = [0; WAL_HEADER_LEN];
+    let len = read_full(wal, &mut head, 0)?;
+    Ok(WalHeader::decode(&head[..len]).ok())
 }
 
 /// Returns where the committed part of the WAL ends.

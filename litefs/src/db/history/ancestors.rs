@@ -102,9 +102,7 @@ impl History {
     ) -> Result<(), DbError> {
         let mut known = self.ancestors_upto(last);
         let is_valid = known.valid_at == Some(self.log.reset_count());
-        self.log
-            .restart(meta, older)
-            .map_err(self.files.log_error())?;
+        self.restart_log(meta, older)?;
         // A commit that is taken back leaves the file ahead of `last`.
         if is_valid && known.upto <= last.min(meta.max_txid) {
             known.valid_at = Some(self.log.reset_count());

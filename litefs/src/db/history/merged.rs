@@ -101,3 +101,21 @@ impl Merged {
         self.iter().map(sum).collect()
     }
 }
+
+/// Calls `each` with every page of an LTX file. Returns `false`, without a call, if the file has an
+/// invalid header or another page size.
+pub(in crate::db) fn each_page(
+    ltx: &[u8],
+    page_size: PageSize,
+    mut each: impl FnMut(Pgno, &[u8]),
+) -> Result<bool, ltx::LtxError> {
+    let mut decoder = match Decoder::new(ltx) {
+        Ok(decoder) if decoder.header().page_size == page_size => decoder,
+        _ => return Ok(false),
+    };
+    let mut page = vec![0; page_size.len()];
+    while let Some(pgno) = decoder.next_page(&mut page)? {
+        each(pgno, &page);
+    }
+    Ok(true)
+}

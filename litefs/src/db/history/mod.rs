@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use ltx::{Decoder, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
+use ltx::{Decoder, Encoder, PageSize, Pgno, Pos, Txid};
 use parking_lot::Mutex;
 use sqlite_format::header::DbHeader;
 
@@ -25,7 +25,8 @@ use self::retention::LogReaders;
 use crate::base::DbName;
 use crate::db::context::LoggedDb;
 use crate::db::diverged::Diverged;
-use crate::db::log::{Log, ReadAfter, RecordMeta};
+use crate::db::log::{Log, Older, ReadAfter, RecordMeta};
+use crate::db::range::ltx_header;
 use crate::db::{Content, DbError, DbFiles, Marker, Status};
 
 /// Ranges of more pages are stored uncompressed. Compaction may compress them.
@@ -81,19 +82,20 @@ impl History {
         self.log.sync().map(drop).map_err(self.files.log_error())
     }
 
+    /// Resets the log to the base `meta`.
+    pub(super) fn restart_log(&self, meta: &RecordMeta, older: Older) -> Result<(), DbError> {
+        (self.log.restart(meta, older)).map_err(self.files.log_error())
+    }
+
+    /// Appends a range to the log.
+    pub(super) fn append(&self, meta: &RecordMeta, ltx: &[u8]) -> Result<(), DbError> {
+        self.log.append(meta, ltx).map_err(self.files.log_error())
+    }
+
     /// Returns the entries of diverged transactions.
     pub(super) fn diverged(&self) -> Diverged<'_> {
-        let DbFiles {
-            name, paths, node, ..
-        } = &self.files;
         let (files, log) = (&self.files, &*self.log);
-        Diverged {
-            name,
-            paths,
-            node,
-            files,
-            log,
-        }
+        Diverged { files, log }
     }
 
     pub(super) fn encode(
@@ -102,21 +104,7 @@ impl History {
         meta: &RecordMeta,
         pages: impl ExactSizeIterator<Item = (Pgno, impl Deref<Target = [u8]>)>,
     ) -> Result<Vec<u8>, DbError> {
-        let header = Header {
-            flags: HeaderFlags::TRACKED,
-            page_size: meta.page_size,
-            commit: meta.commit,
-            min_txid: meta.min_txid,
-            max_txid: meta.max_txid,
-            timestamp_ms: meta.timestamp_ms,
-            pre_apply_checksum: (meta.min_txid.0 > 1).then_some(meta.pre_apply_checksum),
-            wal_offset: 0,
-            wal_size: 0,
-            // The log's own record holds the WAL cursor.
-            wal_salt1: 0,
-            wal_salt2: 0,
-            node_id: self.files.node.node_id,
-        };
+        let header = ltx_header(meta, self.files.node.node_id);
         // A buffer that grows leaves its smaller selves behind in the allocator.
         buf.clear();
         buf.reserve(pages.len() * (meta.page_size.len() / 32 * 35));
@@ -137,16 +125,13 @@ impl History {
 
     /// Describes a log that begins at the present position.
     pub(super) fn meta_here(&self, inner: &Content) -> RecordMeta {
+        let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
         RecordMeta {
             epoch: self.files.node.role.epoch.load(Ordering::Acquire),
-            min_txid: inner.pos.txid,
-            max_txid: inner.pos.txid,
             pre_apply_checksum: inner.pos.post_apply_checksum,
-            post_apply_checksum: inner.pos.post_apply_checksum,
             timestamp_ms: self.status.published.lock().timestamp_ms,
-            commit: inner.page_count,
-            page_size: inner.page_size.unwrap_or(PageSize::DEFAULT),
             wal: inner.cursor,
+            ..RecordMeta::at(inner.pos, page_size, inner.page_count)
         }
     }
 

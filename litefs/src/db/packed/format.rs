@@ -17,10 +17,10 @@
 //! Pages share a dictionary because SQLite moves cells between neighbours when it splits a page.
 
 use bytes::{Buf, BufMut};
-use ltx::{Decoder, Encoder, Header, HeaderFlags, LtxError, PageSize, Pgno};
+use ltx::{Decoder, Encoder, Header, LtxError, PageSize, Pgno};
 use lz4_flex::block::{DecompressError, compress_with_dict, decompress_into_with_dict};
 
-use crate::db::range::RangeMeta;
+use crate::db::range::{RangeMeta, ltx_header, to_log};
 
 /// The first bytes of a packed range, with the version of the format. LTX begins with `LTX1`.
 const MAGIC: &[u8; 4] = b"LTP1";
@@ -181,20 +181,7 @@ pub(super) fn is_smaller(len: usize, plain_len: usize) -> bool {
 
 /// Returns the LTX header that litefs gives a range.
 pub(in crate::db) fn header_of(meta: &RangeMeta, node_id: u64) -> Option<Header> {
-    Some(Header {
-        flags: HeaderFlags::TRACKED,
-        page_size: PageSize::new(meta.page_size)?,
-        commit: meta.commit,
-        min_txid: meta.min_txid,
-        max_txid: meta.max_txid,
-        timestamp_ms: meta.timestamp_ms,
-        pre_apply_checksum: (meta.min_txid.0 > 1).then_some(meta.pre),
-        wal_offset: 0,
-        wal_size: 0,
-        wal_salt1: 0,
-        wal_salt2: 0,
-        node_id,
-    })
+    Some(ltx_header(&to_log(meta).ok()?, node_id))
 }
 
 fn group_count(page_size: PageSize) -> usize {

@@ -77,10 +77,7 @@ impl Primary<'_> {
         }
         let old = OldPages::new(self.files, inner, WalFrames::Captured(self.programs));
         old.keep_delta(&from_log(&meta), &encoded);
-        let appended = self
-            .log
-            .append(&meta, &encoded)
-            .map_err(self.files.log_error());
+        let appended = self.history.append(&meta, &encoded);
         self.history
             .captured_bytes
             .fetch_add(encoded.len() as u64, Ordering::Relaxed);
@@ -197,14 +194,10 @@ impl Primary<'_> {
         };
         let meta = RecordMeta {
             epoch: self.status.epoch(),
-            min_txid: pos.txid,
-            max_txid: pos.txid,
             pre_apply_checksum: inner.pos.post_apply_checksum,
-            post_apply_checksum: pos.post_apply_checksum,
             timestamp_ms: clock::wall_ms(),
-            commit: page_count,
-            page_size,
             wal: cursor,
+            ..RecordMeta::at(pos, page_size, page_count)
         };
         self.history
             .continue_log(inner.pos.txid, &meta, Older::Remove)?;

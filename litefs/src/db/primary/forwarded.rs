@@ -23,13 +23,14 @@ use std::fs::OpenOptions;
 
 use bytes::Bytes;
 use ltx::{Checksum, Pgno, Pos};
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
 
 use super::full_scan::MAX_RANGE_LEN;
 use super::wal::{Scan, start_in};
 use super::writable::LastCommit;
 use crate::base::disk::crash_point;
 use crate::base::files::read_full;
+use crate::db::files::view::read_wal_header;
 use crate::db::log::{RecordMeta, WalCursor};
 use crate::db::range::LtxRange;
 use crate::db::{Busy, DbError, Primary, Writable, steps};
@@ -125,11 +126,7 @@ impl Primary<'_> {
         let before = inner.pos;
         let io = || DbError::io("read", &self.paths.wal);
         let wal = fuse::Current::open(&self.paths.wal).map_err(io())?;
-        let mut head = [0; WAL_HEADER_LEN];
-        if read_full(&wal, &mut head, 0).map_err(io())? < head.len() {
-            return Ok(None);
-        }
-        let Ok(header) = WalHeader::decode(&head) else {
+        let Some(header) = read_wal_header(&wal).map_err(io())? else {
             return Ok(None);
         };
         let start = start_in(&header, inner.cursor);
@@ -146,21 +143,14 @@ impl Primary<'_> {
             let at = frame_offset(header.page_size, start.frame_no + 1) + old as u64;
             let n = read_full(&wal, &mut frames[old..], at).map_err(io())?;
             frames.truncate(old + n - n % frame_len);
-            goes_on = scan.take(&frames[old..], frame_len) && n == wanted;
+            goes_on = scan.take(&frames[old..]) && n == wanted;
         }
         let Some(mut commit) = scan.commit else {
             return Ok(None);
         };
         commit.is_forwarded = true;
         let page_size = header.page_size;
-        self.commit_frames(
-            &mut inner,
-            &frames,
-            frame_len,
-            page_size,
-            &commit,
-            &scan.pgnos,
-        )?;
+        self.commit_frames(&mut inner, &frames, &scan, &commit)?;
         Ok(Some((frame_offset(page_size, start.frame_no + 1), before)))
     }
 
@@ -192,9 +182,7 @@ impl Primary<'_> {
         let Some(forwarded) = inner.forwarded.as_ref().filter(is_this) else {
             return Ok(());
         };
-        self.log
-            .append(&forwarded.meta, &forwarded.ltx)
-            .map_err(self.files.log_error())?;
+        self.history.append(&forwarded.meta, &forwarded.ltx)?;
         crash_point(steps::COMMIT_LOGGED);
         if let Some(forwarded) = inner.forwarded.take() {
             match forwarded.cursor() {

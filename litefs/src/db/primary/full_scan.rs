@@ -14,6 +14,7 @@ use ltx::Pgno;
 use super::commit::Range;
 use super::page_buffer::PageBuffer;
 use super::stand_in::Found;
+use crate::db::error::open_if_found;
 use crate::db::files::inspect::JournalState;
 use crate::db::files::view::cursor_of;
 use crate::db::log::WalCursor;
@@ -62,10 +63,8 @@ impl Primary<'_> {
                 return Ok(Scanned::Clean);
             }
         }
-        let main = match Current::open(&self.paths.main) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Scanned::Clean),
-            Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
+        let Some(main) = open_if_found(&self.paths.main, Current::open)? else {
+            return Ok(Scanned::Clean);
         };
         let stamp = Stamp::of(&main).map_err(DbError::io("stat", &self.paths.main))?;
         if inner.stamp == Some(stamp) && !inner.file.is_replaced() {
@@ -246,7 +245,7 @@ impl Primary<'_> {
 
     pub(super) fn prepare_view(&self, inner: &Writable, view: &View) -> Result<Seen, DbError> {
         let io = || DbError::io("read", &self.paths.main);
-        let mut sums = view.checksums().map_err(io())?;
+        let mut sums = view.checksums()?;
         self.damage.overlook_damage(inner, &mut sums); // INV-ROT-1
         if sums.page_count() < view.page_count {
             return Err(DbError::Incomplete {

@@ -22,7 +22,8 @@ use sqlite_format::journal;
 use super::commit::Range;
 use super::page_buffer::PageBuffer;
 use crate::base::disk::crash_point;
-use crate::base::files::read_full;
+use crate::base::files::{read_full, read_padded};
+use crate::db::error::open_if_found;
 use crate::db::{DbError, Marker, PageChecksums, Primary, Stamp, Writable, steps};
 
 impl Primary<'_> {
@@ -63,15 +64,11 @@ impl Primary<'_> {
     }
 
     fn capture_journal_locked(&self, inner: &mut Writable) -> Result<(), DbError> {
-        let journal = match File::open(&self.paths.journal) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            Err(e) => return Err(DbError::io("open", &self.paths.journal)(e)),
+        let Some(journal) = open_if_found(&self.paths.journal, File::open)? else {
+            return Ok(());
         };
-        let main = match Current::open(&self.paths.main) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            Err(e) => return Err(DbError::io("open", &self.paths.main)(e)),
+        let Some(main) = open_if_found(&self.paths.main, Current::open)? else {
+            return Ok(());
         };
         let mut journal_head = [0; journal::JOURNAL_HEADER_LEN];
         let n = read_full(&journal, &mut journal_head, 0)
@@ -85,7 +82,7 @@ impl Primary<'_> {
         let mut head = [0; DB_HEADER_LEN];
         let n = read_full(&main, &mut head, 0).map_err(io())?;
         let stamp = Stamp::of(&main).map_err(io())?;
-        let Some(header) = (n == head.len()).then(|| DbHeader::parse(&head)).flatten() else {
+        let Some(header) = DbHeader::parse(&head[..n]) else {
             return Ok(());
         };
         let page_count = header::page_count(&header, stamp.size);
@@ -135,8 +132,7 @@ impl Primary<'_> {
         let mut too_large: Option<PageChecksums> = None;
         let max_len = self.max_range_len(false);
         for pgno in candidates {
-            let n = read_full(main, &mut page, page_size.offset(pgno)).map_err(io())?;
-            page[n..].fill(0);
+            read_padded(main, &mut page, page_size.offset(pgno)).map_err(io())?;
             let sum = page_checksum(pgno, &page);
             if inner.checksums.get(pgno) == Some(sum) {
                 continue;

@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use ltx::{PageSize, Pgno, Pos, page_checksum};
 use sqlite_format::page_sum;
 use sqlite_format::wal::{
-    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset,
+    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset, page_offset,
 };
 
 use super::full_scan::MAX_RANGE_LEN;
@@ -24,7 +24,7 @@ use super::page_buffer::PageBuffer;
 use super::pending::within;
 use super::wal::{Commit, READ_LEN, Scan, Step};
 use crate::base::disk::crash_point;
-use crate::base::files::read_full;
+use crate::base::files::{read_full, read_padded};
 use crate::db::log::WalCursor;
 use crate::db::{DbError, PageChecksums, Primary, Writable, steps};
 
@@ -114,7 +114,7 @@ impl Primary<'_> {
                 .read(&mut piece[..wanted], frame_offset(page_size, seen + 1))
                 .map_err(DbError::io("read", &self.paths.wal))?;
             let whole = n - n % frame_len;
-            if !scan.take(&piece[..whole], frame_len) || whole < piece.len() {
+            if !scan.take(&piece[..whole]) || whole < piece.len() {
                 break;
             }
         }
@@ -139,7 +139,7 @@ impl Primary<'_> {
             .collect();
         let has_page_sums = self.has_page_sums(inner);
         let read = |frame_no: u32, page: &mut [u8]| {
-            let at = frame_offset(page_size, frame_no) + FRAME_HEADER_LEN as u64;
+            let at = page_offset(page_size, frame_no);
             (frames.read(page, at)).map_err(DbError::io("read", &self.paths.wal))?;
             if has_page_sums {
                 page_sum::put(page);
@@ -165,9 +165,8 @@ impl Primary<'_> {
         let grown = grown.filter(|p| *p != page_size.lock_pgno() && !latest.contains_key(p));
         let main = File::open(&self.paths.main).map_err(DbError::io("open", &self.paths.main))?;
         for pgno in grown {
-            let n = read_full(&main, &mut page, page_size.offset(pgno))
+            read_padded(&main, &mut page, page_size.offset(pgno))
                 .map_err(DbError::io("read", &self.paths.main))?;
-            page[n..].fill(0);
             sums.set(pgno, page_checksum(pgno, &page));
         }
         for (pgno, frame_no) in &latest {
@@ -293,13 +292,9 @@ impl Primary<'_> {
         if salts[..] != wanted[..] || of_wal.ok() != Some(undo.salts) {
             return Ok(false);
         }
-        self.node.disk.write_all_at(
-            steps::role::PENDING_UNDO,
-            &wal,
-            &salts.map(|byte| !byte),
-            at,
-        )?;
-        self.node.disk.sync_data(steps::role::PENDING_UNDO, &wal)?;
+        let (disk, step) = (&self.node.disk, steps::role::PENDING_UNDO);
+        disk.write_all_at(step, &wal, &salts.map(|byte| !byte), at)?;
+        disk.sync_data(step, &wal)?;
         Ok(true)
     }
 }

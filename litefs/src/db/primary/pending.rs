@@ -42,7 +42,7 @@ use super::wal::{Scan, start_in};
 use super::writable::LastCommit;
 use crate::base::disk::Disk;
 use crate::base::files::read_full;
-use crate::db::files::view::is_unsigned;
+use crate::db::files::view::{is_unsigned, read_wal_header};
 use crate::db::history::merged::Merged;
 use crate::db::log::{ReadAfter, WalCursor};
 use crate::db::programs::live_index::LiveHeader;
@@ -150,9 +150,7 @@ impl Primary<'_> {
         }
         commit.is_forwarded = self.status.is_borrowed();
         match frames {
-            Some(all) => {
-                self.commit_frames(&mut inner, &all, frame_len, page_size, &commit, &scan.pgnos)
-            }
+            Some(all) => self.commit_frames(&mut inner, &all, &scan, &commit),
             None => self.commit_oversized(&mut inner, &frames_there, &scan, &commit),
         }?;
         if !commit.is_forwarded {
@@ -180,7 +178,7 @@ impl Primary<'_> {
         let (mut frames, page_size) = (vec![0; len], scan.header.page_size);
         let at = frame_offset(page_size, scan.start.frame_no + 1);
         (there.read(&mut frames, at)).map_err(DbError::io("read", &self.paths.wal))?;
-        scan.take(&frames, FRAME_HEADER_LEN + page_size.len());
+        scan.take(&frames);
         Ok(Some(frames))
     }
 
@@ -235,11 +233,8 @@ impl Primary<'_> {
             return Ok(false);
         }
         let io = || DbError::io("read", &self.paths.wal);
-        let mut head = [0; WAL_HEADER_LEN];
-        let n = read_full(wal, &mut head, 0).map_err(io())?;
-        let is_same_wal = n == head.len()
-            && WalHeader::decode(&head).is_ok_and(|h| (h.salts.0, h.salts.1) == pending.salts);
-        if !is_same_wal {
+        let header = read_wal_header(wal).map_err(io())?;
+        if header.is_none_or(|h| (h.salts.0, h.salts.1) != pending.salts) {
             return Ok(false);
         }
         let mut there = vec![0; data.len()];
@@ -267,13 +262,10 @@ impl Primary<'_> {
         data: &[u8],
     ) -> Result<Option<Completed>, DbError> {
         let io = || DbError::io("read", &self.paths.wal);
-        let mut head = [0; WAL_HEADER_LEN];
-        if offset < WAL_HEADER_LEN as u64
-            || read_full(wal, &mut head, 0).map_err(io())? < head.len()
-        {
+        if offset < WAL_HEADER_LEN as u64 {
             return Ok(None);
         }
-        let Ok(header) = WalHeader::decode(&head) else {
+        let Some(header) = read_wal_header(wal).map_err(io())? else {
             return Ok(None);
         };
         let frame_len = (FRAME_HEADER_LEN + header.page_size.len()) as u64;
@@ -420,11 +412,10 @@ impl Primary<'_> {
     /// Tells the next start that the log is right, if a commit is in doubt. Without the WAL, that
     /// start could take the files for newer, and undo a commit that other nodes show (INV-HELD-1).
     pub(super) fn mark_if_in_doubt(&self) -> Result<(), DbError> {
-        let inner = self.lock_if_writable();
-        inner
-            .as_ref()
-            .and_then(|inner| inner.in_doubt())
-            .map_or(Ok(()), |_| self.files.mark(Marker::Healing))
+        match self.lock_if_writable() {
+            Some(inner) if inner.in_doubt().is_some() => self.files.mark(Marker::Healing),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn check_not_in_doubt(&self, inner: &Writable) -> Result<(), DbError> {

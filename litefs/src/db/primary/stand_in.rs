@@ -113,19 +113,26 @@ impl Primary<'_> {
         if next != Next::Drop {
             return Ok(Scanned::StandIn);
         }
-        let pos = inner.pos;
-        self.commit_drop(inner)?;
-        if what == StandIn::Foreign {
-            tracing::warn!(
-                db = %self.name, path = %self.paths.main.display(), was = %pos,
-                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
-                 the database: other nodes drop the database; the file stays here and is not \
-                 replicated"
-            );
+        match what {
+            StandIn::Foreign => self.drop_for_foreign_file(inner)?,
+            _ => self.commit_drop(inner)?,
         }
         inner.stamp = Some(stamp);
         inner.stand_in = None;
         Ok(Scanned::Clean)
+    }
+
+    /// Drops the database, because a file that SQLite cannot read has taken its place.
+    pub(in crate::db) fn drop_for_foreign_file(&self, inner: &mut Writable) -> Result<(), DbError> {
+        let pos = inner.pos;
+        self.commit_drop(inner)?;
+        tracing::warn!(
+            db = %self.name, path = %self.paths.main.display(), was = %pos,
+            "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
+             the database: other nodes drop the database; the file stays here and is not \
+             replicated"
+        );
+        Ok(())
     }
 
     /// Returns whether an unreadable or incomplete file has replaced the database. Such a file is
@@ -161,11 +168,8 @@ impl Primary<'_> {
             // A handoff takes the locks again and again, which keeps the watcher from doing this.
             let main = &self.paths.main;
             let stamp = Current::open(main).and_then(|main| Stamp::of(&main));
-            self.handle_stand_in(
-                &mut inner,
-                what,
-                stamp.map_err(DbError::io("look at", main))?,
-            )?;
+            let stamp = stamp.map_err(DbError::io("look at", main))?;
+            self.handle_stand_in(&mut inner, what, stamp)?;
         }
         Ok(true)
     }

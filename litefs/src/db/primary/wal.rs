@@ -15,8 +15,8 @@ use fuse::Current;
 use ltx::{PageSize, Pgno};
 use sqlite_format::page_sum;
 use sqlite_format::wal::{
-    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader,
-    WalHeader, frame_offset,
+    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, WalSalts,
+    frame_offset,
 };
 use sqlite_format::wal_index::{self, WalIndexHeader};
 
@@ -25,7 +25,8 @@ use super::oversized::Frames;
 use super::page_buffer::{PageBuffer, PageData, PageList};
 use super::pending::UNSIGNED;
 use crate::base::files::{current_len, read_full, with_suffix};
-use crate::db::files::view::is_unsigned;
+use crate::db::error::open_if_found;
+use crate::db::files::view::{is_unsigned, read_wal_header};
 use crate::db::log::WalCursor;
 use crate::db::programs::live_index::LiveHeader;
 use crate::db::range::RANGE_LEN;
@@ -129,15 +130,10 @@ impl Primary<'_> {
         };
         let mut head = [0; FRAME_HEADER_LEN];
         let at = frame_offset(page_size, cursor.frame_no + 1);
+        let salts = WalSalts(cursor.salt1, cursor.salt2);
         read_full(wal, &mut head, at).is_ok_and(|n| n == head.len())
-            && WalFrameHeader::decode(&head)
-                .is_some_and(|h| (h.salts.0, h.salts.1) == (cursor.salt1, cursor.salt2))
-            || {
-                let mut header = [0; WAL_HEADER_LEN];
-                read_full(wal, &mut header, 0).is_ok_and(|n| n == header.len())
-                    && WalHeader::decode(&header)
-                        .is_ok_and(|h| (h.salts.0, h.salts.1) != (cursor.salt1, cursor.salt2))
-            }
+            && WalFrameHeader::decode(&head).is_some_and(|h| h.salts == salts)
+            || matches!(read_wal_header(wal), Ok(Some(h)) if h.salts != salts)
     }
 
     /// Returns whether a quick check shows that all commits are captured. Does not wait: during a
@@ -207,11 +203,7 @@ impl Primary<'_> {
                 // database, and deletes one beside an empty file.
                 return Ok(Step::Done);
             }
-            match File::open(&self.paths.wal) {
-                Ok(file) => inner.wal.file = Some(file),
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Step::Done),
-                Err(e) => return Err(DbError::io("open", &self.paths.wal)(e)),
-            }
+            inner.wal.file = open_if_found(&self.paths.wal, File::open)?;
         }
         let step = self.with_wal(inner, |inner, wal| self.capture_frames(inner, wal, extent))?;
         Ok(step.unwrap_or(Step::Done))
@@ -238,12 +230,8 @@ impl Primary<'_> {
         wal: &File,
         extent: impl Fn(&WalHeader) -> Option<Extent>,
     ) -> Result<Step, DbError> {
-        let io = || DbError::io("read", &self.paths.wal);
-        let mut head = [0; WAL_HEADER_LEN];
-        if read_full(wal, &mut head, 0).map_err(io())? < head.len() {
-            return Ok(Step::Done);
-        }
-        let Ok(header) = WalHeader::decode(&head) else {
+        let header = read_wal_header(wal).map_err(DbError::io("read", &self.paths.wal))?;
+        let Some(header) = header else {
             return Ok(Step::Done);
         };
         let Some(extent) = extent(&header) else {
@@ -421,7 +409,7 @@ impl Primary<'_> {
             let n = read_full(wal, &mut frames[old..], offset)
                 .map_err(DbError::io("read", &self.paths.wal))?;
             frames.truncate(old + n - n % frame_len);
-            at_end = !scan.take(&frames[old..], frame_len) || n < wanted || frames.len() == old;
+            at_end = !scan.take(&frames[old..]) || n < wanted || frames.len() == old;
             if let Some(last) = last {
                 at_end |= frames.len() / frame_len >= (last - start.frame_no) as usize;
             }
@@ -436,9 +424,7 @@ impl Primary<'_> {
                 path: self.paths.wal.clone(),
             }),
             None => Ok(Step::Done),
-            Some(commit) => {
-                self.commit_frames(inner, &frames, frame_len, page_size, &commit, &scan.pgnos)
-            }
+            Some(commit) => self.commit_frames(inner, &frames, &scan, &commit),
         };
         if frames.capacity() > KEEP_BUFFER {
             frames = Vec::new();
@@ -451,24 +437,20 @@ impl Primary<'_> {
         &self,
         inner: &mut Writable,
         frames: &[u8],
-        frame_len: usize,
-        page_size: PageSize,
+        scan: &Scan<'_>,
         commit: &Commit,
-        pgnos: &[Pgno],
     ) -> Result<Step, DbError> {
+        let page_size = scan.header.page_size;
         // Latest version of each page: sort by page, then frame, and keep the last of each.
-        let mut order: Vec<(Pgno, usize)> = pgnos[..commit.frame_count]
-            .iter()
-            .enumerate()
-            .map(|(i, pgno)| (*pgno, i))
-            .collect();
+        let pgnos = &scan.pgnos[..commit.frame_count];
+        let mut order: Vec<(Pgno, usize)> = pgnos.iter().copied().zip(0..).collect();
         order.sort_unstable();
         let lock_pgno = page_size.lock_pgno();
         let mut pages = PageList::with_capacity(order.len());
         for (i, (pgno, frame)) in order.iter().enumerate() {
             let is_last = order.get(i + 1).is_none_or(|(next, _)| next != pgno);
             if is_last && pgno.get() <= commit.page_count && *pgno != lock_pgno {
-                let at = frame * frame_len + FRAME_HEADER_LEN;
+                let at = frame * (FRAME_HEADER_LEN + page_size.len()) + FRAME_HEADER_LEN;
                 pages.push((*pgno, PageData::Borrowed(&frames[at..at + page_size.len()])));
             }
         }
@@ -546,22 +528,18 @@ impl Primary<'_> {
         }
         let mut have = pages[first..].iter().map(|(pgno, _)| *pgno).peekable();
         let mut missing = PageBuffer::default();
-        let mut main = None;
+        let (path, mut main) = (&self.paths.main, None);
         for pgno in (known + 1..=page_count).filter_map(Pgno::new) {
             if have.next_if_eq(&pgno).is_some() || pgno == page_size.lock_pgno() {
                 continue;
             }
+            let file = match &main {
+                Some(file) => file,
+                None => main.insert(Current::open(path).map_err(DbError::io("open", path))?),
+            };
             let mut data = vec![0; page_size.len()];
-            if main.is_none() {
-                main = Some(
-                    Current::open(&self.paths.main)
-                        .map_err(DbError::io("open", &self.paths.main))?,
-                );
-            }
-            if let Some(file) = &main {
-                read_full(file, &mut data, page_size.offset(pgno))
-                    .map_err(DbError::io("read", &self.paths.main))?;
-            }
+            read_full(file, &mut data, page_size.offset(pgno))
+                .map_err(DbError::io("read", path))?;
             missing.push(pgno, &data);
         }
         Ok(missing.into_pages())
@@ -681,8 +659,8 @@ impl<'a> Scan<'a> {
     }
 
     /// Scans the next frames. Returns `false` at the first invalid one.
-    pub(super) fn take(&mut self, frames: &[u8], frame_len: usize) -> bool {
-        for frame in frames.chunks_exact(frame_len) {
+    pub(super) fn take(&mut self, frames: &[u8]) -> bool {
+        for frame in frames.chunks_exact(FRAME_HEADER_LEN + self.header.page_size.len()) {
             let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
                 return false;
             };

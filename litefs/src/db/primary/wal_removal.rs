@@ -59,9 +59,7 @@ impl Primary<'_> {
         let Some(file) = View::open(self.paths, false)? else {
             return Ok(false);
         };
-        let sums = file
-            .checksums()
-            .map_err(DbError::io("read", &self.paths.main))?;
+        let sums = file.checksums()?;
         let is_abandoned = sums.total() == pending.before.post_apply_checksum;
         if is_abandoned {
             self.doubt_pending(&mut inner);
@@ -135,7 +133,7 @@ impl Primary<'_> {
         };
         let io = || DbError::io("read", &self.paths.main);
         let stamp = Stamp::of(view.main()).map_err(io())?;
-        let len = u64::from(inner.page_count) * u64::from(view.page_size.get());
+        let len = view.page_size.len_of(inner.page_count);
         if inner.trouble.is_some() || inner.page_size != Some(view.page_size) {
             return Ok(true); // compared in any case
         }

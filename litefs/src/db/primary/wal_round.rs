@@ -25,12 +25,12 @@ use fuse::Current;
 use ltx::{Checksum, Pgno, page_checksum};
 use sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalFrameHeader, WalHeader, WalSalts,
-    frame_offset,
+    frame_offset, page_offset,
 };
 
 use super::wal::{Step, start_in};
 use super::writable::LastCommit;
-use crate::base::files::read_full;
+use crate::base::files::{read_full, read_padded};
 use crate::db::files::view::{cursor_of, is_unsigned};
 use crate::db::log::WalCursor;
 use crate::db::{Content, DbError, Primary, View, Writable};
@@ -264,8 +264,7 @@ impl Round<'_> {
             if in_file.contains_key(&head.pgno) {
                 continue;
             }
-            let n = read_full(main, &mut page, page_size.offset(head.pgno))?;
-            page[n..].fill(0);
+            read_padded(main, &mut page, page_size.offset(head.pgno))?;
             let sum = page_checksum(head.pgno, &page);
             in_file.insert(head.pgno, sum);
             if !is_known || inner.checksums.get(head.pgno) != Some(sum) {
@@ -282,7 +281,7 @@ impl Round<'_> {
             let Some(head) = self.head(frame_no)? else {
                 break;
             };
-            let at = frame_offset(page_size, frame_no) + FRAME_HEADER_LEN as u64;
+            let at = page_offset(page_size, frame_no);
             read_full(self.wal, &mut page, at)?;
             match in_file.get(&head.pgno) == Some(&page_checksum(head.pgno, &page)) {
                 true => others.remove(&head.pgno),

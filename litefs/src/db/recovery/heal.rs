@@ -1,7 +1,8 @@
 //! Restores pages that the files of a database lost, from the log.
 
-use ltx::{Decoder, PageSize, Pgno};
+use ltx::{PageSize, Pgno};
 
+use crate::db::history::merged::each_page;
 use crate::db::{Content, DbError, Marker, PageChecksums, Recovery, Stamp, Writable, steps};
 
 impl Recovery<'_> {
@@ -15,14 +16,7 @@ impl Recovery<'_> {
         }
         if is_there && inner.file.is_replaced() {
             // The marker shows that a program replaced the file, so nothing was lost by accident.
-            let pos = inner.pos;
-            self.primary.commit_drop(inner)?;
-            tracing::warn!(
-                db = %self.name, path = %self.paths.main.display(), was = %pos,
-                "a file that SQLite cannot read, perhaps an encrypted one, has taken the place of \
-                 the database: other nodes drop the database; the file stays here and is not \
-                 replicated"
-            );
+            self.primary.drop_for_foreign_file(inner)?;
             return self.history.sync();
         }
         let nothing = PageChecksums::new(inner.page_size.unwrap_or(PageSize::DEFAULT));
@@ -98,21 +92,16 @@ impl Recovery<'_> {
                 break;
             }
             let Ok(record) = record else { break };
-            let mut decoder = match Decoder::new(&record.ltx) {
-                Ok(d) if d.header().page_size == page_size => d,
-                _ => break,
-            };
-            let mut page = vec![0; page_size.len()];
-            while let Some(pgno) = decoder
-                .next_page(&mut page)
-                .map_err(self.files.ltx_error())?
-            {
+            let take = |pgno, page: &[u8]| {
                 if let Some(slot @ None) = missing.get_mut(&pgno)
-                    && expected.get(pgno) == Some(ltx::page_checksum(pgno, &page))
+                    && expected.get(pgno) == Some(ltx::page_checksum(pgno, page))
                 {
-                    *slot = Some(page.clone());
+                    *slot = Some(page.to_vec());
                     left -= 1;
                 }
+            };
+            if !each_page(&record.ltx, page_size, take).map_err(self.files.ltx_error())? {
+                break;
             }
         }
         if left > 0 && !allows_gaps {
@@ -127,25 +116,11 @@ impl Recovery<'_> {
         self.files.mark(Marker::Healing)?;
         self.files
             .fold_wal_into_file(inner, self.damage.is_page_damaged(Pgno::ONE))?;
-        let io = || DbError::io("write", &self.paths.main);
         for (pgno, page) in missing.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
-            self.node
-                .disk
-                .write_all_at(steps::HEAL_PAGE, &main, page, page_size.offset(*pgno))
-                .map_err(io())?;
+            main.write_page(steps::HEAL_PAGE, page_size, *pgno, page)?;
         }
-        self.node
-            .disk
-            .set_len(
-                steps::HEAL_CUT,
-                &main,
-                u64::from(inner.page_count) * u64::from(page_size.get()),
-            )
-            .map_err(io())?;
-        self.node
-            .disk
-            .sync_data(steps::FILES_SYNC, &main)
-            .map_err(io())?;
+        main.resize(steps::HEAL_CUT, page_size.len_of(inner.page_count))?;
+        main.sync(steps::FILES_SYNC)?;
         self.files.end_healing()?;
         tracing::warn!(db = %self.name, pages = missing.len() - left, pos = %inner.pos, "pages lost by the files were written back from the log");
         inner.checksums = expected;
@@ -173,18 +148,13 @@ impl Recovery<'_> {
         let mut seen = std::collections::BTreeSet::new();
         for record in self.log.newest_first() {
             let Ok(record) = record else { return Ok(None) };
-            let mut decoder = match Decoder::new(&record.ltx) {
-                Ok(d) if d.header().page_size == page_size => d,
-                _ => return Ok(None),
-            };
-            let mut page = vec![0; page_size.len()];
-            while let Some(pgno) = decoder
-                .next_page(&mut page)
-                .map_err(self.files.ltx_error())?
-            {
+            let note = |pgno: Pgno, page: &[u8]| {
                 if pgno.get() <= inner.page_count && seen.insert(pgno) {
-                    expected.set(pgno, ltx::page_checksum(pgno, &page));
+                    expected.set(pgno, ltx::page_checksum(pgno, page));
                 }
+            };
+            if !each_page(&record.ltx, page_size, note).map_err(self.files.ltx_error())? {
+                return Ok(None);
             }
         }
         Ok((expected.total() == total).then_some(expected))

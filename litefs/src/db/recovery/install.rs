@@ -56,7 +56,7 @@ impl Recovery<'_> {
         let io = || DbError::io("write", main);
         let file = self.files.open_to_overwrite(inner)?;
         let size = delta.page_size;
-        let len = u64::from(delta.page_count) * u64::from(size.get());
+        let len = size.len_of(delta.page_count);
         if file.metadata().map_err(io())?.len() < len
             && let Err(error) = rustix::fs::fallocate(&*file, FallocateFlags::empty(), 0, len)
             && error != Errno::OPNOTSUPP
@@ -69,19 +69,10 @@ impl Recovery<'_> {
             copy_file
                 .read_exact_at(&mut page, size.offset(pgno))
                 .map_err(DbError::io("read", copy))?;
-            self.node
-                .disk
-                .write_all_at(steps::COPY_WRITE, &file, &page, size.offset(pgno))
-                .map_err(io())?;
+            file.write_page(steps::COPY_WRITE, size, pgno, &page)?;
         }
-        self.node
-            .disk
-            .set_len(steps::COPY_WRITE, &file, len)
-            .map_err(io())?;
-        self.node
-            .disk
-            .sync_data(steps::COPY_WRITE, &file)
-            .map_err(io())?;
+        file.resize(steps::COPY_WRITE, len)?;
+        file.sync(steps::COPY_WRITE)?;
         Ok(true)
     }
 }

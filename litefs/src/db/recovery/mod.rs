@@ -179,13 +179,8 @@ pub(super) fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth)
     node.disk
         .create_dir_all(steps::FILES_CREATE, &paths.meta)
         .map_err(DbError::io("create directory", &paths.meta))?;
-    let (log, opened) =
-        Log::open(node.disk.clone(), &paths.meta, node.log_options).map_err(|source| {
-            DbError::Log {
-                db: name.to_string(),
-                source,
-            }
-        })?;
+    let (log, opened) = Log::open(node.disk.clone(), &paths.meta, node.log_options)
+        .map_err(DbError::of_log(name))?;
     let mut health = LogHealth::Whole;
     for finding in &opened.findings {
         match finding {

@@ -123,9 +123,7 @@ impl Recovery<'_> {
         why: &str,
     ) -> Result<(), DbError> {
         let is_whole = view.is_whole();
-        let actual = view
-            .checksums()
-            .map_err(DbError::io("read", &self.paths.main))?;
+        let actual = view.checksums()?;
         // The WAL's frames go on top of the page checksums. Without those, the range would get a
         // wrong checksum.
         if age == Age::Same
@@ -181,9 +179,7 @@ impl Recovery<'_> {
             {
                 return Ok(false);
             }
-            let mut page = vec![0; view.page_size.len()];
-            view.page(Pgno::ONE, &mut page)
-                .map_err(DbError::io("read", &self.paths.main))?;
+            let page = view.first_page()?;
             let is_same = inner.checksums.get(Pgno::ONE) == Some(page_checksum(Pgno::ONE, &page));
             return Ok(is_same
                 || matches!(
@@ -224,9 +220,7 @@ impl Recovery<'_> {
                     && has_all_commits
                     && inner.page_size == Some(view.page_size) =>
             {
-                let mut page = vec![0; view.page_size.len()];
-                view.page(Pgno::ONE, &mut page)
-                    .map_err(DbError::io("read", &self.paths.main))?;
+                let page = view.first_page()?;
                 inner.checksums.get(Pgno::ONE) == Some(page_checksum(Pgno::ONE, &page))
             }
             _ => false,
@@ -245,9 +239,7 @@ impl Recovery<'_> {
             max_txid: txid,
             ..end
         };
-        self.log
-            .restart(&meta, Older::Quarantine)
-            .map_err(self.files.log_error())?;
+        self.history.restart_log(&meta, Older::Quarantine)?;
         inner.pos = meta.pos();
         tracing::warn!(db = %self.name, was = %end.pos(), now = %inner.pos, "the end of the log is lost; its TXIDs are not reused");
         Ok(())

@@ -78,9 +78,7 @@ impl Recovery<'_> {
         } else {
             view.page_count
         };
-        let actual = view
-            .checksums()
-            .map_err(DbError::io("read", &self.paths.main))?;
+        let actual = view.checksums()?;
         if actual.total() == inner.pos.post_apply_checksum && actual.page_count() == page_count {
             inner.checksums = actual;
             return Ok(());

@@ -88,9 +88,7 @@ impl Recovery<'_> {
             ..end
         };
         tracing::warn!(db = %self.name, was = %end.pos(), now = %table.at, "the log continues from the position of the page checksums");
-        self.log
-            .restart(&meta, Older::Quarantine)
-            .map_err(self.files.log_error())?;
+        self.history.restart_log(&meta, Older::Quarantine)?;
         Ok(true)
     }
 
@@ -137,20 +135,15 @@ impl Recovery<'_> {
                 }
                 let mut decoder = Decoder::new(&record.ltx).map_err(self.files.ltx_error())?;
                 let header = decoder.header().clone();
-                if inner.page_size != Some(header.page_size) {
-                    inner.checksums = PageChecksums::new(header.page_size);
-                }
-                inner.checksums.truncate(header.commit);
+                let mut sums = Vec::new();
                 let mut page = vec![0; header.page_size.len()];
                 while let Some(pgno) = decoder
                     .next_page(&mut page)
                     .map_err(self.files.ltx_error())?
                 {
-                    inner.checksums.set(pgno, ltx::page_checksum(pgno, &page));
+                    sums.push((pgno, ltx::page_checksum(pgno, &page)));
                 }
-                inner.page_size = (header.commit > 0).then_some(header.page_size);
-                inner.page_count = header.commit;
-                inner.pos = record.meta.pos();
+                inner.advance(record.meta.pos(), header.page_size, header.commit, &sums);
                 inner.cursor = record.meta.wal;
                 inner.stamp = None;
             }

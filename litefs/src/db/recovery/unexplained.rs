@@ -33,9 +33,7 @@ impl Recovery<'_> {
         let Some(view) = View::open_as(self.paths, true, inner.page_size)? else {
             return Ok(());
         };
-        let mut actual = view
-            .checksums()
-            .map_err(DbError::io("read", &self.paths.main))?;
+        let mut actual = view.checksums()?;
         let is_comparable = inner.page_size == Some(view.page_size) && !inner.is_damaged();
         let mut is_explained = inner.file.is_replaced() || inner.page_count == 0;
         if is_comparable && !is_explained {
@@ -142,8 +140,6 @@ impl Recovery<'_> {
             timestamp_ms: crate::base::clock::wall_ms(),
             ..self.history.meta_here(inner)
         };
-        self.log
-            .restart(&meta, older)
-            .map_err(self.files.log_error())
+        self.history.restart_log(&meta, older)
     }
 }

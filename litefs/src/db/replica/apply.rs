@@ -8,7 +8,6 @@ use ltx::{Checksum, PageSize, Pgno, Pos};
 
 use super::pages::{Pages, write_file};
 use crate::base::disk::{OpenMode, crash_point};
-use crate::db::diverged::Divergence;
 use crate::db::diverged_entry::Reason;
 use crate::db::files::overwrite::is_blank;
 use crate::db::history::merged::Merged;
@@ -76,19 +75,17 @@ impl Replica<'_> {
             return Ok(known);
         };
         let overlaps = first.meta.min_txid <= known.txid;
+        let mismatch = || DbError::PosMismatch {
+            have: known,
+            want: first.meta.pre_pos(),
+        };
         if !overlaps && first.meta.pre_pos() != known {
-            return Err(DbError::PosMismatch {
-                have: known,
-                want: first.meta.pre_pos(),
-            });
+            return Err(mismatch());
         }
         if overlaps && !self.is_surely_within(first.meta.epoch, sender_epoch) {
             // The range could overwrite diverged pages unnoticed. A snapshot finds where the
             // histories diverge.
-            return Err(DbError::PosMismatch {
-                have: known,
-                want: first.meta.pre_pos(),
-            });
+            return Err(mismatch());
         }
         let Some(merged) = Merged::of(self.files, records)? else {
             return Ok(known);
@@ -97,22 +94,13 @@ impl Replica<'_> {
             && inner.page_count > 0
             && inner.page_size != Some(merged.page_size)
         {
-            return Err(DbError::PosMismatch {
-                have: known,
-                want: first.meta.pre_pos(),
-            });
+            return Err(mismatch());
         }
         let sums = merged.sums();
-        let target = Pos {
-            txid: last.meta.max_txid,
-            post_apply_checksum: last.meta.post,
-        };
+        let target = last.meta.post_pos();
         if inner.checksums.total_after(merged.page_count, &sums) != target.post_apply_checksum {
             // The pages belong to another history. A delta snapshot resolves that.
-            return Err(DbError::PosMismatch {
-                have: known,
-                want: first.meta.pre_pos(),
-            });
+            return Err(mismatch());
         }
         let is_log_reset = self.log_records(inner, records, overlaps, &merged)?;
         if sync {
@@ -170,33 +158,19 @@ impl Replica<'_> {
             // Use the sender's epoch. A takeover compares epochs (INV-TAKEOVER-2), and an older
             // copy must not win.
             epoch: sender_epoch,
-            min_txid: at.txid,
-            max_txid: at.txid,
             pre_apply_checksum: inner.pos.post_apply_checksum,
-            post_apply_checksum: at.post_apply_checksum,
             timestamp_ms: crate::base::clock::wall_ms(),
-            commit: 0,
-            page_size,
-            wal: None,
+            ..RecordMeta::at(at, page_size, 0)
         };
         let was_primary = &self.node.role.was_primary;
         let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
         let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
-            let older = self.history.diverged().save_diverged(&Divergence {
-                reason: Reason::Dropped,
-                last: inner.pos,
-                fork: None,
-                winner: Some((sender_epoch, at)),
-                note: None,
-            })?;
-            self.history.diverged().mark_diverged_saved(at)?;
-            older
+            let (diverged, winner) = (self.history.diverged(), (sender_epoch, at));
+            diverged.save_and_mark(Reason::Dropped, inner.pos, None, winner)?
         } else {
             Older::Remove
         };
-        self.log
-            .restart(&meta, older)
-            .map_err(self.files.log_error())?;
+        self.history.restart_log(&meta, older)?;
         inner.unconfirmed = None;
         *self.status.durable.lock() = Pos::ZERO;
         let merged = Merged::empty(page_size);
@@ -245,19 +219,17 @@ impl Replica<'_> {
                 self.history
                     .encode(std::mem::take(&mut inner.encoded), &meta, merged.iter())?;
             let appended = if is_continued {
-                self.log.append(&meta, &ltx)
+                self.history.append(&meta, &ltx)
             } else {
                 let base = RecordMeta {
                     min_txid: meta.max_txid,
                     ..meta
                 };
                 *self.status.durable.lock() = Pos::ZERO;
-                self.log.restart(&base, Older::Quarantine)
+                self.history.restart_log(&base, Older::Quarantine)
             };
             inner.encoded = ltx;
-            return appended
-                .map_err(self.files.log_error())
-                .map(|()| !is_continued);
+            return appended.map(|()| !is_continued);
         }
         self.append_records(records).map(|()| false)
     }
@@ -269,9 +241,7 @@ impl Replica<'_> {
             // it.
             let end = self.log.end().map_or(0, |end| end.epoch);
             meta.epoch = self.epoch_of(meta.epoch).max(end);
-            self.log
-                .append(&meta, &record.ltx)
-                .map_err(self.files.log_error())?;
+            self.history.append(&meta, &record.ltx)?;
         }
         Ok(())
     }

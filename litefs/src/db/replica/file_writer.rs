@@ -23,12 +23,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::{PageSize, Pgno};
 use sqlite_format::header::DbHeader;
 use sqlite_format::locks::{LockKind, OfdLocks, db};
 
-use super::pages::Pages;
-use super::pages::{reserve_room, write_file};
+use super::pages::{Pages, reserve_room, write_in_order};
 use super::seal::Seal;
 use super::wal_writer::{lock, open_backing};
 use crate::base::files::with_suffix;
@@ -110,14 +108,17 @@ impl ReplicaFile {
             if !self.is_sealed() {
                 return Ok(Written::Nothing);
             }
-            let len = u64::from(pages.page_count()) * u64::from(pages.page_size().get());
-            let written =
-                reserve_room(&*node.disk, &self.backing, len).map(|()| {
-                    match write_file(&*node.disk, &self.backing, &FirstPageLast(pages)) {
-                        Ok(()) => Written::All,
-                        Err(error) => Written::Torn(io()(error)),
-                    }
-                });
+            let len = pages.page_size().len_of(pages.page_count());
+            let written = reserve_room(&*node.disk, &self.backing, len).map(|()| {
+                // The change counter is on the first page, which goes last. A reader without locks
+                // then drops what it cached meanwhile.
+                let mut pgnos = pages.pgnos();
+                let first = pgnos.next();
+                match write_in_order(&*node.disk, &self.backing, pages, pgnos.chain(first)) {
+                    Ok(()) => Written::All,
+                    Err(error) => Written::Torn(io()(error)),
+                }
+            });
             // After an error the old seal stays, and the file is compared.
             seal = Seal::of(&self.backing).unwrap_or(seal);
             let written = written.map(|written| match (written, node.show(&paths.relative)) {
@@ -171,28 +172,5 @@ impl ReplicaFile {
     fn is_unread(&self) -> io::Result<bool> {
         let reader = OfdLocks::new(self.locked.as_fd()).conflict(LockKind::Write, db::SHARED)?;
         Ok(reader.is_none() && !self.files.is_dotfile_locked())
-    }
-}
-
-/// Writes the change counter last. A reader without locks then drops what it cached meanwhile.
-struct FirstPageLast<'a>(&'a dyn Pages);
-
-impl Pages for FirstPageLast<'_> {
-    fn page_size(&self) -> PageSize {
-        self.0.page_size()
-    }
-
-    fn page_count(&self) -> u32 {
-        self.0.page_count()
-    }
-
-    fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
-        let mut pgnos = self.0.pgnos();
-        let first = pgnos.next();
-        Box::new(pgnos.chain(first))
-    }
-
-    fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()> {
-        self.0.read(pgno, to)
     }
 }

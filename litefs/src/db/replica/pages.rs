@@ -77,11 +77,21 @@ impl Pages for InFile<'_> {
 }
 
 /// Writes pages into a database file, and sets its length.
-pub(super) fn write_file(disk: &dyn Disk, file: &File, pages: &dyn Pages) -> std::io::Result<()> {
+pub(super) fn write_file(disk: &dyn Disk, file: &File, pages: &dyn Pages) -> io::Result<()> {
+    write_in_order(disk, file, pages, pages.pgnos())
+}
+
+/// Writes the pages that `pgnos` names, in that order, and sets the file's length.
+pub(super) fn write_in_order(
+    disk: &dyn Disk,
+    file: &File,
+    pages: &dyn Pages,
+    pgnos: impl Iterator<Item = Pgno>,
+) -> io::Result<()> {
     // Neighbours go in one write.
     let mut run: Vec<u8> = Vec::new();
     let mut run_start = 0;
-    for pgno in pages.pgnos() {
+    for pgno in pgnos {
         let at = pages.page_size().offset(pgno);
         if run_start + run.len() as u64 != at || run.len() > 1 << 20 {
             disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
@@ -91,11 +101,8 @@ pub(super) fn write_file(disk: &dyn Disk, file: &File, pages: &dyn Pages) -> std
         pages.read(pgno, &mut run)?;
     }
     disk.write_all_at(steps::APPLY_FILE, file, &run, run_start)?;
-    disk.set_len(
-        steps::APPLY_FILE_CUT,
-        file,
-        u64::from(pages.page_count()) * u64::from(pages.page_size().get()),
-    )
+    let len = pages.page_size().len_of(pages.page_count());
+    disk.set_len(steps::APPLY_FILE_CUT, file, len)
 }
 
 /// Makes a full disk show before the first page of a file is overwritten.

@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use ltx::{Pgno, Pos};
@@ -87,4 +87,10 @@ pub(in crate::db) struct ReaderState {
     pub(in crate::db) unconfirmed_at_start: OnceLock<(Instant, Pos)>,
     /// The position of files that a start could not restore. No reader may see them.
     pub(in crate::db) unrestored_at_start: OnceLock<(Instant, Pos)>,
+}
+
+impl ReaderState {
+    pub(in crate::db) fn has_lockless_writer(&self) -> bool {
+        self.has_lockless_writer.load(Ordering::Acquire)
+    }
 }

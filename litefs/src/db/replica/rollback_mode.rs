@@ -6,7 +6,6 @@
 //! A connection that has seen a WAL uses it until it closes, so there is no other way back.
 
 use std::fs::File;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ltx::Pgno;
@@ -56,10 +55,7 @@ impl Replica<'_> {
         // A writer of the file would hold SHARED while this node has to catch up for its loan.
         !self.node.role.forwards_writes
             && self.node.mount.replica_wal != WalPolicy::Always
-            && !self
-                .reader_state
-                .has_lockless_writer
-                .load(Ordering::Acquire)
+            && !self.reader_state.has_lockless_writer()
             && header().is_some_and(|header| !header.is_wal())
     }
 

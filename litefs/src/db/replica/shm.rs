@@ -58,17 +58,10 @@ impl Shm for MappedShm {
         if old < len {
             // Write zeros instead of leaving a hole, which would cause SIGBUS on a full disk.
             let missing = usize::try_from(len - old).map_err(io::Error::other)?;
+            let (disk, step) = (&self.node.disk, steps::REPLICA_WAL_BUILD);
             self.node.in_mount(|| {
-                self.node
-                    .disk
-                    .write_all_at(steps::REPLICA_WAL_BUILD, &self.file, &vec![0; missing], old)
-                    .inspect_err(|_| {
-                        drop(
-                            self.node
-                                .disk
-                                .set_len(steps::REPLICA_WAL_BUILD, &self.file, old),
-                        )
-                    })
+                disk.write_all_at(step, &self.file, &vec![0; missing], old)
+                    .inspect_err(|_| drop(disk.set_len(step, &self.file, old)))
             })?;
         }
         while Shm::len(self) < len {

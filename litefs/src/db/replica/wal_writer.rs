@@ -31,15 +31,16 @@ use ltx::{PageSize, Pgno};
 use sqlite_format::locks::{LockRange, OfdLocks, db, shm as shm_lock};
 use sqlite_format::page_sum;
 use sqlite_format::wal::{
-    ByteOrder, WAL_FRAME_HEADER_LEN, WalFrameHeader, WalHeader, WalSalts, frame_offset,
+    ByteOrder, WAL_FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, WalSalts,
+    frame_offset, page_offset,
 };
 use sqlite_format::wal_index::{READ_MARK_UNUSED, WalIndex, WalIndexHeader};
 
 use super::pages::Pages;
 use super::seal::Seal;
 use super::shm::MappedShm;
-use crate::base::disk::crash_point;
-use crate::base::files::{read_full, with_suffix};
+use crate::base::disk::{Step, crash_point};
+use crate::base::files::{read_padded, with_suffix};
 use crate::db::log::WalCursor;
 use crate::db::{Busy, DbError, DbFiles, DbPaths, NodeContext, steps};
 
@@ -156,14 +157,7 @@ impl ReplicaWal {
 
     /// Writes the header of a new WAL. From then on SQLite uses it, whatever the journal mode.
     pub(super) fn show(&self, paths: &DbPaths) -> Result<(), DbError> {
-        self.node
-            .disk
-            .write_all_at(
-                steps::REPLICA_WAL_PREPARE,
-                &self.wal,
-                &self.wal_header.encode(),
-                0,
-            )
+        self.put_header(steps::REPLICA_WAL_PREPARE)
             .and_then(|()| self.show_from(paths, 0))
             .map_err(DbError::io("write", &paths.wal))
     }
@@ -196,26 +190,49 @@ impl ReplicaWal {
     fn begin_again(&self, paths: &DbPaths) -> Result<(), DbError> {
         // The log may lack the pages of the old frames. They came in a snapshot, or their records
         // were removed.
-        self.node
-            .disk
-            .sync_data(steps::REPLICA_WAL_RESTART, &self.main_backing)
+        let (disk, step) = (&self.node.disk, steps::REPLICA_WAL_RESTART);
+        disk.sync_data(step, &self.main_backing)
             .map_err(DbError::io("sync", &paths.main))?;
         // Sync the header, as SQLite does. After a power cut, the old header would validate frames
         // that are older than the file.
-        self.node
-            .disk
-            .write_all_at(
-                steps::REPLICA_WAL_RESTART,
-                &self.wal,
-                &self.wal_header.encode(),
-                0,
-            )
-            .and_then(|()| {
-                self.node
-                    .disk
-                    .sync_data(steps::REPLICA_WAL_RESTART, &self.wal)
-            })
+        self.put_header(step)
+            .and_then(|()| disk.sync_data(step, &self.wal))
             .map_err(DbError::io("write", &paths.wal))
+    }
+
+    /// Writes the header into the WAL.
+    fn put_header(&self, step: Step) -> io::Result<()> {
+        let header = self.wal_header.encode();
+        self.node.disk.write_all_at(step, &self.wal, &header, 0)
+    }
+
+    /// Writes a page into the database file.
+    fn put_page(&self, step: Step, pgno: Pgno, page: &[u8]) -> io::Result<()> {
+        let at = self.wal_header.page_size.offset(pgno);
+        (self.node.disk).write_all_at(step, &self.main_backing, page, at)
+    }
+
+    /// Gives the WAL's header new salts, in memory. No frame in the WAL matches them.
+    fn renew_header(&mut self, page_size: PageSize) {
+        self.wal_header.page_size = page_size;
+        self.wal_header.checkpoint_seq = self.wal_header.checkpoint_seq.wrapping_add(1);
+        self.wal_header.salts = WalSalts(rand::random(), rand::random());
+    }
+
+    /// Returns the next header of the wal-index, for a WAL without frames.
+    fn empty_index(&self, page_count: u32) -> WalIndexHeader {
+        WalIndexHeader {
+            change: self.header.change.wrapping_add(1),
+            ..WalIndexHeader::of_empty(&self.wal_header, page_count)
+        }
+    }
+
+    /// Returns the checksum that the next frame continues.
+    fn last_checksum(&self) -> WalChecksum {
+        match self.header.mx_frame {
+            0 => self.wal_header.checksum(),
+            _ => self.header.frame_checksum,
+        }
     }
 
     /// Returns the header of the wal-index.
@@ -226,10 +243,7 @@ impl ReplicaWal {
     /// Returns the end of the WAL, where capture continues once writes are granted. The header must
     /// be written.
     pub(in crate::db) fn cursor(&self) -> WalCursor {
-        let checksum = match self.header.mx_frame {
-            0 => self.wal_header.checksum(),
-            _ => self.header.frame_checksum,
-        };
+        let checksum = self.last_checksum();
         WalCursor {
             salt1: self.wal_header.salts.0,
             salt2: self.wal_header.salts.1,
@@ -283,14 +297,10 @@ impl ReplicaWal {
         let mut page = vec![0; page_size.len()];
         for pgno in wanted {
             let (file, at, path) = match in_wal.get(pgno) {
-                Some(frame) => {
-                    let at = frame_offset(page_size, *frame) + WAL_FRAME_HEADER_LEN as u64;
-                    (&self.wal, at, &paths.wal)
-                }
+                Some(frame) => (&self.wal, page_offset(page_size, *frame), &paths.wal),
                 None => (&self.main_backing, page_size.offset(*pgno), &paths.main),
             };
-            let n = read_full(file, &mut page, at).map_err(DbError::io("read", path))?;
-            page[n..].fill(0);
+            read_padded(file, &mut page, at).map_err(DbError::io("read", path))?;
             if in_wal
                 .get(pgno)
                 .is_some_and(|frame| *frame <= self.unsummed)
@@ -316,11 +326,7 @@ impl ReplicaWal {
         }
         let page_size = self.wal_header.page_size;
         let first = self.header.mx_frame + 1;
-        let mut checksum = if self.header.mx_frame == 0 {
-            self.wal_header.checksum()
-        } else {
-            self.header.frame_checksum
-        };
+        let mut checksum = self.last_checksum();
         if !self.header_is_written {
             self.begin_again(paths)?;
         }
@@ -434,13 +440,10 @@ pub(super) fn lock(
     what: &'static str,
     path: &Path,
 ) -> Result<(), DbError> {
-    let taken = {
-        let locks = OfdLocks::new(file.as_fd());
-        if exclusive {
-            locks.try_write(range)
-        } else {
-            locks.try_read(range)
-        }
+    let locks = OfdLocks::new(file.as_fd());
+    let taken = match exclusive {
+        true => locks.try_write(range),
+        false => locks.try_read(range),
     };
     match taken {
         Ok(true) => Ok(()),

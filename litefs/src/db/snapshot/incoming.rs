@@ -11,7 +11,7 @@ use ltx::{PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::base::disk::OpenMode;
 use crate::base::files;
-use crate::db::diverged::{Divergence, Relation, lineage};
+use crate::db::diverged::{Relation, lineage};
 use crate::db::diverged_entry::Reason;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Milestone, Older, RecordMeta};
@@ -145,7 +145,7 @@ impl IncomingSnapshot {
     /// The disk fails, or a page has the wrong length.
     pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
         if let Some((pgno, _)) = pages.last() {
-            let len_of = |page_count| u64::from(page_count) * u64::from(self.page_size.get());
+            let len_of = |page_count| self.page_size.len_of(page_count);
             (self.db.activity()).set_snapshot_progress(len_of(pgno.get()), len_of(self.page_count));
         }
         match self.last_range {
@@ -294,25 +294,17 @@ impl IncomingSnapshot {
             // Use the sender's epoch, not the old log's. A takeover compares epochs
             // (INV-TAKEOVER-2).
             epoch: self.sender_epoch,
-            min_txid: target.txid,
-            max_txid: target.txid,
             pre_apply_checksum: inner.pos.post_apply_checksum,
-            post_apply_checksum: target.post_apply_checksum,
             timestamp_ms,
-            commit: page_count,
-            page_size: self.page_size,
-            wal: None,
+            ..RecordMeta::at(target, self.page_size, page_count)
         };
         let is_other_size = inner.page_size.is_some_and(|size| size != self.page_size);
         let is_whole = is_other_size || !(self.is_delta || inner.has_readers());
         if is_whole {
+            let len = self.page_size.len_of(page_count);
             db.node
                 .disk
-                .set_len(
-                    steps::COPY_WRITE,
-                    &self.file,
-                    u64::from(page_count) * u64::from(self.page_size.get()),
-                )
+                .set_len(steps::COPY_WRITE, &self.file, len)
                 .map_err(DbError::io("truncate", &path))?;
         }
         let is_read = is_other_size && inner.has_readers();
@@ -338,7 +330,7 @@ impl IncomingSnapshot {
         *db.status.durable.lock() = Pos::ZERO;
         match inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos) {
             true => db.history.continue_log(inner.pos.txid, &meta, older)?,
-            false => db.log.restart(&meta, older).map_err(db.files.log_error())?,
+            false => db.history.restart_log(&meta, older)?,
         }
         inner.unconfirmed = None;
         crate::base::disk::crash_point(steps::COPY_LOGGED);
@@ -364,23 +356,16 @@ impl IncomingSnapshot {
     /// be removed.
     fn save_if_diverged(&self, inner: &ReadOnly, target: Pos) -> Result<Older, DbError> {
         let db = &self.db;
+        let (diverged, winner) = (db.history.diverged(), (self.sender_epoch, target));
         let unconfirmed = inner.unconfirmed_pos();
         if let Some(last) = unconfirmed.filter(|end| ![self.start, target].contains(end))
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
-            let fork = match db.history.diverged().relation(inner, &self.history) {
+            let fork = match diverged.relation(inner, &self.history) {
                 Relation::Within => Some(inner.pos),
                 relation => relation.fork(),
             };
-            let older = db.history.diverged().save_diverged(&Divergence {
-                reason: Reason::Replaced,
-                last,
-                fork,
-                winner: Some((self.sender_epoch, target)),
-                note: None,
-            })?;
-            db.history.diverged().mark_diverged_saved(target)?;
-            return Ok(older);
+            return diverged.save_and_mark(Reason::Replaced, last, fork, winner);
         }
         let was_removed = inner.page_count == 0 && inner.pos != Pos::ZERO;
         if was_removed && db.log.base() == inner.pos.txid {
@@ -388,7 +373,7 @@ impl IncomingSnapshot {
         }
         let relation = match inner.pos == self.start {
             true => Relation::Within,
-            false => db.history.diverged().relation(inner, &self.history),
+            false => diverged.relation(inner, &self.history),
         };
         let has_diverged = match relation {
             Relation::Within => false,
@@ -401,23 +386,13 @@ impl IncomingSnapshot {
             }
         };
         // The remains of a history that is already saved need no entry, and the log has none of it.
-        if !has_diverged
-            || (db.history.diverged().is_diverged_saved() && inner.pos != db.log.end_pos())
-        {
+        if !has_diverged || (diverged.is_diverged_saved() && inner.pos != db.log.end_pos()) {
             return Ok(Older::Remove);
         }
         if inner.pos.txid == Txid::ZERO {
             return Ok(Older::Quarantine);
         }
-        let older = db.history.diverged().save_diverged(&Divergence {
-            reason: Reason::Replaced,
-            last: inner.pos,
-            fork: relation.fork(),
-            winner: Some((self.sender_epoch, target)),
-            note: None,
-        })?;
-        db.history.diverged().mark_diverged_saved(target)?;
-        Ok(older)
+        diverged.save_and_mark(Reason::Replaced, inner.pos, relation.fork(), winner)
     }
 
     /// Returns the pages that belong to a database of `page_count` pages.

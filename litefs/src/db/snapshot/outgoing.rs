@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ltx::{Checksum, Decoder, PageSize, Pgno, Pos, page_checksum};
+use ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
 use sqlite_format::journal;
 
+use crate::base::files::read_padded;
+use crate::db::history::merged::each_page;
 use crate::db::history::retention::ReadPosition;
 use crate::db::log::Milestone;
 use crate::db::{Db, DbError, PageChecksums, View};
@@ -64,9 +66,7 @@ impl OutgoingSnapshot {
         resume_at: Option<Pos>,
         receiver_at: Pos,
     ) -> Result<OutgoingSnapshot, DbError> {
-        if db.is_writable() {
-            db.primary().capture_wal()?;
-        }
+        db.primary().capture_wal()?;
         let inner = db.state.lock();
         let page_size = inner.page_size.ok_or_else(|| DbError::NoPages {
             path: db.paths.main.clone(),
@@ -164,17 +164,14 @@ impl OutgoingSnapshot {
         let main = fuse::Current::open(&self.db.paths.main).map_err(io())?;
         let mut is_fresh = false;
         let mut elsewhere: Option<[BTreeMap<Pgno, Vec<u8>>; 2]> = None;
-        let mut pages = Vec::with_capacity(wanted.len());
         let len = self.page_size.len();
         // Neighbours are read at once: the first pass is one long run.
         let mut block = vec![0; wanted.len() * len];
+        let mut at = 0;
         for run in wanted.chunk_by(|a, b| a.get() + 1 == b.get()) {
-            let at = pages.len() * len;
             let bytes = &mut block[at..at + run.len() * len];
-            let n = crate::base::files::read_full(&main, bytes, self.page_size.offset(run[0]))
-                .map_err(io())?;
-            bytes[n..].fill(0);
-            pages.extend(run.iter().copied());
+            read_padded(&main, bytes, self.page_size.offset(run[0])).map_err(io())?;
+            at += bytes.len();
         }
         for (pgno, page) in wanted.iter().zip(block.chunks_exact_mut(len)) {
             let Some(want) = self.sums.get(*pgno) else {
@@ -215,11 +212,8 @@ impl OutgoingSnapshot {
             }
         }
         let block = Bytes::from(block);
-        Ok(pages
-            .iter()
-            .enumerate()
-            .map(|(i, p)| (*p, block.slice(i * len..(i + 1) * len)))
-            .collect())
+        let pages = block.chunks_exact(len).map(|page| block.slice_ref(page));
+        Ok(wanted.iter().copied().zip(pages).collect())
     }
 
     /// Reads the old pages that the journal saved, if there is a journal.
@@ -250,14 +244,9 @@ impl OutgoingSnapshot {
         let Some(Ok(record)) = self.db.log.newest_first().next() else {
             return pages;
         };
-        let mut decoder = match Decoder::new(&record.ltx) {
-            Ok(d) if d.header().page_size == self.page_size => d,
-            _ => return pages,
-        };
-        let mut page = vec![0; self.page_size.len()];
-        while let Ok(Some(pgno)) = decoder.next_page(&mut page) {
-            pages.insert(pgno, page.clone());
-        }
+        let _ = each_page(&record.ltx, self.page_size, |pgno, page| {
+            pages.insert(pgno, page.to_vec());
+        });
         pages
     }
 
@@ -269,9 +258,7 @@ impl OutgoingSnapshot {
     pub fn corrections(&mut self) -> Result<Vec<(Pgno, Bytes)>, DbError> {
         let deadline = Instant::now() + CORRECTION_WAIT;
         loop {
-            if self.db.is_writable() {
-                self.db.primary().capture_wal()?;
-            }
+            self.db.primary().capture_wal()?;
             let inner = self.db.state.lock();
             let wrong: Vec<Pgno> = self
                 .other
@@ -311,9 +298,7 @@ impl OutgoingSnapshot {
     /// # Errors
     /// The disk fails.
     pub fn end(&self) -> Result<Pos, DbError> {
-        if self.db.is_writable() {
-            self.db.primary().capture_wal()?;
-        }
+        self.db.primary().capture_wal()?;
         Ok(self.db.pos())
     }
 }

@@ -81,9 +81,8 @@ impl Upkeep<'_> {
         if end != inner.pos && !is_ahead {
             // The files must be durable before the log drops its records.
             self.files.sync_contents()?;
-            self.log
-                .restart(&self.history.meta_here(&inner), log::Older::Quarantine)
-                .map_err(self.files.log_error())?;
+            self.history
+                .restart_log(&self.history.meta_here(&inner), log::Older::Quarantine)?;
             tracing::warn!(db = %self.name, pos = %inner.pos, "log lost records and is reset; replicas that are behind get a snapshot");
         }
         Ok(true)

@@ -77,11 +77,7 @@ impl Upkeep<'_> {
             && inner.trouble.is_none()
             && inner.pos == self.log.end_pos()
             && self.damage.damaged_count() == 0
-            && !self
-                .replica
-                .reader_state
-                .has_lockless_writer
-                .load(std::sync::atomic::Ordering::Acquire)
+            && !self.replica.reader_state.has_lockless_writer()
             && !self.files.has_wal();
         let stamp = is_idle.then(|| self.files.stamp())?;
         stamp.filter(|stamp| stamp.is_settled(false))

@@ -118,11 +118,8 @@ impl WriteAccess<'_> {
             false => self.files.aside("removed-wal")?,
         };
         let io = || DbError::io("copy the removed WAL to", &to);
-        let copy = self
-            .node
-            .disk
-            .open(steps::role::RESTORE_WAL, &to, OpenMode::Truncate)
-            .map_err(io())?;
+        let (disk, step) = (&self.node.disk, steps::role::RESTORE_WAL);
+        let copy = disk.open(step, &to, OpenMode::Truncate).map_err(io())?;
         crate::db::files::owner::as_database(&copy, &self.paths.main).map_err(io())?;
         let len = wal.metadata().map_err(io())?.len();
         let mut buf = vec![0; 1 << 20];
@@ -132,16 +129,11 @@ impl WriteAccess<'_> {
             if n == 0 {
                 break;
             }
-            self.node
-                .disk
-                .write_all_at(steps::role::RESTORE_WAL, &copy, &buf[..n], at)
+            disk.write_all_at(step, &copy, &buf[..n], at)
                 .map_err(io())?;
             at += n as u64;
         }
-        self.node
-            .disk
-            .sync_all(steps::role::RESTORE_WAL, &copy)
-            .map_err(io())?;
+        disk.sync_all(step, &copy).map_err(io())?;
         if is_free {
             // Some of its commits may have been recorded as undone.
             self.state.lock().trouble = Some("a WAL that was removed is back".into());

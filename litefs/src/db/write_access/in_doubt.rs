@@ -95,9 +95,7 @@ impl WriteAccess<'_> {
                 (inner.pos, inner.page_count, inner.page_size) = (before, 0, None);
                 inner.checksums = PageChecksums::new(ltx::PageSize::DEFAULT);
                 let meta = self.history.meta_here(inner);
-                self.log
-                    .restart(&meta, Older::Remove)
-                    .map_err(self.files.log_error())?;
+                self.history.restart_log(&meta, Older::Remove)?;
                 *self.status.durable.lock() = Pos::ZERO;
                 self.status.publish(inner, None, meta.timestamp_ms);
             }

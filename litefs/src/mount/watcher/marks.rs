@@ -13,7 +13,7 @@ use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};
 use crate::base::files::with_suffix;
 
 /// The one-shot inotify marks that are armed.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Marks {
     pub(super) watches: Option<Watches>,
     by_watch: HashMap<WatchDescriptor, Look>,

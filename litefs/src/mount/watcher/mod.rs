@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use fuse::Current;
 use inotify::Inotify;
 use parking_lot::{Condvar, Mutex};
+use sqlite_format::header::DB_MAGIC;
 
 use self::marks::Marks;
 use crate::base::files::{open_regular, read_full};
@@ -56,6 +57,7 @@ enum Look {
 }
 
 /// Watches files and runs the captures that their events ask for.
+#[derive(Debug)]
 pub struct Watcher {
     node: Arc<NodeContext>,
     /// A leaf lock.
@@ -87,12 +89,6 @@ struct Queue {
 impl Queue {
     fn has_alarm_by(&self, at: Instant) -> bool {
         self.alarm.is_some_and(|alarm| alarm <= at)
-    }
-}
-
-impl std::fmt::Debug for Watcher {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Watcher")
     }
 }
 
@@ -329,10 +325,8 @@ impl Running {
 
 /// Returns whether a file is empty or begins like a database, so that it may become one.
 pub(crate) fn may_become_database(path: &Path) -> bool {
-    let mut head = [0; MAGIC.len()];
+    let mut head = [0; DB_MAGIC.len()];
     (open_regular(path).and_then(Current::of))
         .and_then(|file| read_full(&file, &mut head, 0))
-        .is_ok_and(|len| MAGIC.starts_with(&head[..len]))
+        .is_ok_and(|len| DB_MAGIC.starts_with(&head[..len]))
 }
-
-const MAGIC: &[u8] = b"SQLite format 3\0";

@@ -16,8 +16,8 @@ use super::recovery::{last_ltx, positions_until, recover};
 use super::{Error, if_found, is_original, list, quoted};
 use crate::base::disk::{Disk, OpenMode, RealDisk};
 use crate::base::{DbName, chain};
-use crate::db::Db;
 use crate::db::files::owner;
+use crate::db::{Db, DbError};
 use crate::store::{make_meta, steps};
 
 const UPGRADED: &str = "upgraded";
@@ -52,7 +52,7 @@ pub(crate) fn data_root(root: &Path) -> Result<PathBuf, Error> {
     }
     let path = ours.join(ADOPTED);
     let read = || Ok(serde_json::from_slice(&fs::read(&path)?)?);
-    let then: Txids = read().map_err(Error::io("read", &path))?;
+    let then: Txids = read().map_err(DbError::io("read", &path))?;
     let is_newer = |(name, txid): &(String, u64)| Some(txid) > then.get(name);
     match now.into_iter().find(is_newer) {
         None => Ok(ours),
@@ -70,8 +70,8 @@ pub(crate) fn data_root(root: &Path) -> Result<PathBuf, Error> {
 /// Disk, or a database that cannot be recovered. Nothing is left behind then.
 pub(crate) fn adopt(root: &Path, is_shared: bool) -> Result<(), Error> {
     // Our lock file does not exist yet, so a second daemon waits for the directory itself.
-    let lock = File::open(root).map_err(Error::io("open", root))?;
-    lock.lock().map_err(Error::io("lock", root))?;
+    let lock = File::open(root).map_err(DbError::io("open", root))?;
+    lock.lock().map_err(DbError::io("lock", root))?;
     if !awaits_adoption(root)? {
         return Ok(());
     }
@@ -79,19 +79,19 @@ pub(crate) fn adopt(root: &Path, is_shared: bool) -> Result<(), Error> {
     tracing::info!(to = %ours.display(), "copying the databases of LiteFS 0.5; its files stay");
     RealDisk
         .remove_tree(steps::ADOPT_WRITE, &new)
-        .map_err(Error::io("remove", &new))?;
+        .map_err(DbError::io("remove", &new))?;
     build(root, &new, is_shared).inspect_err(|_| {
         // The disk may be full. If this fails too, the next start removes the directory.
         let _ = RealDisk.remove_tree(steps::ADOPT_WRITE, &new);
     })?;
     let renamed = RealDisk.rename(steps::ADOPT_RENAME, &new, &ours);
-    renamed.map_err(Error::io("rename", &new))
+    Ok(renamed.map_err(DbError::io("rename", &new))?)
 }
 
 fn build(root: &Path, new: &Path, is_shared: bool) -> Result<(), Error> {
-    owner::create_private(new).map_err(Error::io("create", new))?;
+    owner::create_private(new).map_err(DbError::io("create", new))?;
     let files = new.join("files");
-    owner::create_root(&files, is_shared).map_err(Error::io("create", &files))?;
+    owner::create_root(&files, is_shared).map_err(DbError::io("create", &files))?;
     // Read first, so that `data_root` notices a LiteFS that writes during the copy.
     let txids = txids(root)?;
     for dir in databases(root)? {
@@ -113,7 +113,7 @@ fn build(root: &Path, new: &Path, is_shared: bool) -> Result<(), Error> {
         RealDisk.sync_dir(steps::ADOPT_WRITE, &files)?;
         RealDisk.sync_dir(steps::ADOPT_WRITE, new)
     };
-    finish().map_err(Error::io("write", new))
+    Ok(finish().map_err(DbError::io("write", new))?)
 }
 
 fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Error>> {
@@ -123,7 +123,7 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
     let path = files.join(name.as_str());
     let copy = RealDisk
         .open(steps::ADOPT_WRITE, &path, OpenMode::Truncate)
-        .map_err(Error::io("create", &path))?;
+        .map_err(DbError::io("create", &path))?;
     let found = recover(dir, &copy)?;
     let pages = found.checksums.page_count();
     let kept = match pages {
@@ -131,7 +131,7 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
         _ => owner::as_directory(&copy, &files)
             .and_then(|()| RealDisk.sync_all(steps::ADOPT_WRITE, &copy)),
     };
-    kept.map_err(Error::io("write", &path))?;
+    kept.map_err(DbError::io("write", &path))?;
     // A removed database keeps its position too: a replica may have missed the removal.
     if found.pos.txid > Txid::ZERO {
         let meta = make_meta(&RealDisk, &new.join("dbs"), &name)?;
@@ -149,13 +149,13 @@ fn adopt_database(dir: &Path, new: &Path) -> Result<(), Box<dyn std::error::Erro
 }
 
 /// Lists the directories of the original's databases.
-fn databases(root: &Path) -> Result<Vec<PathBuf>, Error> {
+fn databases(root: &Path) -> Result<Vec<PathBuf>, DbError> {
     let mut dirs = list(&root.join("dbs"))?;
     dirs.retain(|dir| is_original(dir));
     Ok(dirs)
 }
 
-fn txids(root: &Path) -> Result<Txids, Error> {
+fn txids(root: &Path) -> Result<Txids, DbError> {
     let mut txids = Txids::new();
     for dir in databases(root)? {
         txids.extend(last_ltx(&dir)?.map(|(txid, _)| (name_of(&dir), txid.0)));

@@ -16,9 +16,11 @@ use std::path::{Path, PathBuf};
 use ltx::{FileName, Header, PageSize, Pgno, Pos, Txid};
 use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
 use sqlite_format::journal::{self, JournalError};
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, WalReader};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalReader};
 
 use super::{DATABASE, Error, JOURNAL, LTX, WAL, if_found, list, ltx_v1};
+use crate::db::DbError;
+use crate::db::files::view::read_wal_header;
 use crate::db::page_checksums::PageChecksums;
 
 const SCAN_THREADS: usize = 2;
@@ -50,12 +52,12 @@ pub(crate) fn recover(dir: &Path, mut copy: &File) -> Result<Recovered, Error> {
     })?;
     match last {
         Some(last) => last.apply(copy),
-        None => without_history(copy).map_err(Error::io("read", &dir.join(DATABASE))),
+        None => Ok(without_history(copy).map_err(DbError::io("read", &dir.join(DATABASE)))?),
     }
 }
 
 /// Finds the LTX file with the highest TXID.
-pub(super) fn last_ltx(dir: &Path) -> Result<Option<(Txid, PathBuf)>, Error> {
+pub(super) fn last_ltx(dir: &Path) -> Result<Option<(Txid, PathBuf)>, DbError> {
     let with_txid = |path: PathBuf| {
         let name: FileName = path.file_name()?.to_str()?.parse().ok()?;
         Some((name.max, path))
@@ -71,13 +73,13 @@ fn with_file(
     path: &Path,
     what: &'static str,
     step: impl FnOnce(&File) -> io::Result<()>,
-) -> Result<(), Error> {
-    let file = if_found(File::open(path)).map_err(Error::io("open", path))?;
-    file.map_or(Ok(()), |file| step(&file).map_err(Error::io(what, path)))
+) -> Result<(), DbError> {
+    let file = if_found(File::open(path)).map_err(DbError::io("open", path))?;
+    file.map_or(Ok(()), |file| step(&file).map_err(DbError::io(what, path)))
 }
 
 /// Returns the positions from which the last LTX files lead to `end`, oldest first, and `end`.
-pub(super) fn positions_until(dir: &Path, end: Pos) -> Result<Vec<Pos>, Error> {
+pub(super) fn positions_until(dir: &Path, end: Pos) -> Result<Vec<Pos>, DbError> {
     const MAX_FILE_COUNT: usize = 4096;
     let mut paths = list(&dir.join(LTX))?;
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "ltx"));
@@ -106,9 +108,10 @@ struct LastLtx {
 }
 
 impl LastLtx {
-    fn open(path: PathBuf) -> Result<LastLtx, Error> {
-        let file = File::open(&path).map_err(Error::io("open", &path))?;
-        let (header, pos) = ltx_v1::read(&file, |_, _| Ok(())).map_err(Error::io("read", &path))?;
+    fn open(path: PathBuf) -> Result<LastLtx, DbError> {
+        let file = File::open(&path).map_err(DbError::io("open", &path))?;
+        let (header, pos) =
+            ltx_v1::read(&file, |_, _| Ok(())).map_err(DbError::io("read", &path))?;
         Ok(LastLtx {
             path,
             file,
@@ -123,7 +126,7 @@ impl LastLtx {
         let checksums = ltx_v1::read(&self.file, write)
             .and_then(|_| resize(copy, page_size, page_count))
             .and_then(|()| PageChecksums::scan(copy, page_size, page_count, SCAN_THREADS))
-            .map_err(Error::io("apply", &self.path))?;
+            .map_err(DbError::io("apply", &self.path))?;
         if checksums.total() != self.pos.post_apply_checksum {
             return Err(Error::Mismatch {
                 found: checksums.total(),
@@ -148,7 +151,7 @@ fn without_history(copy: &File) -> io::Result<Recovered> {
         let invalid = |why| io::Error::new(ErrorKind::InvalidData, why);
         let head = DbHeader::parse(&head).ok_or_else(|| invalid("it is no SQLite database"))?;
         let page_count = header::page_count(&head, len);
-        if len < u64::from(page_count) * u64::from(head.page_size.get()) {
+        if len < head.page_size.len_of(page_count) {
             return Err(invalid("it is shorter than its header says"));
         }
         checksums = PageChecksums::scan(copy, head.page_size, page_count, SCAN_THREADS)?;
@@ -178,12 +181,7 @@ fn roll_back(journal: &File, copy: &File) -> io::Result<()> {
 /// Writes the WAL's transactions into the copy, up to that of the last LTX file.
 fn checkpoint(wal: &File, last: Option<&Header>, copy: &File) -> io::Result<()> {
     let mut len = wal.metadata()?.len();
-    let mut head = [0; WAL_HEADER_LEN];
-    if len < head.len() as u64 {
-        return Ok(());
-    }
-    wal.read_exact_at(&mut head, 0)?;
-    let Ok(header) = WalHeader::decode(&head) else {
+    let Some(header) = read_wal_header(wal)? else {
         return Ok(());
     };
     if let Some(last) = last {
@@ -223,5 +221,5 @@ fn copy_pages(from: &File, pages: Vec<(Pgno, u64)>, size: PageSize, to: &File) -
 }
 
 fn resize(file: &File, page_size: PageSize, page_count: u32) -> io::Result<()> {
-    file.set_len(u64::from(page_count) * u64::from(page_size.get()))
+    file.set_len(page_size.len_of(page_count))
 }

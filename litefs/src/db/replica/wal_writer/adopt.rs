@@ -7,13 +7,12 @@ use std::path::Path;
 
 use ltx::PageSize;
 use sqlite_format::wal::{
-    ByteOrder, WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalFrameHeader, WalHeader, WalSalts,
-    frame_offset,
+    ByteOrder, WAL_FRAME_HEADER_LEN, WalFrameHeader, WalHeader, frame_offset,
 };
 use sqlite_format::wal_index::{self, Shm as _, WalIndex, WalIndexHeader};
 
 use super::{ReplicaWal, open_backing};
-use crate::db::files::view::{has_page_sums, is_unsigned};
+use crate::db::files::view::{self, has_page_sums, is_unsigned};
 use crate::db::replica::seal::Seal;
 use crate::db::replica::shm::MappedShm;
 use crate::db::{DbError, DbFiles, DbPaths, steps};
@@ -93,24 +92,9 @@ impl ReplicaWal {
         if self.header.mx_frame > 0 {
             return self.sign_frames(paths);
         }
-        self.wal_header = WalHeader {
-            page_size,
-            checkpoint_seq: self.wal_header.checkpoint_seq.wrapping_add(1),
-            salts: WalSalts(rand::random(), rand::random()),
-            ..self.wal_header
-        };
-        let header = WalIndexHeader {
-            change: self.header.change.wrapping_add(1),
-            ..WalIndexHeader::of_empty(&self.wal_header, page_count)
-        };
-        self.node
-            .disk
-            .write_all_at(
-                steps::role::ADOPT_WAL,
-                &self.wal,
-                &self.wal_header.encode(),
-                0,
-            )
+        self.renew_header(page_size);
+        let header = self.empty_index(page_count);
+        self.put_header(steps::role::ADOPT_WAL)
             .map_err(DbError::io("write", &paths.wal))?;
         self.index.set_backfill(0);
         self.index
@@ -176,7 +160,5 @@ impl ReplicaWal {
 }
 
 fn read_wal_header(path: &Path) -> Option<WalHeader> {
-    let mut head = [0; WAL_HEADER_LEN];
-    File::open(path).ok()?.read_exact_at(&mut head, 0).ok()?;
-    WalHeader::decode(&head).ok()
+    view::read_wal_header(&File::open(path).ok()?).ok()?
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use ltx::Pgno;
 use sqlite_format::locks::shm as shm_lock;
 use sqlite_format::page_sum;
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, frame_offset};
+use sqlite_format::wal::{WAL_HEADER_LEN, page_offset};
 use sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
 
 use super::{CHECKPOINT_FRAMES, ReplicaWal};
@@ -111,25 +111,18 @@ impl ReplicaWal {
             if pgno.get() > self.header.n_page {
                 continue;
             }
-            let at = frame_offset(page_size, frame) + WAL_FRAME_HEADER_LEN as u64;
+            let at = page_offset(page_size, frame);
             self.wal
                 .read_exact_at(&mut page, at)
                 .map_err(DbError::io("read", &paths.wal))?;
             if frame <= self.unsummed {
                 page_sum::put(&mut page);
             }
-            self.node
-                .disk
-                .write_all_at(
-                    steps::REPLICA_WAL_BACKFILL,
-                    &self.main_backing,
-                    &page,
-                    page_size.offset(pgno),
-                )
+            self.put_page(steps::REPLICA_WAL_BACKFILL, pgno, &page)
                 .map_err(DbError::io("write", &paths.main))?;
         }
         if safe == self.header.mx_frame {
-            let len = u64::from(self.header.n_page) * u64::from(page_size.get());
+            let len = page_size.len_of(self.header.n_page);
             self.node
                 .disk
                 .set_len(steps::REPLICA_WAL_CUT, &self.main_backing, len)

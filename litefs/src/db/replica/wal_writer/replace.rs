@@ -3,37 +3,14 @@
 
 use std::io;
 
-use ltx::{PageSize, Pgno};
+use ltx::Pgno;
 use sqlite_format::locks::shm as shm_lock;
-use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader, WalSalts};
-use sqlite_format::wal_index::WalIndexHeader;
+use sqlite_format::wal::WAL_HEADER_LEN;
 
 use super::ReplicaWal;
 use crate::base::disk::crash_point;
-use crate::db::replica::pages::Pages;
-use crate::db::replica::pages::{reserve_room, write_file};
+use crate::db::replica::pages::{Pages, reserve_room, write_in_order};
 use crate::db::{DbError, DbPaths, steps};
-
-/// All pages but the first.
-struct LaterPages<'a>(&'a dyn Pages);
-
-impl Pages for LaterPages<'_> {
-    fn page_size(&self) -> PageSize {
-        self.0.page_size()
-    }
-
-    fn page_count(&self) -> u32 {
-        self.0.page_count()
-    }
-
-    fn pgnos(&self) -> Box<dyn DoubleEndedIterator<Item = Pgno> + '_> {
-        Box::new(self.0.pgnos().filter(|pgno| *pgno != Pgno::ONE))
-    }
-
-    fn read(&self, pgno: Pgno, to: &mut Vec<u8>) -> io::Result<()> {
-        self.0.read(pgno, to)
-    }
-}
 
 impl ReplicaWal {
     /// Puts a whole database into the open file. Returns `false` if a reader is in a transaction.
@@ -66,7 +43,7 @@ impl ReplicaWal {
             return Ok(None); // INV-FENCE-2
         }
         let (disk, last) = (self.node.disk.clone(), self.header.mx_frame);
-        let len = u64::from(page_count) * u64::from(self.wal_header.page_size.get());
+        let len = self.wal_header.page_size.len_of(page_count);
         self.index.set_backfill_attempted(last);
         let copied = (self.backfill(paths, self.index.backfill(), last)).and_then(|()| {
             self.index.set_backfill(last);
@@ -140,55 +117,31 @@ impl ReplicaWal {
 
     fn write_over(&mut self, paths: &DbPaths, pages: &dyn Pages) -> Result<(), DbError> {
         let (page_size, page_count) = (pages.page_size(), pages.page_count());
-        self.wal_header = WalHeader {
-            page_size,
-            checkpoint_seq: self.wal_header.checkpoint_seq.wrapping_add(1),
-            salts: WalSalts(rand::random(), rand::random()),
-            ..self.wal_header
-        };
+        self.renew_header(page_size);
         (self.last_attempt, self.unsummed) = (0, 0);
-        let header = WalIndexHeader {
-            change: self.header.change.wrapping_add(1),
-            ..WalIndexHeader::of_empty(&self.wal_header, page_count)
-        };
+        let header = self.empty_index(page_count);
         self.header = self
             .index
             .build([], &header)
             .map_err(|e| DbError::io("publish", &paths.shm)(io::Error::other(e)))?;
         let io = || DbError::io("write", &paths.main);
-        self.node
-            .disk
-            .write_all_at(
-                steps::REPLACE_INDEX,
-                &self.wal,
-                &self.wal_header.encode(),
-                0,
-            )
-            .and_then(|()| {
-                self.node
-                    .disk
-                    .set_len(steps::REPLACE_INDEX, &self.wal, WAL_HEADER_LEN as u64)
-            })
-            // After a power cut, old frames must not overlay the new pages.
-            .and_then(|()| self.node.disk.sync_data(steps::REPLACE_INDEX, &self.wal))
+        let (disk, step) = (&*self.node.disk, steps::REPLACE_INDEX);
+        // After a power cut, old frames must not overlay the new pages.
+        self.put_header(step)
+            .and_then(|()| disk.set_len(step, &self.wal, WAL_HEADER_LEN as u64))
+            .and_then(|()| disk.sync_data(step, &self.wal))
             .map_err(DbError::io("write", &paths.wal))?;
         self.header_is_written = true;
         let first = vec![0; page_size.len()];
-        self.node
-            .disk
-            .write_all_at(steps::REPLACE_INDEX, &self.main_backing, &first, 0)
-            .map_err(io())?;
+        self.put_page(step, Pgno::ONE, &first).map_err(io())?;
         crash_point(steps::REPLACE_BEGUN);
-        write_file(&*self.node.disk, &self.main_backing, &LaterPages(pages)).map_err(io())?;
+        let later = pages.pgnos().filter(|pgno| *pgno != Pgno::ONE);
+        write_in_order(disk, &self.main_backing, pages, later).map_err(io())?;
         let mut first = Vec::new();
         pages.read(Pgno::ONE, &mut first).map_err(io())?;
-        self.node
-            .disk
-            .write_all_at(steps::REPLACE_WRITTEN, &self.main_backing, &first, 0)
+        self.put_page(steps::REPLACE_WRITTEN, Pgno::ONE, &first)
             .map_err(io())?;
-        self.node
-            .disk
-            .sync_data(steps::REPLACE_WRITTEN, &self.main_backing)
+        disk.sync_data(steps::REPLACE_WRITTEN, &self.main_backing)
             .map_err(io())?;
         self.show_from(paths, 0)
             .map_err(DbError::io("read", &paths.wal))?;
@@ -198,15 +151,10 @@ impl ReplicaWal {
     /// Stops serving files that were replaced. A reader finishes its transaction, and gets
     /// `SQLITE_NOTADB` at the next. Otherwise it would see the old state for ever.
     pub(in crate::db) fn end_readers(&mut self, paths: &DbPaths) {
-        let header = WalIndexHeader {
-            change: self.header.change.wrapping_add(1),
-            ..WalIndexHeader::of_empty(&self.wal_header, self.header.n_page)
-        };
+        let header = self.empty_index(self.header.n_page);
         let nothing = vec![0; self.wal_header.page_size.len()];
         let ended = self
-            .node
-            .disk
-            .write_all_at(steps::REPLACE_INDEX, &self.main_backing, &nothing, 0)
+            .put_page(steps::REPLACE_INDEX, Pgno::ONE, &nothing)
             .and_then(|()| self.node.show(&paths.relative))
             .and_then(|()| self.index.publish(&header).map_err(io::Error::other));
         if let Err(error) = ended {
