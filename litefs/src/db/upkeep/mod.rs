@@ -115,6 +115,9 @@ impl Upkeep<'_> {
             .log
             .maintain(crate::base::clock::wall_ms(), &compact, pinned, &sync_files)
             .map_err(self.files.log_error())?;
+        for finding in &done.findings {
+            tracing::warn!(db = %self.name, ?finding, "a damaged file of the log is set aside; a replica that needs it gets a snapshot");
+        }
         let reaped = &self.status.activity.reaped_count;
         reaped.fetch_add(done.removed.into(), Ordering::Relaxed);
         Ok(())
