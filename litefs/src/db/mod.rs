@@ -90,7 +90,7 @@ pub use drop::Ended;
 pub use error::{Busy, DbError};
 pub(crate) use files::stamp::COARSE_TICK;
 pub use files::{DbFiles, paths::DbPaths};
-pub use history::History;
+pub use history::{History, retention::ReadPosition};
 pub(crate) use primary::pending::is_same_file;
 pub use primary::{Primary, full_scan::Scanned};
 pub use programs::Programs;

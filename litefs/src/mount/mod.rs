@@ -157,10 +157,7 @@ impl LiteVolume {
 
     /// Notes that a file of a database is opened or changed (INV-ROLE-9).
     fn touch(&self, path: &Path) {
-        let db = match Role::of(path) {
-            Role::Main => self.store.at(path),
-            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => self.store.at(&main),
-        };
+        let db = self.store.at(Role::of(path).main(path));
         db.inspect(|db| db.status().touch());
     }
 

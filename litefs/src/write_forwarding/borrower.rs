@@ -531,7 +531,7 @@ impl Borrower {
     fn send(&self, borrowed: &Borrowed) -> Answer {
         let mut sent = borrowed.sent.lock();
         loop {
-            let logged = match borrowed.db.history().logged_after(*sent) {
+            let logged = match borrowed.db.history().to_forward_after(*sent) {
                 Ok(logged) => logged,
                 Err(error @ (DbError::Corrupt { .. } | DbError::NotForwardable { .. })) => {
                     return Answer::Refused(error.into());

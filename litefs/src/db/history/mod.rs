@@ -223,7 +223,7 @@ impl History {
     /// # Errors
     /// The log fails. `NotForwardable` means that it does not reach back to `pos`, so a retry is of
     /// no use.
-    pub fn logged_after(&self, pos: Pos) -> Result<Vec<(Pos, Bytes)>, DbError> {
+    pub fn to_forward_after(&self, pos: Pos) -> Result<Vec<(Pos, Bytes)>, DbError> {
         if self.log.end_pos() == pos {
             return Ok(Vec::new());
         }

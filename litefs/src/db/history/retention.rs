@@ -1,10 +1,11 @@
 //! The readers of a database's log, and the records that retention keeps for them.
 //!
-//! Retention wants to remove records for one of several [`Cause`]s. Each [`Reader`] needs the
-//! records after some TXID, and gives way to some of the causes. [`needed_after`] is that table.
+//! Retention removes records for one of several [`Cause`]s. Each [`Reader`] protects the records
+//! after some TXID, but some causes override that protection. [`needed_after`] holds these rules.
 //!
-//! A new reader, such as a backup, calls [`LogReaders::add`] with the last TXID that it has. After
-//! each step it adds the new TXID, and drops the old [`ReadPosition`].
+//! A new reader, such as a backup, calls [`History::add_reader`] with the last TXID that it has.
+//! After each step it adds the new TXID, and drops the old [`ReadPosition`]. It reads the records
+//! with `Log::read_after`. A restart forgets all positions.
 
 use std::sync::{Arc, Weak};
 
@@ -54,9 +55,10 @@ fn needed_after(readers: &[Reader], cause: Cause) -> Option<Txid> {
     readers.iter().filter_map(need).min()
 }
 
-/// The position of one reader. The log keeps the later records until this is dropped.
+/// The position of one reader. The log keeps the later records until this is dropped, unless the
+/// volume is about to be full.
 #[derive(Debug)]
-pub(in crate::db) struct ReadPosition {
+pub struct ReadPosition {
     _txid: Arc<Txid>,
 }
 
@@ -65,8 +67,7 @@ pub(in crate::db) struct ReadPosition {
 pub(in crate::db) struct LogReaders(Mutex<Vec<Weak<Txid>>>);
 
 impl LogReaders {
-    /// Adds a reader that needs the records after `txid`.
-    pub(in crate::db) fn add(&self, txid: Txid) -> ReadPosition {
+    fn add(&self, txid: Txid) -> ReadPosition {
         let (txid, mut all) = (Arc::new(txid), self.0.lock());
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&txid));
@@ -81,6 +82,11 @@ impl LogReaders {
 }
 
 impl History {
+    /// Adds a reader that needs the records after `txid`.
+    pub fn add_reader(&self, txid: Txid) -> ReadPosition {
+        self.log_readers.add(txid)
+    }
+
     /// Returns the TXID after which the log's readers need all records. `in_files` is the last
     /// transaction that the files have, if they may be behind.
     pub(in crate::db) fn needed_after(&self, cause: Cause, in_files: Option<Txid>) -> Option<Txid> {

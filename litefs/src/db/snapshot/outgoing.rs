@@ -89,7 +89,7 @@ impl OutgoingSnapshot {
             return Err(DbError::PageChanged { pgno, path });
         }
         let sums = inner.checksums.clone();
-        let _position = db.history.log_readers.add(start.txid);
+        let _position = db.history.add_reader(start.txid);
         drop(inner);
         let history = db.history.history_for(receiver_at);
         Ok(OutgoingSnapshot {
