@@ -112,12 +112,13 @@ impl LiteVolume {
         self.store.at(main)
     }
 
-    /// Returns the database whose name is `path` without a suffix, such as `-wal`.
+    /// Removes `suffix` (such as `-wal`) from `path`, and returns the database at the resulting
+    /// path.
     fn owner_by(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
         self.store.at(&strip_suffix(path, suffix)?)
     }
 
-    /// Returns whether a replicated database with pages has this name.
+    /// Returns whether `main` is the path of a replicated database that has at least one page.
     fn has_pages(&self, main: &Path) -> bool {
         (self.store.at(main)).is_some_and(|db| db.published().page_count > 0)
     }
@@ -155,13 +156,14 @@ impl LiteVolume {
         }
     }
 
-    /// Notes that a file of a database is opened or changed (INV-ROLE-9).
+    /// Records that one of a database's files is being opened or changed (INV-ROLE-9).
     fn touch(&self, path: &Path) {
         let db = self.store.at(Role::of(path).main(path));
         db.inspect(|db| db.status().touch());
     }
 
-    /// Like [`touch`](Self::touch), for the changes that need no open file.
+    /// Calls [`touch`](Self::touch) for each path that `op` changes without an open file, as an
+    /// unlink or a rename does.
     fn touch_for(&self, op: &Op<'_>) {
         match op {
             Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
@@ -170,6 +172,8 @@ impl LiteVolume {
             Op::Rename { from, to, .. } | Op::Link { from, to } => {
                 self.touch(from);
                 self.touch(to);
+                // Either name may be a directory of databases.
+                (self.renamed_by(from, to).iter()).for_each(|db| db.status().touch());
             }
             _ => {}
         }
@@ -193,7 +197,10 @@ impl LiteVolume {
 
     /// Returns the database whose WAL a program may write through a handle.
     fn wal_user_of(&self, path: &Path, writable: bool, mark: u8) -> Option<Arc<Db>> {
-        (writable && mark != MARK_OWN).then(|| self.owner_by(path, "-wal"))?
+        match writable && mark != MARK_OWN {
+            true => self.owner_by(path, "-wal"),
+            false => None,
+        }
     }
 
     /// Returns the database whose `-pos` file is at a path. A primary captures first, so that a

@@ -32,7 +32,8 @@ impl Role {
         }
     }
 
-    /// Returns the name of the database that the file at `path`, which has this role, belongs to.
+    /// Returns the path of the main database file that `path` belongs to. `self` must be the role
+    /// of `path`.
     pub(super) fn main<'a>(&'a self, path: &'a Path) -> &'a Path {
         match self {
             Role::Main => path,

@@ -1,4 +1,4 @@
-//! The periodic maintenance of a running node. [`run`] lists all its jobs.
+//! The periodic maintenance of a running node. The maintenance jobs are listed in [`run`].
 //!
 //! A round looks after the databases in use, and a few of those that are asleep, in turn. So the
 //! logs of these expire too, and a round costs little more with ten thousand databases.
@@ -110,7 +110,8 @@ pub(super) fn run(
     let tick = pace.map_or(MAINTENANCE, |pace| pace.clamp(MIN_MAINTENANCE, MAINTENANCE));
     let node = attendance.node.clone();
     let dbs = RefCell::new(Databases::new(store, &node, tick, pace.is_some()));
-    // Each job has the least time between two of its runs. The jobs that are due run in this order.
+    // Each entry is a job and the minimum interval between its runs. The jobs that are due run in
+    // this order.
     let jobs: [(Duration, &mut dyn FnMut()); _] = [
         (Duration::ZERO, &mut || dbs.borrow_mut().make_room()),
         (tick, &mut || attendance.note()),
@@ -130,12 +131,12 @@ pub(super) fn run(
     }
 }
 
-/// The state of the two jobs that look after the databases.
+/// The state shared by the two jobs that maintain the databases, `make_room` and `run_round`.
 struct Databases<'a> {
     store: &'a Store,
     node: &'a NodeContext,
     noted: HashMap<DbName, Noted>,
-    /// The databases and the settings of the next round.
+    /// The databases that the next maintenance round visits. `round` has the settings for it.
     due: Vec<Arc<Db>>,
     round: Round,
     round_index: usize,
@@ -175,8 +176,8 @@ impl<'a> Databases<'a> {
         }
     }
 
-    /// Chooses the databases of the next round, and shortens the logs that exceed their share of
-    /// the volume.
+    /// Chooses the databases for the next maintenance round, and shortens each log that exceeds its
+    /// share of the disk space.
     fn make_room(&mut self) {
         self.due = due(self.store, self.round_index);
         self.measure_logs();
@@ -217,7 +218,7 @@ impl<'a> Databases<'a> {
             is_any_removed |= db.published().page_count == 0;
             look_after(db, noted, *round);
             if is_idle {
-                let watch = || watcher.file_opened(&db.paths().relative, false);
+                let watch = || watcher.keep_watching(&db.paths().relative);
                 db.upkeep().note_untouched(watch);
             }
         }

@@ -130,7 +130,6 @@ impl Watcher {
     }
 
     pub(super) fn look_at_file(&self, store: &Store, path: &Path, look: &Look) {
-        store.at(path).inspect(|db| db.status().touch());
         let full = self.node.dirs.files.join(path);
         if std::fs::symlink_metadata(&full).is_ok_and(|m| !m.is_file()) {
             return;

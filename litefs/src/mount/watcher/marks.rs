@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags};
 
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};
 use crate::base::files::with_suffix;
+use crate::store::Store;
 
 /// The one-shot inotify marks that are armed.
 #[derive(Debug, Default)]
@@ -23,45 +24,49 @@ pub(super) struct Marks {
 impl Watcher {
     /// Arms a mark for the next write, unless one is armed. Returns whether this call armed it.
     pub(super) fn arm(&self, look: &Look, is_new_file: bool) -> bool {
-        let path = match look {
-            Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
-            Look::File(path) => self.node.dirs.files.join(path),
-            Look::Tree(_) => return false,
-        };
-        let mut marks = self.marks.lock();
-        if !is_new_file && marks.by_look.contains_key(look) {
-            return false;
-        }
-        let Some(watches) = &mut marks.watches else {
-            return false;
-        };
-        let add = |path: &Path| watches.add(path, WatchMask::MODIFY | WatchMask::ONESHOT);
-        match Current::with_watched_path(&path, add) {
-            Ok(watch) => {
-                if let Some(old) = marks.by_watch.insert(watch.clone(), look.clone())
-                    && old != *look
-                {
-                    marks.by_look.remove(&old);
-                }
-                marks.by_look.insert(look.clone(), watch);
-                true
-            }
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => false,
-            Err(error) => {
-                drop(marks);
+        match self.try_arm(look, is_new_file) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 tracing::error!(
-                    file = %path.display(), %error,
+                    file = ?look, %error,
                     "cannot watch a file, so it is polled every second; raise \
                      fs.inotify.max_user_watches"
                 );
                 self.ask(look.clone(), BUSY_WAIT.1);
                 false
             }
+            armed => armed.unwrap_or(false),
         }
     }
 
+    /// Arms the mark on a database file if it can. Returns whether the file has a mark.
+    pub fn keep_watching(&self, main: &Path) -> bool {
+        self.try_arm(&Look::File(main.to_owned()), false).is_ok()
+    }
+
+    fn try_arm(&self, look: &Look, is_new_file: bool) -> std::io::Result<bool> {
+        let path = match look {
+            Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
+            Look::File(path) => self.node.dirs.files.join(path),
+            Look::Tree(_) => return Ok(false),
+        };
+        let mut marks = self.marks.lock();
+        if !is_new_file && marks.by_look.contains_key(look) {
+            return Ok(false);
+        }
+        let watches = marks.watches.as_mut().ok_or(std::io::ErrorKind::NotFound)?;
+        let add = |path: &Path| watches.add(path, WatchMask::MODIFY | WatchMask::ONESHOT);
+        let watch = Current::with_watched_path(&path, add)?;
+        if let Some(old) = marks.by_watch.insert(watch.clone(), look.clone())
+            && old != *look
+        {
+            marks.by_look.remove(&old);
+        }
+        marks.by_look.insert(look.clone(), watch);
+        Ok(true)
+    }
+
     /// Runs until `stopped` can be read.
-    pub(super) fn read_events(&self, mut inotify: Inotify, stopped: &PipeReader) {
+    pub(super) fn read_events(&self, store: &Store, mut inotify: Inotify, stopped: &PipeReader) {
         let mut buffer = vec![0; 64 * 1024];
         while !self.stop.load(Ordering::Acquire) {
             let mut fds = [
@@ -85,13 +90,14 @@ impl Watcher {
                 }
             };
             for (watch, mask) in events {
-                self.event(&watch, mask);
+                self.event(store, &watch, mask);
             }
         }
     }
 
-    fn event(&self, watch: &WatchDescriptor, mask: EventMask) {
+    fn event(&self, store: &Store, watch: &WatchDescriptor, mask: EventMask) {
         if mask.contains(EventMask::Q_OVERFLOW) {
+            store.all().iter().for_each(|db| db.status().touch());
             self.look_below(Path::new(""));
             return;
         }
@@ -106,6 +112,9 @@ impl Watcher {
             }
             look
         };
+        if let Look::File(path) = &look {
+            store.at(path).inspect(|db| db.status().touch());
+        }
         match look {
             _ if mask.contains(EventMask::IGNORED) => {}
             Look::Wal(main) => self.wal_grew(main),

@@ -125,11 +125,12 @@ impl Watcher {
             self.written_at(&db.paths().relative);
         }
         let mut threads = Vec::new();
-        let (watcher, (stopped, stopping)) = (self.clone(), std::io::pipe()?);
+        let (watcher, of_events) = (self.clone(), store.clone());
+        let (stopped, stopping) = std::io::pipe()?;
         threads.push(
             std::thread::Builder::new()
                 .name("watch".into())
-                .spawn(move || watcher.read_events(inotify, &stopped))?,
+                .spawn(move || watcher.read_events(&of_events, inotify, &stopped))?,
         );
         for i in 0..WORKERS {
             let (watcher, store) = (self.clone(), store.clone());
@@ -153,7 +154,8 @@ impl Watcher {
         self.arm(&Look::File(main.to_owned()), false);
     }
 
-    /// Like [`written_at`](Self::written_at), after a grant. An untouched database has its mark.
+    /// Calls [`written_at`](Self::written_at) after writes to `db` were granted. An untouched
+    /// database is skipped, because its inotify mark is still in place.
     pub fn granted(&self, db: &Db) {
         if !db.status().is_untouched() {
             self.written_at(&db.paths().relative);
