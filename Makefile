@@ -1,5 +1,6 @@
 # make demo          an example app in three regions on this machine (litefs dev)
 # make test          everything that CI runs
+# make test-long     the same, with the tests that take a minute or more
 # make lint          rustfmt, clippy, ruff, mypy, shellcheck and scripts/shape
 # make check         the linters, and the tests that need no mount
 # make it T=name     integration tests by name
@@ -27,8 +28,8 @@ FUZZ_SECONDS := 60
 AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
 BENCH := all --floor
-.PHONY: test demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
-RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run || echo test)
+.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
+RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
 
 setup:
 	@missing=; for p in $(PACKAGES); do dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
@@ -55,7 +56,7 @@ $(APPS)/node: examples/apps/node/package.json
 $(LINTERS): scripts/lint-requirements.txt examples/apps/chat/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install $(^:%=-r %) && touch $@
 
-test lint: PACKAGES += shellcheck
+test test-long lint: PACKAGES += shellcheck
 lint: $(LINTERS)
 	@scripts/lint
 
@@ -68,10 +69,10 @@ it: setup
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test --workspace --lib cluster::sim::tests::a_seed_replays -- --nocapture
 
-test it: PACKAGES += curl iproute2
-test: PACKAGES += valgrind
-test: tools $(LINTERS)
-	@scripts/test
+test test-long it: PACKAGES += curl iproute2
+test test-long: PACKAGES += valgrind
+test test-long: tools $(LINTERS)
+	@scripts/test $(if $(filter test-long,$@),--long)
 
 fuzz: PACKAGES += g++
 fuzz: setup
@@ -88,7 +89,7 @@ demo: setup
 	@scripts/demo
 
 .PHONY: dist check-deploy
-test dist check-deploy: PACKAGES += binutils buildah rpm
+test test-long dist check-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
@@ -123,11 +124,11 @@ conformance: setup
 	@scripts/conformance-replicas
 	@scripts/conformance-replicas --user-space
 
-test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
+test test-long kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup
 	@scripts/kernels
 
-test jepsen jepsen-regions jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test test-long jepsen jepsen-regions jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	@rm -f target/jepsen-runs.tsv

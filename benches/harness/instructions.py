@@ -54,7 +54,7 @@ def run(update: bool) -> int:
     for path in slower:
         print(f"slower: {path}")
     if slower:
-        print("If that is meant, run: scripts/bench instructions --update")
+        print("If that is meant, write a new baseline: docs/internals/performance.md")
     print(f"{len(counts) - len(slower)} passed, {len(slower)} failed, 0 skipped")
     return 1 if slower else 0
 

@@ -74,14 +74,23 @@ fn wait_for_a_row(cluster: &Cluster, name: &str) {
 
 #[test]
 fn a_commit_larger_than_the_log_holds_can_be_in_doubt() {
-    // The others cannot write it down, or the primary is one no more. The last one has more frames than the log holds, and fewer pages.
-    for (name, mode, len, is_cut_off) in [
+    large_commits_in_doubt(&[("old.db", "wal", 70_000_000, false)]);
+}
+
+/// The last commit has more frames than the log holds, and fewer pages.
+#[test]
+fn every_kind_of_commit_larger_than_the_log_holds_can_be_in_doubt() {
+    large_commits_in_doubt(&[
         ("new.db", "delete", 70_000_000, false),
         ("old.db", "delete", 70_000_000, false),
         ("new.db", "delete", 70_000_000, true),
-        ("old.db", "wal", 70_000_000, false),
         ("old.db", "wal", 66_900_000, false),
-    ] {
+    ]);
+}
+
+/// In each case the other nodes cannot store the commit, or the primary is cut off from them.
+fn large_commits_in_doubt(cases: &[(&str, &str, u32, bool)]) {
+    for &(name, mode, len, is_cut_off) in cases {
         let dir = tempfile::tempdir().unwrap();
         let Some(cluster) = cluster(dir.path(), mode) else {
             return;
