@@ -26,7 +26,8 @@ impl Cluster {
     /// Makes a node a voter, and keeps all other members.
     ///
     /// # Errors
-    /// `UrlInUse`; else as [`set_members`](Cluster::set_members).
+    /// `UrlInUse` if another member has the same URL, and any error of
+    /// [`set_members`](Cluster::set_members).
     pub async fn add_voter(&self, id: NodeId, member: Member) -> Result<(), Error> {
         self.leading()?;
         let View {
@@ -324,7 +325,7 @@ fn shut_down() -> Error {
     Error::Stopped { why }
 }
 
-/// Gives a member the time `waited` to catch up.
+/// Waits at most `waited` for a member to catch up, and then fails with `NotCaughtUp`.
 async fn in_time(
     id: NodeId,
     member: &Member,

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// The lease in one data centre.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_millis(540);
-/// A leader at rest adds this to its lease and to the time between heartbeats, so it survives
-/// the same stalls. With half of the lease or more, voters would write their promise to disk
-/// at each change between rest and work.
+/// An idle leader adds this time to both its lease and its heartbeat interval, so it survives
+/// stalls as long as a busy leader does. If this were half of the lease or more, voters would write
+/// their promise to disk whenever the leader changes between idle and busy.
 pub(crate) const REST: Duration = Duration::from_millis(260);
 /// No node promises more, whatever it is asked for.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(3600);

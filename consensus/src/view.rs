@@ -60,13 +60,13 @@ impl View {
             .is_some_and(|last| last.contains(&id))
     }
 
-    /// Returns a voter or a learner.
+    /// Returns the member with this id, whether it is a voter or a learner.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.voters.get(&id).or(self.learners.get(&id))
     }
 
-    /// Says whether a node is a voter or a learner.
+    /// Returns whether the node is a member of the cluster. Both voters and learners are members.
     #[must_use]
     pub fn is_member(&self, id: NodeId) -> bool {
         self.member(id).is_some()

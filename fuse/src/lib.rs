@@ -14,8 +14,8 @@
 //! - All opens of an inode are served one way ([`Serve`]) until its last handle is gone
 //!   (INV-FUSE-1); the kernel answers EIO otherwise.
 //! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`]
-//!   asks for them. Then the volume learns of a lock before it is granted
-//!   ([`Volume::before_lock`]).
+//!   asks for them. With that option, [`Volume::before_lock`] tells the volume about a lock
+//!   before the lock is granted.
 //! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]. Code
 //!   that changes the backing directory directly must report that through [`Invalidator`]. Code
 //!   that reads a file which programs may write opens it as [`Current`].

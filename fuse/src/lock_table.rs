@@ -25,8 +25,8 @@ pub(crate) struct Lock {
     pub(crate) pid: u32,
 }
 
-/// The locks of all files of a mount. The caller uses `W` to answer a waiter. Each change
-/// returns the waiters that have their lock now.
+/// The locks of all files of a mount. The caller uses `W` to answer a waiter. Methods that change
+/// the table return the waiters that were just granted a lock.
 #[derive(Debug)]
 pub(crate) struct LockTable<W> {
     /// By inode. A file whose locks are all gone keeps its place until a handle of it is released.
@@ -91,7 +91,7 @@ impl<W> LockTable<W> {
         granted
     }
 
-    /// Removes the chosen waiters from the queue, and returns them.
+    /// Removes the waiters for which `ends` returns true from the queue, and returns them.
     pub(crate) fn give_up(&mut self, ends: impl Fn(&W) -> bool) -> Vec<W> {
         self.waiting
             .extract_if(.., |waiting| ends(&waiting.waiter))

@@ -264,7 +264,7 @@ fn fusermount(how: &str, path: &Path) -> io::Result<()> {
 /// A line of `mountinfo`.
 #[derive(Debug)]
 pub struct MountInfo<'a> {
-    /// The mount's number.
+    /// The id that the kernel gave the mount.
     pub id: u64,
     /// The device, as `major:minor`.
     pub device: &'a str,

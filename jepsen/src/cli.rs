@@ -290,11 +290,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
                 only.as_deref(),
             );
         }
-        Command::Slice {
-            runs,
-            jobs,
-            common,
-        } => {
+        Command::Slice { runs, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
                 println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");

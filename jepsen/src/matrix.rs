@@ -203,7 +203,8 @@ const SMALL: [(&str, &str); 6] = [
     ("set+bank", "kill-primary"),
 ];
 
-/// Runs that meet most faults. The first ones have found the most, and meet every workload.
+/// The (workload, fault) pairs that the `slice` command runs. They cover most faults. The first
+/// pairs have found the most bugs, and together they cover every workload.
 const SLICE: [(&str, &str); 29] = [
     ("set+bank", "none"),
     ("http", "kill-primary"),
@@ -236,7 +237,7 @@ const SLICE: [(&str, &str); 29] = [
     ("append+bank", "shatter"),
 ];
 
-/// The slice's run across regions. It comes first, so that `make test` has it.
+/// The only run of the slice that spans regions. It runs first, so that `make test` includes it.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -519,15 +520,16 @@ pub(crate) fn small(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
-/// Runs the first `runs` of the slice, and repeats a run that a slow machine may have failed.
-/// Returns whether all was well.
+/// Executes the first `runs` runs of the slice. A run is repeated once if a slow machine may have
+/// caused its failure. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
     let cells = [SLICE_FAR].into_iter().chain(cells).take(runs);
     run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
-/// Runs cells, `jobs` at a time. Returns whether all was well.
+/// Runs the given cells of the test matrix, `jobs` of them in parallel. Returns whether all was
+/// well.
 fn run_all(base: &Plan, cells: Vec<(u64, Cell)>, jobs: u8, twice: bool) -> Result<bool> {
     let table = Mutex::new(Table::new());
     let table = || table.lock().unwrap_or_else(PoisonError::into_inner);

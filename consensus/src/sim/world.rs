@@ -68,7 +68,7 @@ impl Process {
             .unwrap_or_default();
         let time = since.elapsed();
         self.node.stood_still_for(time);
-        // It may have asked for a longer lease than it would now.
+        // The lease that the node holds may be longer than the lease that it would request now.
         let held = (self.cluster.as_ref()).and_then(|cluster| self.node.enter(|| cluster.lease()));
         let left = held.map(|held| held.until - self.node.enter(crate::runtime::now));
         let lease = (timing.lease + self.rest).max(left.unwrap_or_default());

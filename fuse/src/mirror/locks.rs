@@ -157,7 +157,7 @@ impl<V: Volume> Shared<V> {
         answer(granted);
     }
 
-    /// Ends the locks that go with a handle.
+    /// Releases the locks that were taken through this file handle.
     pub(super) fn release_locks(&self, node: &Node, handle: FileHandle) {
         let granted = self.locks.lock().table.release(node.ino, handle.0);
         answer(granted);
@@ -197,7 +197,8 @@ impl<V: Volume> Shared<V> {
     }
 }
 
-/// Tells the waiters that they have their locks. The caller has unlocked the table.
+/// Tells each waiter that its lock was granted. The caller must have released the mutex of the lock
+/// table.
 fn answer(granted: Vec<Waiter>) {
     for waiter in granted {
         waiter.reply.ok();

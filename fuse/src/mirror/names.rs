@@ -66,7 +66,8 @@ impl<V: Volume> Shared<V> {
         }
     }
 
-    /// Returns the path of a new name in a directory, unless a virtual file has that name.
+    /// Returns the path for a new entry `name` in the directory `parent`. Fails if a virtual file
+    /// has that path.
     pub(super) fn new_path(&self, parent: INodeNo, name: &OsStr) -> Res<PathBuf> {
         let path = self.node(parent)?.child(name);
         self.refuse_virtual(&path).map(|()| path)

@@ -1,4 +1,4 @@
-//! The volume learns of locks that it cares for before they are granted.
+//! Tests that the volume is told about the locks that it watches before they are granted.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -37,7 +37,8 @@ struct Hooked {
 struct State {
     asked: usize,
     is_open: bool,
-    /// The volume's own handle of the file. The volume is not asked about its own requests.
+    /// The handle through which the volume itself locks the file. Lock requests through this handle
+    /// do not call the volume's hook.
     own: Option<Arc<File>>,
 }
 
@@ -116,8 +117,8 @@ fn lock_program() {
     wait_to_go_on();
 }
 
-/// The volume holds the lock of writers itself, lends it to a program that wants it, and can
-/// take it back once the program has let go.
+/// The volume holds the write lock itself, and releases it when a program requests it. The volume
+/// can take the lock again after the program has released it.
 #[test]
 fn a_volume_lends_its_own_lock() {
     let lend = |hooked: &Hooked, _: &LockRequest| {
@@ -207,10 +208,10 @@ fn a_lock_that_is_refused_or_taken_is_not_granted() {
     volume.state.lock().is_open = true;
     lock(&a, libc::F_WRLCK).unwrap();
     assert_eq!(volume.asked_count(), 2);
-    // Allowed, but someone has it.
+    // The volume allows the request, but handle `a` already holds the lock.
     assert_eq!(lock(&b, libc::F_WRLCK), Err(libc::EAGAIN));
     assert_eq!(volume.asked_count(), 3);
-    // The volume is not asked about readers.
+    // A request for a read lock does not call the volume's hook.
     lock(&a, libc::F_RDLCK).unwrap();
     assert_eq!(volume.asked_count(), 3);
     lock(&a, libc::F_UNLCK).unwrap();

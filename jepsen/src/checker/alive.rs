@@ -156,7 +156,8 @@ fn silent(evidence: &Evidence) -> Vec<Anomaly> {
 pub fn alive(evidence: &Evidence) -> Vec<Anomaly> {
     let mut all = silent(evidence);
     for db in evidence.finals.keys() {
-        // Turns count too: where commits are slow, those between two rows can fill a window.
+        // `Op::Turn` counts as a write too. When commits are slow, a whole time window can contain
+        // only such operations and no write of a row.
         let written: Vec<Micros> = evidence
             .of(db)
             .filter(|o| o.outcome == Outcome::Ok && o.op != Op::Read)

@@ -1,7 +1,7 @@
 //! Which caller may use which route, on a node that has a secret.
 //!
-//! Every request is judged here before a handler or the proxy sees it. Only nodes may send a
-//! request that has no route.
+//! This module checks the permissions of every request before a handler or the proxy sees it. A
+//! request that matches no route is refused unless it comes from a node.
 
 use axum::http::{HeaderMap, HeaderName, Request, header};
 

@@ -265,7 +265,7 @@ impl Client {
         body.map_err(|error| self.exchange(Method::POST, path, error))
     }
 
-    /// Sends a request without a body, and reads at most `max_len` bytes of JSON.
+    /// Sends a request without a body, and parses the response as JSON of at most `max_len` bytes.
     async fn json<T: DeserializeOwned>(
         &self,
         method: Method,

@@ -297,10 +297,11 @@ type Node = Arc<dyn ClusterApi>;
 /// How a node takes part in its cluster.
 #[derive(Clone)]
 pub enum Member {
-    /// The cluster elects its primary. The dialer passes requests on to the primary.
+    /// The cluster elects its primary. This node uses the `Dialer` to relay requests to the
+    /// primary.
     Elected(Node, Dialer),
-    /// The lease is static, and the node serves only `POST /promote`. The primary has its own
-    /// description here.
+    /// The lease is static, so the node serves only `POST /promote` of this module's routes. The
+    /// value describes this node if it is the primary, and is `None` on a replica.
     Static(Option<Peer>),
 }
 
@@ -474,8 +475,8 @@ async fn join(
     node.join(request).await.map(Json)
 }
 
-/// Passes a POST on to the primary, unless that is this node or unknown, or the request was passed
-/// on already.
+/// Relays a POST request to the primary. The request is handled locally if this node is the
+/// primary, if no primary is known, or if the request was already relayed once.
 async fn to_primary(
     State((node, dialer)): State<(Node, Dialer)>,
     request: Request,

@@ -142,7 +142,7 @@ pub enum NodeError {
     },
 }
 
-/// Returns a query parameter that must be given, and must not be empty.
+/// Returns the value of a required query parameter. Fails if the value is missing or empty.
 pub(crate) fn required(value: Option<String>, name: &'static str) -> Result<String, NodeError> {
     let value = value.filter(|value| !value.is_empty());
     value.ok_or(NodeError::MissingParameter(name))

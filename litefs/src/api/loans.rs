@@ -1,7 +1,8 @@
 //! Databases on loan from the primary to another node, with LiteFS's names.
 //!
-//! The borrower chooses the id of a loan. Status 409 is final: the loan is over, or the transaction
-//! does not begin at the database's position. After any other failure, a request may be repeated.
+//! The borrower chooses the id of a loan. A request that gets status 409 must not be retried: the
+//! loan has ended, or the transaction does not begin at the database's position. After any other
+//! failure, a request may be retried.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! HTTP between nodes and for operators, on the node's own port (20202 unless configured).
 //!
-//! A route is declared once, in the function `routes` of its subject's file; [`routes`] shows how.
-//! Access rules, limits, `GET /v1/openapi.json` and the manual's tables come from that declaration.
-//! A new subject also needs a line in `node::routes`.
+//! Each route is declared once, in the `routes` function of the file that has its handler. The
+//! [`routes`] module shows an example. Access rules, limits, `GET /v1/openapi.json` and the
+//! manual's tables are derived from that declaration. The `routes` function of a new file must also
+//! be called in `node::routes`.
 
 mod access;
 mod browsers;

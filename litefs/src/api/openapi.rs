@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::routes::{Content, Kind, Need, Route, Table};
 use super::server::SQLITE;
 
-/// Adds the route that describes all routes of `table`, and itself.
+/// Adds `GET /v1/openapi.json` to `table`. The document that it serves describes every route,
+/// including this new route.
 pub fn describe(table: Table) -> Table {
     let own = Route::get("/v1/openapi.json", Need::Observer, Kind::Report)
         .does("describes all routes in OpenAPI 3.1");

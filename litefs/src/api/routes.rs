@@ -7,7 +7,8 @@
 //!     .to(show)                                           its handler
 //! ```
 //!
-//! The server takes only a [`Table`], so it cannot serve a route that has no [`Need`] or [`Kind`].
+//! The server accepts routes only in a [`Table`], so every route that it serves has a [`Need`] and
+//! a [`Kind`].
 
 use std::fmt;
 
@@ -21,7 +22,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 
 use crate::security::Role;
 
-/// The right that the caller of a route needs. Nodes of the cluster may use every route.
+/// The permission that a caller needs to use a route. Nodes of the cluster may use every route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// Any token, or any process of this machine. The route shows no content of a database.
@@ -38,15 +39,15 @@ pub enum Need {
 }
 
 impl Need {
-    /// May see the content of databases.
+    /// The permission to read the content of databases.
     pub const READ: Need = Need::Role(Role::Read);
-    /// May also replace databases.
+    /// The permission to read and to replace databases.
     pub const WRITE: Need = Need::Role(Role::Write);
-    /// May also change the cluster.
+    /// The permission to change the cluster, in addition to reading and replacing databases.
     pub const ADMIN: Need = Need::Role(Role::Admin);
 }
 
-/// Uses the words of the manual.
+/// Formats the permission with the name that the manual uses for it.
 impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -64,21 +65,21 @@ impl fmt::Display for Need {
 pub enum Kind {
     /// The response comes from memory.
     Query,
-    /// The request waits for events, for any time.
+    /// The request waits for events, and may stay open indefinitely.
     Subscription,
-    /// The work grows with the number of databases.
+    /// The request takes more work the more databases there are.
     Report,
-    /// A whole database goes in or out.
+    /// The request uploads or downloads a whole database.
     Copy,
     /// An operator or a node changes the cluster.
     Change,
     /// A node forwards writes.
     Loan,
-    /// Pages are checked or healed.
+    /// The request verifies pages or repairs damaged pages.
     Repair,
     /// The connection becomes a replication stream.
     Stream,
-    /// An election waits for the response.
+    /// The request is part of an election, which is delayed until the response arrives.
     Election,
 }
 
@@ -86,12 +87,12 @@ pub enum Kind {
 #[derive(Debug, Clone)]
 pub struct Route {
     pub(super) method: Method,
-    /// A segment in braces matches any text.
+    /// The URL path. A segment in braces, such as `{id}`, matches any text.
     pub(super) path: &'static str,
     pub(super) need: Need,
     pub(super) kind: Kind,
     pub(super) summary: &'static str,
-    /// The page that says more, relative to `docs`.
+    /// The manual page with the details of this route, as a path relative to `docs`.
     pub(super) page: Option<&'static str>,
     pub(super) parameters: Vec<Parameter>,
     pub(super) request: Option<Content>,
@@ -99,7 +100,8 @@ pub struct Route {
     pub(super) is_relayed: bool,
 }
 
-/// A parameter of the query, or of the path if the path has its name in braces.
+/// A parameter of a route. It is a path parameter if the path contains `{name}`, and otherwise a
+/// query parameter.
 #[derive(Debug, Clone)]
 pub(super) struct Parameter {
     pub(super) name: &'static str,
@@ -153,12 +155,12 @@ impl Route {
         route
     }
 
-    /// Says what the route does.
+    /// Sets the summary of the route, which OpenAPI and the manual show.
     pub fn does(self, summary: &'static str) -> Route {
         Route { summary, ..self }
     }
 
-    /// Names the page of the manual that says more, relative to `docs`.
+    /// Sets the manual page with the details of this route, as a path relative to `docs`.
     pub fn see(mut self, page: &'static str) -> Route {
         self.page = Some(page);
         self
@@ -194,13 +196,13 @@ impl Route {
         Route { response, ..self }
     }
 
-    /// States that a replica passes the request on to the primary.
+    /// Records, for the documentation, that a replica relays this request to the primary.
     pub fn relayed(mut self) -> Route {
         self.is_relayed = true;
         self
     }
 
-    /// Ends the declaration with the handler.
+    /// Attaches the handler, which completes the declaration of the route.
     pub fn to<S, T>(self, handler: impl Handler<T, S>) -> (Route, MethodRouter<S>)
     where
         S: Clone + Send + Sync + 'static,
@@ -219,7 +221,7 @@ impl Route {
     }
 }
 
-/// Declared routes, and the handlers of those that this node serves.
+/// A list of declared routes, with a handler for each route that this node serves.
 #[derive(Default)]
 pub struct Table {
     pub(super) routes: Vec<Route>,
@@ -227,8 +229,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Declares routes whose handlers share `state`. Without a state, the routes are listed but not
-    /// served.
+    /// Builds a table of routes whose handlers share `state`. If `state` is `None`, the routes are
+    /// listed but not served.
     pub fn new<S: Clone + Send + Sync + 'static>(
         state: Option<S>,
         declared: impl IntoIterator<Item = (Route, MethodRouter<S>)>,
@@ -265,11 +267,11 @@ impl Table {
     }
 }
 
-/// Finds the route of a request. If the path has no route with that method, returns one with
-/// another method; [`serves`] tells the two cases apart.
+/// Finds the route that matches a request. If the path matches but the method does not, returns a
+/// route for that path with a different method. Call [`serves`] to detect that case.
 pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Option<&'a Route> {
     let matching = routes.iter().filter(|route| route.matches(path));
-    // The router also prefers a literal segment to one in braces.
+    // Prefer a literal path segment to a `{parameter}` segment, as axum's router does.
     matching.min_by_key(|route| (route.path.contains('{'), !serves(route, method)))
 }
 

@@ -1,4 +1,5 @@
-//! The loop that accepts connections on the node's port, and the routes that LiteFS 0.5 has too.
+//! The loop that accepts connections on the node's port, and the routes that also exist in LiteFS
+//! 0.5.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -520,7 +521,8 @@ fn is_collector(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Computes a value from the TXIDs of this node, of a replica's readers, and of its disk.
+/// Computes a metric from three TXIDs, in this order: the last on this node, the last that a
+/// replica's readers can see, and the last on that replica's disk.
 type OfTxids = fn(u64, u64, u64) -> u64;
 
 const LAG: &str = "litefs_replica_db_lag_transactions";

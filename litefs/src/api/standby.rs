@@ -37,7 +37,8 @@ const BEGINS: u8 = b'B';
 /// How long a `Hello` waits for writes to open. The replica gives up after five seconds.
 const OPENING: Duration = Duration::from_secs(3);
 
-/// A node's sender, and a channel that announces the epoch each time that the node opens writes.
+/// A node's replication sender, and a channel that receives the epoch whenever the node starts to
+/// accept writes as the primary.
 pub type Voter = (Arc<Sender>, watch::Receiver<u64>);
 
 /// Declares the route.

@@ -329,7 +329,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Says whether the cluster, or one of its databases, has this durability.
+    /// Returns whether the cluster or any of its databases uses the durability level `level`.
     pub(crate) fn uses(&self, level: &str) -> bool {
         let of_databases = self.databases.iter().map(|db| &db.durability);
         (of_databases.chain([&self.durability])).any(|used| used.as_deref() == Some(level))

@@ -16,7 +16,7 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     s.into()
 }
 
-/// Fills `buf` from a file. The part past the file's end becomes zeros.
+/// Fills `buf` from a file. Any part of `buf` beyond the end of the file is filled with zeros.
 pub(crate) fn read_padded(file: &File, buf: &mut [u8], offset: u64) -> std::io::Result<()> {
     let len = read_full(file, buf, offset)?;
     buf[len..].fill(0);

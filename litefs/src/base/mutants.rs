@@ -2,8 +2,8 @@
 //!
 //! Only a build with the feature `mutants` has the switch: the environment variable
 //! `LITEFS_MUTANTS`, names with commas between them. In every other build [`is_on`] is the constant
-//! `false`. docs/internals/testing.md says what finds each, and how soon. The crate `txlog` has one
-//! more, `SyncSkipped`.
+//! `false`. docs/internals/testing.md says what finds each, and how soon. One more mutant,
+//! `SyncSkipped`, is defined in the crate `txlog`.
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -61,7 +61,8 @@ impl Resolver {
         Ok(nodes)
     }
 
-    /// Returns the URLs of all nodes that these peers stand for. A name that fails is left out.
+    /// Resolves `peers` in DNS, and returns the URLs of all nodes found. A peer whose lookup fails
+    /// is skipped.
     pub(crate) async fn urls(&self, peers: &[NodeUrl]) -> Vec<String> {
         let found = futures_util::future::join_all(peers.iter().map(|peer| self.nodes(peer))).await;
         let found = found.into_iter().flatten().flatten();

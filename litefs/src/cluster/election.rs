@@ -471,7 +471,7 @@ pub(crate) fn peer(id: NodeId, member: &Member) -> Peer {
     }
 }
 
-/// Describes members as the API shows them.
+/// Converts Raft members into the `Peer` values that the API returns.
 pub(crate) fn peers_of(members: &BTreeMap<NodeId, Member>) -> Vec<Peer> {
     members.iter().map(|(id, m)| peer(*id, m)).collect()
 }

@@ -15,7 +15,8 @@ use super::voters::Occasion;
 use crate::api::cluster::parse_id;
 use crate::base::timeouts::{LAST_HANDOFF, NEWCOMERS};
 
-/// How long a node tries to give its vote away, besides the round trips.
+/// How long a stopping node tries to get itself removed from the voters. The caller adds time for
+/// network round trips.
 const VOTE: Duration = Duration::from_secs(5);
 
 /// Returns whether the cluster has more members than it needs.

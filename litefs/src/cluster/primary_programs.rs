@@ -18,7 +18,8 @@ use crate::config::ExecCommand;
 use crate::exec::Supervisor;
 use crate::proxy::InFlight;
 
-/// How long the program has to end once the role is lost. The next primary may already run its own.
+/// How long the program gets to exit after this node stops being the primary. The next primary may
+/// already be running its own copy of the program.
 const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
 /// A program without `if-primary` gets requests again if it takes longer than this to end.
 const ENDING: Duration = Duration::from_secs(1);

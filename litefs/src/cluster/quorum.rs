@@ -180,7 +180,8 @@ impl Quorum {
         synced.is_ok()
     }
 
-    /// Waits until the commit may return to its program. Returns false if it is in doubt.
+    /// Waits until the commit may be reported to the program as successful. Returns false if the
+    /// commit is in doubt.
     fn wait_for_majority(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let (base, snapshot_len) = db.base_and_len();

@@ -19,7 +19,7 @@ pub(crate) struct WaitMetrics {
 }
 
 impl WaitMetrics {
-    /// Counts one wait, which ended with a majority or without one.
+    /// Records the duration of one wait, and whether the commit reached a majority.
     pub(crate) fn add(&self, time: Duration, has_majority: bool) {
         self.waits.add(time);
         if !has_majority {

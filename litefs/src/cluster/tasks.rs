@@ -46,7 +46,7 @@ impl Guard {
     }
 }
 
-/// Calls `apply` with the view, now and after each change.
+/// Calls `apply` with the current view of the cluster, and again whenever the view changes.
 async fn follow(mut views: watch::Receiver<View>, apply: impl Fn(&View)) {
     loop {
         apply(&views.borrow_and_update());

@@ -76,7 +76,8 @@ async fn download(client: &Client, args: &Args, path: &Path) -> anyhow::Result<u
     save(body, &source, file, path, |len| bar.set_position(len)).await
 }
 
-/// Writes a body from the URL `source` into the file at `path`, and syncs it. Returns its length.
+/// Writes the response body that came from the URL `source` to the file at `path`, and syncs the
+/// file. Returns the number of bytes written.
 pub(super) async fn save(
     mut body: hyper::body::Incoming,
     source: &str,

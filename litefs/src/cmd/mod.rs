@@ -168,7 +168,7 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
     runtime()?.block_on(command)
 }
 
-/// Builds a runtime on the calling thread.
+/// Builds a single-threaded Tokio runtime, which runs its tasks on the calling thread.
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

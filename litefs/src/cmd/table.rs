@@ -22,7 +22,7 @@ pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
     out
 }
 
-/// Returns the text, or a dash in place of an empty one.
+/// Returns `text`, or a dash if `text` is empty.
 pub(super) fn dash(text: &str) -> String {
     match text {
         "" => "-".to_owned(),

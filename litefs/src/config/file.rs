@@ -182,7 +182,7 @@ pub(crate) struct ExecLine {
 }
 
 impl ExecLine {
-    /// Returns an entry that runs on every node.
+    /// Returns an `exec` entry that runs `cmd` on every node.
     pub(crate) fn of(cmd: &str) -> ExecLine {
         ExecLine {
             cmd: cmd.to_owned(),

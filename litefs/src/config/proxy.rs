@@ -296,7 +296,7 @@ fn databases(names: Option<file::Names>) -> Result<(DatabaseFilter, Option<DbNam
     Ok((filter, only))
 }
 
-/// Reads the patterns of databases that `key` lists.
+/// Parses the database name patterns that are listed under the configuration key `key`.
 pub(super) fn database_filter(
     key: &'static str,
     names: &[String],

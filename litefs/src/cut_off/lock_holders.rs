@@ -142,7 +142,8 @@ fn cut_off(db: &Db, data_dir: &DataDir, survivors: &Survivors) {
     let end_writes = |file: &File| Ok(replace::freeze(file, &db.paths().wal)?);
     let done = db.write_access().cut_off(end_writes, || {
         match replace(true) {
-            // The daemon serves its commits, and refuses them.
+            // The files need not be frozen: the program's commits go through the daemon, which
+            // refuses them.
             Err(CutOffError::CannotFreeze { .. }) if !is_committed_by_kernel => replace(false)?,
             done => done?,
         }

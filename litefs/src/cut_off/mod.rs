@@ -1,4 +1,4 @@
-//! Cuts programs off from a database, when SQLite's locks cannot stop them from writing it.
+//! Takes a database's files away from programs when SQLite's locks cannot stop their writes.
 //!
 //! | module | job |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `replace` | freezes their files, and puts copies in the places of those |
 //! | `frozen`, `mapped_index` | end their reads of the old files |
 //!
-//! `db::write_access::cut_off` keeps the role of a database unchanged meanwhile.
+//! `db::write_access::cut_off` keeps the role of a database unchanged while its files are replaced.
 
 mod frozen;
 pub(crate) mod lock_holders;

@@ -1,4 +1,4 @@
-//! Freezes the files that programs have open, and puts copies in their places.
+//! Freezes the files that programs have open (makes them immutable), and replaces them with copies.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,5 @@
-//! Finds the programs that outlive a daemon. They keep descriptors that the next daemon cannot see.
+//! Finds programs that still have database files open after the litefs daemon has exited. They keep
+//! descriptors that the next daemon cannot see.
 //!
 //! Passthrough needs no daemon, so a program can still commit after its daemon was killed. Its
 //! locks do not conflict with locks in the next mount, and two such writers would destroy the file.

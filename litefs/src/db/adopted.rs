@@ -30,7 +30,8 @@ impl Db {
         checksums
             .persist(&RealDisk, meta, pos, extra.to_string().as_bytes(), true)
             .map_err(|error| DbError::io("write", meta)(std::io::Error::other(error)))?;
-        // The epoch is 0, so any primary's history wins over this one.
+        // The base record has epoch 0, so the history of any primary takes precedence over this
+        // history.
         let base = RecordMeta {
             timestamp_ms,
             ..RecordMeta::at(pos, page_size, page_count)

@@ -15,7 +15,7 @@ use crate::base::history::History;
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
 
-/// The part of a database that a [`CommitGate`] uses.
+/// The operations that a [`CommitGate`] needs from a database.
 pub trait LoggedDb {
     /// Returns the name.
     fn name(&self) -> &DbName;
@@ -26,7 +26,7 @@ pub trait LoggedDb {
     /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors
-    /// The disk fails. The log then refuses records until the upkeep has repaired it.
+    /// The disk fails. The log then refuses new records until `Upkeep::repair_log` repairs it.
     fn sync_log(&self) -> Result<(), DbError>;
 }
 
@@ -96,7 +96,8 @@ pub struct NodeRole {
     pub forwards_writes: bool,
     /// The current epoch.
     pub epoch: AtomicU64,
-    /// Each database follows in its own time (`Db::is_writable`).
+    /// Whether this node is the primary. Each database becomes writable or read-only separately,
+    /// and may lag behind this value (see `Db::is_writable`).
     pub standing: AtomicStanding,
     /// The primary is about to hand its role over, and begins nothing new.
     pub is_draining: AtomicBool,
@@ -117,28 +118,28 @@ pub struct NodeRole {
 /// Whether a node is the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It is not.
+    /// The node is not the primary.
     Replica,
     /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
     /// itself the primary until its readers see them.
     Settling,
-    /// It is, and tells others so.
+    /// The node is the primary, and reports itself as the primary.
     Primary,
 }
 
-/// A [`Standing`] that threads read without a lock. It begins as `Replica`.
+/// A [`Standing`] that threads read without a lock. The initial value is `Replica`.
 #[derive(Debug, Default)]
 pub struct AtomicStanding(AtomicU8);
 
 impl AtomicStanding {
     const ALL: [Standing; 3] = [Standing::Replica, Standing::Settling, Standing::Primary];
 
-    /// Returns the standing.
+    /// Returns the current [`Standing`].
     pub fn get(&self) -> Standing {
         Self::ALL[usize::from(self.0.load(Ordering::Acquire))]
     }
 
-    /// Changes the standing, and returns the old one.
+    /// Stores a new [`Standing`], and returns the previous value.
     pub fn set(&self, standing: Standing) -> Standing {
         Self::ALL[usize::from(self.0.swap(standing as u8, Ordering::AcqRel))]
     }

@@ -1,4 +1,5 @@
-//! A database: it owns its parts, and lends each role those that the role may touch.
+//! [`Db`] owns all components of one database. Its work is split among role structs, such as
+//! [`Primary`] and [`Replica`], which borrow only the components that they need.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub struct Db {
     revoking: RwLock<()>,
 }
 
-/// Makes a role that borrows the parts before the semicolon, and uses the roles after it.
+/// Builds a role struct from a `Db`. The names before the semicolon are the fields that it borrows.
+/// The names after the semicolon are the other roles that it uses.
 macro_rules! role {
     ($db:ident, $role:ident: $($part:ident)*; $($other:ident)*) => {
         $role { $($part: &$db.$part,)* $($other: $db.$other(),)* }
@@ -43,33 +45,33 @@ macro_rules! role {
 }
 
 impl Db {
-    /// Returns the role that captures the commits of programs.
+    /// Returns the handle for capturing the commits of programs.
     #[must_use]
     pub fn primary(&self) -> Primary<'_> {
         role!(self, Primary: name paths node files log history status programs damage state
             unwritten;)
     }
 
-    /// Returns the role that applies ranges and serves readers.
+    /// Returns the handle for applying ranges of transactions and serving readers.
     #[must_use]
     pub fn replica(&self) -> Replica<'_> {
         role!(self, Replica: name paths node files log history status programs state reader_state;)
     }
 
-    /// Returns the role that grants and revokes writes.
+    /// Returns the handle for granting and revoking writes.
     #[must_use]
     pub fn write_access(&self) -> WriteAccess<'_> {
         role!(self, WriteAccess: name paths node files log history status programs state revoking;
             primary replica)
     }
 
-    /// Returns the role that maintains the log.
+    /// Returns the handle for maintaining the log.
     #[must_use]
     pub fn upkeep(&self) -> Upkeep<'_> {
         role!(self, Upkeep: name paths node files log history status damage state; primary replica)
     }
 
-    /// Returns the role that finds and restores damaged pages.
+    /// Returns the handle for finding and restoring damaged pages.
     #[must_use]
     pub fn repair(&self) -> Repair<'_> {
         role!(self, Repair: name paths node files log status programs damage state revoking;
@@ -139,25 +141,25 @@ impl Db {
         }
     }
 
-    /// Returns the files.
+    /// Returns the handle for accessing the database's files.
     #[must_use]
     pub fn files(&self) -> &DbFiles {
         &self.files
     }
 
-    /// Returns the log with what is known about it.
+    /// Returns the database's history: its log, the log's readers, and earlier positions.
     #[must_use]
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// Returns what is known without the lock.
+    /// Returns the state that can be read without taking the database's lock.
     #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// Returns what is known about the programs.
+    /// Returns the state of the programs that use this database.
     #[must_use]
     pub fn programs(&self) -> &Programs {
         &self.programs
@@ -322,7 +324,7 @@ impl Db {
     /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors
-    /// The disk fails. The log then refuses records until [`Upkeep::repair_log`].
+    /// The disk fails. The log then refuses new records until [`Upkeep::repair_log`] repairs it.
     pub fn sync_log(&self) -> Result<(), DbError> {
         self.history.sync()
     }

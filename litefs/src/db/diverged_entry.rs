@@ -1,4 +1,5 @@
-//! The description of an entry of diverged transactions (`diverged`), as `lost.json` holds it.
+//! The format of `lost.json`, which describes one saved set of diverged transactions (an *entry*).
+//! The `diverged` module creates these entries.
 
 use std::fs;
 use std::path::Path;

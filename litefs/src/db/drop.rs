@@ -1,5 +1,5 @@
-//! The remains of a dropped database. The log records the drop, and TXIDs continue if the database
-//! is created again.
+//! The state that litefs keeps after a database is dropped. The log records the drop, and TXIDs
+//! continue if the database is created again.
 //!
 //! Once the log is no longer needed, `store::removed` keeps only its position. If the name is used
 //! again, the new log starts after that position.

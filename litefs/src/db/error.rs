@@ -214,7 +214,7 @@ impl DbError {
         }
     }
 
-    /// Returns a function that names the database in an error of its log.
+    /// Returns a closure that wraps a log error in a [`DbError`] with the database's name.
     pub(super) fn of_log(db: &DbName) -> impl Fn(log::Error) -> DbError + Copy {
         move |source| {
             let db = db.to_string();

@@ -7,8 +7,9 @@
 //! replica:  stream ─▶ replica::apply ─▶ log ─▶ a WAL for readers, or the file itself
 //! ```
 //!
-//! [`Db`] owns the parts of a database, and lends each role those that it may touch (`database`).
-//! No module imports from a row above its own. `primary` and `replica` do not know each other.
+//! [`Db`] owns all components of a database. Role structs, such as [`Primary`] and [`Replica`],
+//! borrow only the components that they need (see `database`). In the table below, no module
+//! imports from a row above its own. `primary` and `replica` do not import each other.
 //!
 //! | module | job |
 //! |---|---|

@@ -19,7 +19,7 @@ use crate::base::files::read_full;
 const INDEXED_FRAMES: u32 = 16_384;
 const SCANNED_FRAMES: u32 = 1024;
 
-/// Finds the frame of a page in the WAL.
+/// How to find the WAL frame that contains a page. This depends on which side writes the WAL.
 #[derive(Clone, Copy)]
 pub(super) enum WalFrames<'a> {
     /// Programs write the WAL.

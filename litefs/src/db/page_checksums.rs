@@ -371,7 +371,7 @@ fn generation(disk: &dyn Disk, path: &Path) -> Option<u64> {
     let mut header = [0; HEADER_LEN];
     disk.read_exact_at(steps::LOOK, &file, &mut header, 0)
         .ok()?;
-    (header[..8] == MAGIC).then(|| (&header[24..]).get_u64())
+    (header[..8] == MAGIC).then(|| u64_at(&header, 24))
 }
 
 fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8], durable: bool) -> Result<(), Error> {
@@ -405,11 +405,11 @@ fn load_file(disk: &dyn Disk, path: &Path) -> Result<(u64, Loaded), Unusable> {
 
 fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
     let header: &[u8; HEADER_LEN] = bytes.first_chunk().ok_or(Unusable::CutShort)?;
-    if header[..8] != MAGIC || (&header[8..]).get_u32() != VERSION {
+    if header[..8] != MAGIC || u32_at(header, 8) != VERSION {
         return Err(Unusable::Foreign);
     }
-    let extra_len = (&header[20..]).get_u32() as usize;
-    let page_count = (&header[16..]).get_u32() as usize;
+    let extra_len = u32_at(header, 20) as usize;
+    let page_count = u32_at(header, 16) as usize;
     let sums_at = HEADER_LEN + extra_len;
     let crc_at = sums_at + page_count * 8;
     let body = bytes.get(..crc_at).ok_or(Unusable::CutShort)?;
@@ -419,13 +419,13 @@ fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
     if crc != crc32fast::hash(body).to_be_bytes() {
         return Err(Unusable::Crc);
     }
-    let page_size = PageSize::new((&header[12..]).get_u32()).ok_or(Unusable::Field("page size"))?;
+    let page_size = PageSize::new(u32_at(header, 12)).ok_or(Unusable::Field("page size"))?;
     let (places, _) = body[sums_at..].as_chunks::<8>();
     let sums = places.iter().map(|n| u64::from_be_bytes(*n)).collect();
     let checksums = PageChecksums::of(page_size, sums);
     let at = Pos {
-        txid: Txid((&header[32..]).get_u64()),
-        post_apply_checksum: Checksum::new((&header[40..]).get_u64()),
+        txid: Txid(u64_at(header, 32)),
+        post_apply_checksum: Checksum::new(u64_at(header, 40)),
     };
     if checksums.total != at.post_apply_checksum {
         return Err(Unusable::Field("position")); // INV-SUM-2
@@ -435,7 +435,15 @@ fn decode(bytes: &[u8]) -> Result<(u64, Loaded), Unusable> {
         at,
         extra: body[HEADER_LEN..sums_at].to_vec(),
     };
-    Ok(((&header[24..]).get_u64(), loaded))
+    Ok((u64_at(header, 24), loaded))
+}
+
+fn u32_at(header: &[u8], offset: usize) -> u32 {
+    (&header[offset..]).get_u32()
+}
+
+fn u64_at(header: &[u8], offset: usize) -> u64 {
+    (&header[offset..]).get_u64()
 }
 
 #[cfg(test)]

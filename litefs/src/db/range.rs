@@ -7,7 +7,8 @@ use super::DbError;
 use super::log::{Record, RecordMeta};
 
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.
-/// The frames of a longer transaction are scanned in pieces (`primary::oversized`).
+/// If a single transaction is larger than this, its frames are scanned in pieces (see
+/// `primary::oversized`).
 pub(super) const RANGE_LEN: usize = 4 << 20;
 
 /// What the log knows of one replicated range without reading its pages.

@@ -1,6 +1,7 @@
-//! Takes what the primary sends, and passes it to the role that the database has.
+//! Handles the ranges of transactions that a database receives from the primary.
 //!
-//! A read-only database applies the ranges. A borrowed one finds its own commits among them.
+//! A read-only database applies the ranges. A borrower receives its own commits back from the
+//! primary.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The view that one role has of the lock of a database.
+//! Restricts what `Primary` and `Replica` can access through the database's lock.
 
 use std::ops::DerefMut;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use parking_lot::MappedMutexGuard;
 
 use super::Content;
 
-/// Gives a role its own state `R`. It gives only the shared [`Content`] while the database is in
-/// the other role.
+/// The database's lock, restricted to the state `R` (`Writable` or `ReadOnly`). If the database is
+/// in the other state, the guard exposes only the [`Content`] that both states share.
 pub(super) trait RoleLock<R>: Sync {
     fn lock(&self) -> Locked<'_, R>;
 
@@ -17,7 +17,7 @@ pub(super) trait RoleLock<R>: Sync {
     fn try_lock_for(&self, patience: Duration) -> Option<Locked<'_, R>>;
 }
 
-/// Holds the lock of a database.
+/// A guard for the database's lock.
 pub(super) enum Locked<'a, R> {
     InRole(MappedMutexGuard<'a, R>),
     InOtherRole(MappedMutexGuard<'a, Content>),
@@ -38,7 +38,8 @@ impl<'a, R: DerefMut<Target = Content>> Locked<'a, R> {
         }
     }
 
-    /// Keeps the lock only if the database is in this role.
+    /// Returns the guard if the database is in state `R`. Otherwise releases the lock and returns
+    /// `None`.
     pub(super) fn into_role(self) -> Option<MappedMutexGuard<'a, R>> {
         match self {
             Locked::InRole(state) => Some(state),

@@ -13,11 +13,11 @@
 //! | `Writable` | the usual case | borrowed, or a program has not ended its transaction yet |
 //! | `ReadOnly` | lent, being handed over, or its last commit is unconfirmed | the usual case |
 //!
-//! A transition keeps only the [`Content`]. A commit that is in doubt becomes the unconfirmed
-//! commit of `ReadOnly`.
+//! Only the [`Content`] carries over from one state to the other. When writes are revoked, a commit
+//! in doubt becomes the unconfirmed commit in `ReadOnly`.
 //!
-//! Three smaller states can outlast a transition, so each has its own enum: `status::Loan`,
-//! `status::CutOff`, and `files::content::Lifecycle`.
+//! Three other pieces of state can persist across these transitions, so they are separate enums:
+//! `status::Loan`, `status::CutOff`, and `files::content::Lifecycle`.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -32,7 +32,8 @@ use super::replica::wal_writer::ReplicaWal;
 use super::role_lock::{Locked, RoleLock};
 use super::{Content, DbError, ReadOnly, Status, Writable};
 
-/// The lock of a database. Only code that serves both roles gets all that it guards.
+/// The lock of a database. Code that handles both writable and read-only databases uses it
+/// directly. `Primary` and `Replica` get restricted access through `RoleLock`.
 #[derive(Debug)]
 pub(super) struct State {
     inner: Mutex<Inner>,
@@ -56,14 +57,14 @@ impl State {
         }
     }
 
-    /// Takes the lock, and makes the upkeep look after the database.
+    /// Takes the lock, and flags the database as needing periodic maintenance (see `Attention`).
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
         let inner = self.inner.lock();
         self.status.stir();
         inner
     }
 
-    /// Takes the lock, and lets the database sleep on.
+    /// Takes the lock without flagging the database for periodic maintenance.
     pub(super) fn lock_quietly(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
     }
@@ -73,7 +74,7 @@ impl State {
     }
 }
 
-/// The state of one role.
+/// One of the two states of a database: `Writable` or `ReadOnly`.
 pub(super) trait RoleState: Sized {
     fn of(inner: &mut Inner) -> Option<&mut Self>;
 
@@ -132,7 +133,8 @@ impl DerefMut for Inner {
 }
 
 impl Inner {
-    /// Fails if writes were revoked. Another thread may have done that just now.
+    /// Returns the writable state, or an error if writes are revoked. Another thread may have
+    /// revoked writes just before the caller took the lock.
     pub(super) fn writable(&mut self) -> Result<&mut Writable, DbError> {
         match self {
             Inner::Writable(state) => Ok(state),

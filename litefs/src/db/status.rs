@@ -1,7 +1,8 @@
-//! What threads can learn about a database without its lock.
+//! The state of a database that threads can read without taking the database's lock.
 //!
-//! A request of the mount must not wait for the lock of a read-only database (INV-ROLE-2). So the
-//! thread that holds the lock publishes its changes here. Each lock in this module is a leaf.
+//! A FUSE request must not wait for the lock of a read-only database (INV-ROLE-2). The thread that
+//! holds the lock therefore publishes its changes here. No other lock is taken while a lock of this
+//! module is held.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -26,7 +27,8 @@ pub struct Status {
     loan: AtomicU64,
     /// An [`Attention`].
     attention: AtomicU8,
-    /// The stamp of the file, while the database is untouched (`upkeep::untouched`).
+    /// The file's stamp (size, time, inode and change counter) while the database is known to be
+    /// unused and unchanged, otherwise `None`. See `upkeep::untouched`.
     pub(super) untouched: Mutex<Option<Stamp>>,
     pub(super) published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
@@ -37,14 +39,15 @@ pub struct Status {
     pub(super) opened_ms: i64,
 }
 
-/// The part that a database has in write forwarding.
+/// Whether a database is lent or borrowed for write forwarding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loan {
     None,
-    /// Another node writes the database, so the log here is ahead of the files (INV-LOAN-2).
+    /// This node has lent the database to another node. The local log may be ahead of the local
+    /// files (INV-LOAN-2).
     Lent,
-    /// The primary of this epoch has lent it. The state begins before writes are granted, and ends
-    /// after they are revoked.
+    /// This node has borrowed the database from the primary of `epoch`. This state is set before
+    /// writes are granted, and cleared after they are revoked.
     Borrowed {
         epoch: u64,
     },
@@ -97,7 +100,7 @@ impl Status {
         self.attention.store(attention as u8, Ordering::Release);
     }
 
-    /// Like [`publish`](Self::publish), for a change that is no new transaction.
+    /// Like [`publish`](Self::publish), but keeps the last transaction's timestamp.
     pub(super) fn publish_again(&self, inner: &Content, unconfirmed: Option<Pos>) {
         self.publish(inner, unconfirmed, self.published().timestamp_ms);
     }
@@ -173,12 +176,13 @@ impl Status {
         self.set_attention(Attention::Awake);
     }
 
-    /// Notes that a file of the database may be opened or changed.
+    /// Discards the remembered file stamp, because a file of the database may be opened or changed.
     pub fn touch(&self) {
         *self.untouched.lock() = None;
     }
 
-    /// Returns whether the files are known without a look at the disk (INV-ROLE-9).
+    /// Returns whether the files are known to be unused and unchanged, so that litefs need not
+    /// check them on disk (INV-ROLE-9).
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         self.untouched.lock().is_some()
@@ -230,7 +234,8 @@ impl Status {
 /// How soon the upkeep has to look after a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attention {
-    /// Nothing has used it since `Upkeep::fall_asleep`. Only its log may expire.
+    /// The database has not been used since `Upkeep::fall_asleep`. The only maintenance that it may
+    /// need is the removal of expired log records.
     Asleep,
     /// A thread has taken its lock, and has published no position. A change of the role does that
     /// to all databases.

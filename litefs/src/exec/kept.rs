@@ -103,7 +103,7 @@ impl Kept {
     pub(super) fn wait_started(&self) -> io::Result<i32> {
         let mut state = self.state.lock();
         (self.changed).wait_while(&mut state, |s| s.started.is_none() && !s.is_gone);
-        state.started.take().ok_or_else(lost)?
+        state.started.take().unwrap_or_else(|| Err(lost()))
     }
 
     /// Waits for the program to end. What it has started may go on.

@@ -252,7 +252,8 @@ impl Supervisor {
         Ok(self.settled().await?.unwrap_or(0))
     }
 
-    /// Waits until no program runs. Returns the exit code, or `None` if the node goes on without one.
+    /// Waits until no program is running. Returns the exit code, or `None` if all programs have
+    /// succeeded and the node keeps running.
     async fn settled(&self) -> Result<Option<i32>, ExecError> {
         let mut progress = self.progress.clone();
         let settled = progress.wait_for(|progress| !matches!(progress, Progress::Busy));

@@ -55,7 +55,7 @@ impl Signals {
         .await
     }
 
-    /// Waits for a signal that asks to stop, and ignores the others.
+    /// Waits for a signal that requests a shutdown, and ignores all other signals.
     pub async fn until_stop(&mut self) {
         while !super::asks_to_stop(self.recv().await) {}
     }

@@ -118,7 +118,7 @@ pub async fn begins_with_http2(tcp: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Makes a response the last one of its connection.
+/// Sets `Connection: close`, so that the connection is closed after this response.
 pub fn as_last<B>(mut response: Response<B>) -> Response<B> {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(CONNECTION, close);

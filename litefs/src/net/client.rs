@@ -88,7 +88,7 @@ where
 /// Reads the whole body of a response.
 ///
 /// # Errors
-/// The body breaks off, or is longer than `max_len`.
+/// Fails if the transfer is interrupted, or if the body is longer than `max_len` bytes.
 pub async fn read_body(
     response: Response<Incoming>,
     max_len: usize,

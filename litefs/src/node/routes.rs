@@ -1,4 +1,4 @@
-//! Collects the routes of all subjects into the node's table.
+//! Collects the HTTP routes of all modules into the node's route table.
 
 use std::sync::Arc;
 
@@ -18,11 +18,12 @@ pub(crate) struct Handlers {
     pub(super) loans: Arc<dyn loans::LoansApi>,
     pub(super) illness: Arc<dyn illness::IllnessApi>,
     pub(super) member: Member,
-    /// A node with a static lease has none.
+    /// The state of the standby route. It is `None` on a node with a static lease.
     pub(super) standby: Option<standby::Voter>,
 }
 
-/// Returns all routes, in the order of the manual. Without a node, they are listed but not served.
+/// Returns all routes, in the order in which the manual lists them. If `node` is `None`, the routes
+/// are listed but not served.
 pub(crate) fn table(node: Option<&Handlers>) -> Table {
     let table = server::routes(node.map(|node| node.server.clone()))
         .merge(status::routes(node.map(|node| node.status.clone())))

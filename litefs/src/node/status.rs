@@ -177,7 +177,8 @@ impl StatusApi for Desk {
     fn status(&self, detail: Detail) -> Answering<'_, Status> {
         Box::pin(async move {
             let own = self.node_status(detail).await?;
-            // A name that stands for nothing is in the log, and its members are known by their own.
+            // A configured name that does not resolve is skipped here. Cluster members are still
+            // found, because their own URLs are added below.
             let mut urls = self.resolver.urls(&self.configured).await;
             urls.extend(
                 own.voters

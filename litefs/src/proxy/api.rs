@@ -1,4 +1,5 @@
-//! The proxy's routes on the node's port: positions, and waits for clients that bypass the proxy.
+//! The proxy's routes on the node's port. They report positions, and let clients that bypass the
+//! proxy wait for a position.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

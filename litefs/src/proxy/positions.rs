@@ -177,7 +177,8 @@ impl Positions {
         }
     }
 
-    /// Waits until this node has the positions, and its readers see them.
+    /// Waits until this node has reached the positions in `token`, and its readers can see those
+    /// transactions.
     pub(super) async fn reach_and_show(self: &Arc<Self>, token: &Token) {
         self.reach(token).await;
         self.show(token).await;

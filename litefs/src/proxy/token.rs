@@ -318,7 +318,8 @@ pub(super) fn encode(name: &str, text: &mut String) {
     text.extend(utf8_percent_encode(name, ESCAPED));
 }
 
-/// Reads such a name. Refuses a `%` without two hex digits, which the library would keep.
+/// Decodes a name that `encode` wrote. Returns `None` if a `%` is not followed by two hex digits,
+/// although `percent_decode_str` would accept that.
 pub(super) fn decode(text: &str) -> Option<String> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let name = percent_decode_str(text).decode_utf8().ok()?;

@@ -92,17 +92,18 @@ impl What {
 /// One thing for a worker to do.
 #[derive(Debug)]
 enum Job {
-    /// An item that is done as it came. Never a range, because ranges are gathered.
+    /// A single item that is processed on its own. It is never an LTX range, because ranges are
+    /// collected into batches.
     Single(What),
-    /// Ranges for the database.
+    /// A batch of LTX ranges to apply to the database.
     Apply(Batch),
-    /// Ranges that go on top of a snapshot.
+    /// LTX ranges to apply on top of the snapshot that is being received.
     SnapshotRecords(Vec<LtxRange>),
-    /// The snapshot has reached its end.
+    /// Finishes the snapshot, which has been received completely.
     SnapshotFinish(Pos),
-    /// Starts again from where the store is.
+    /// Sends a nak, which asks the primary to send again from the store's current position.
     Nak,
-    /// The item is left over from before a nak.
+    /// Discards an item that the primary sent before it handled the latest nak.
     Skip,
 }
 

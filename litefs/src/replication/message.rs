@@ -59,7 +59,7 @@ pub struct Hello {
     pub takes_packed: bool,
 }
 
-/// The primary accepts. The fields stand in their order on the wire.
+/// The primary accepts. The fields are declared in the order in which they are sent.
 #[derive(Debug, Clone, PartialEq, Eq, SchemaRead, SchemaWrite)]
 pub struct Welcome {
     /// The cluster.
@@ -463,7 +463,7 @@ impl Message {
     }
 }
 
-/// Reads the fields of a control frame. They stand here in their order on the wire.
+/// Decodes a control frame. The code reads the fields in the order in which they are sent.
 fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, String> {
     Ok(match kind {
         Kind::Hello => Message::Hello(decode_hello(flags, f)?),
@@ -627,7 +627,7 @@ impl<'a> Fields<'a> {
         self.read::<Vec<W>>()?.into_iter().map(check).collect()
     }
 
-    /// Refuses bytes after the last field.
+    /// Fails if any bytes remain after the last field.
     fn finish(self) -> Result<(), String> {
         wincode::deserialize_exact::<()>(self.0).map_err(|e| e.to_string())
     }

@@ -1,4 +1,4 @@
-//! The port by which the mount borrows databases (`write_forwarding`).
+//! The trait through which the mount borrows databases from the primary (see `write_forwarding`).
 
 use std::sync::Arc;
 

@@ -77,7 +77,7 @@ pub struct Store {
     unreplicated: Mutex<unreplicated::Findings>,
     /// The files are found; programs come from now on.
     is_open: AtomicBool,
-    /// Borrows databases from the primary. It is set once, during the start.
+    /// Borrows databases from the primary. This field is set once, while the node starts.
     pub(crate) loans: std::sync::OnceLock<Arc<dyn Loans>>,
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Lender {
     /// A leaf lock.
     turns: Mutex<HashMap<DbName, Turns>>,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
-    /// it. Order: after `Epochs::seen`, before `lent`.
+    /// it. Lock order: after `Epochs::seen`, before `lent`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
 }

@@ -1,8 +1,8 @@
 //! Write forwarding: a node that is not the primary borrows a database to write it.
 //!
 //! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
-//! `NAME-lock` into a loan. The invariants are in `db::primary::forwarded`, and the user's view is
-//! in docs/develop/write-forwarding.md.
+//! `NAME-lock` into a loan. The invariants are in `db::primary::forwarded`, and the user
+//! documentation is in docs/develop/write-forwarding.md.
 
 mod borrower;
 mod halt_lock;

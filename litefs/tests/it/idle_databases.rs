@@ -122,7 +122,8 @@ fn a_former_primary_syncs_no_idle_database_when_the_role_returns() {
     assert!(sync_count < COUNT, "{sync_count} syncs");
 }
 
-/// Moves the role away and back, until that opens the files of fewer than three databases.
+/// Hands off from node 0 to node 1 and back, and repeats this until one such round trip opens fewer
+/// than three database files.
 fn hand_over_untouched(cluster: &Cluster) {
     let mut inotify = inotify::Inotify::init().unwrap();
     for node in &cluster.nodes {
@@ -157,8 +158,8 @@ fn untouched_databases_follow(options: &Options) {
             .unwrap();
     };
     (cluster.nodes.iter()).for_each(|node| wait_until_all_are_on(node, COUNT));
-    // The first primary has made the files, and the second has received them. Each handoff follows
-    // the commits at once, so that its revocation may be the first to see them.
+    // Node 0 created the database files, and node 1 received them by replication. Each handoff
+    // starts right after the commits, so the primary may first notice them when it revokes writes.
     for (from, to) in [(0, 2), (1, 2)] {
         hand_over_untouched(&cluster);
         cluster.promote(from);
@@ -169,7 +170,8 @@ fn untouched_databases_follow(options: &Options) {
         cluster.assert_same(&name);
         assert_eq!(count(&cluster.nodes[2].open(&name)), 2, "{name}");
     }
-    // A write past the mount is noticed too. `-pos` of a primary would capture it, so ask a replica.
+    // A write directly to the backing file, bypassing the mount, is noticed too. Reading the
+    // primary's `-pos` file would itself trigger the capture, so read the position on a replica.
     let before = cluster.nodes[0].pos("9.db");
     let file = rusqlite::Connection::open(cluster.nodes[2].data().join("files/9.db")).unwrap();
     file.execute("INSERT INTO t VALUES(1)", []).unwrap();

@@ -1,8 +1,8 @@
 //! The `Disk` port: every file operation of the daemon that a crash or a full disk could interrupt.
 //!
 //! Each call names its [`Step`], such as `"log.append"`, so that a test can fail exactly that one.
-//! Every operation runs inside [`Disk::change`]. [`RealDisk`] just runs it, and [`FailingDisk`]
-//! fails on cue. `litefs::steps` lists all steps.
+//! Every operation runs inside [`Disk::change`]. [`RealDisk`] simply performs the operation, and
+//! [`FailingDisk`] fails the steps that a test selects. `litefs::steps` lists all steps.
 //!
 //! Debug builds and the feature `failpoints` also read these variables. In other builds the hook is
 //! an empty inline function.
@@ -28,8 +28,8 @@ use parking_lot::Mutex;
 /// Name of one kind of disk operation, `area.operation` or `area.operation:part`.
 pub type Step = &'static str;
 
-/// Declares the steps of a module, `NAME = "label"`, and lists them as `ALL`, which
-/// `litefs::steps` collects.
+/// Declares the steps of a module, each as `NAME = "label"`, and a constant `ALL` that lists them.
+/// `litefs::steps` combines the `ALL` lists of the modules.
 #[macro_export]
 macro_rules! steps {
     ($($name:ident = $label:literal),* $(,)?) => {
@@ -183,8 +183,9 @@ pub trait Disk: fmt::Debug + Send + Sync {
         with_result(self, step, || fs::read_dir(path)?.map(name).collect())
     }
 
-    /// Runs one step. All other methods do their work inside this one. Callers use it for a change
-    /// that has no method of its own, such as a copy or a new owner.
+    /// Runs one step. All other methods of this trait do their work through this method. Call it
+    /// directly for an operation that has no method of its own, such as copying a file or changing
+    /// its owner.
     ///
     /// # Errors
     /// Those of `change`.
@@ -280,7 +281,7 @@ fn with_result<T>(
 /// Turns the error "not found" into `None`.
 ///
 /// # Errors
-/// All other errors of `result`.
+/// Returns any error in `result` other than "not found".
 pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -353,7 +353,7 @@ pub const fn frame_offset(page_size: PageSize, frame_no: u32) -> u64 {
     WAL_HEADER_LEN as u64 + (frame_no as u64).saturating_sub(1) * frame_len(page_size)
 }
 
-/// Returns where the page of a frame begins in the log, in bytes. Frames count from 1.
+/// Returns the byte offset in the WAL at which a frame's page data begins. Frames count from 1.
 #[must_use]
 pub const fn page_offset(page_size: PageSize, frame_no: u32) -> u64 {
     frame_offset(page_size, frame_no) + WAL_FRAME_HEADER_LEN as u64

@@ -44,8 +44,8 @@ pub struct RecordMeta {
 }
 
 impl RecordMeta {
-    /// Describes a database of `commit` pages at a position, for the base of a log. The caller adds
-    /// what else it knows.
+    /// Returns the metadata for the base of a log: a database of `commit` pages at position `pos`.
+    /// The caller fills in other fields, such as the epoch and the timestamp, if it knows them.
     #[must_use]
     pub fn at(pos: Pos, page_size: PageSize, commit: u32) -> RecordMeta {
         RecordMeta {

@@ -176,8 +176,8 @@ impl Log {
     }
 }
 
-/// Returns whether the mutant `SyncSkipped` is on. It breaks INV-QUORUM-1 and INV-QUORUM-2, and the
-/// chaos suite must notice that.
+/// Returns whether the mutant (a deliberate bug) `SyncSkipped` is enabled. This mutant breaks
+/// INV-QUORUM-1 and INV-QUORUM-2, and the chaos suite must detect the violation.
 fn is_sync_skipped() -> bool {
     static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
         let names = std::env::var("LITEFS_MUTANTS").unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The times that the node and the simulation both go by.
 //!
-//! Those that the manual names are in `base::timeouts`.
+//! The timeouts that the manual documents are in `base::timeouts`.
 
 use std::time::Duration;
 

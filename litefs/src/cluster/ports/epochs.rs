@@ -1,4 +1,5 @@
-//! The epochs that a node has seen, follows and has accepted.
+//! Tracks three epochs of a node: the highest that it has seen, the epoch of the primary that it
+//! follows, and the newest that it has accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,8 +41,8 @@ impl Epochs {
         }
     }
 
-    /// Returns the newest accepted epoch: this node's disk has everything that its primary began
-    /// with.
+    /// Returns the newest accepted epoch. This node's disk has all the data that the primary of
+    /// that epoch had when the epoch began.
     pub(crate) fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Acquire)
     }
@@ -68,7 +69,8 @@ impl Epochs {
         Ok(true)
     }
 
-    /// Fails if a sender's epoch is over. No fence comes in between while the guard lives.
+    /// Fails if this node has seen a newer epoch than `sent`. The node cannot be fenced while the
+    /// caller holds the returned guard.
     pub(super) fn check(&self, sent: u64) -> Result<RwLockReadGuard<'_, u64>, SinkError> {
         let seen = self.seen.read();
         match epochs::may_take(sent, *seen) {

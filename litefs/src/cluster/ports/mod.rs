@@ -33,7 +33,7 @@ pub(crate) use self::{epochs::Epochs, sink::StoreSink, source::StoreSource};
 /// The only epoch under a static lease.
 pub(crate) const STATIC_EPOCH: u64 = 1;
 
-/// The store of this node, and its place in the cluster.
+/// This node's store, together with its cluster state, such as the cluster id and the epochs.
 pub(crate) struct Ports {
     pub(crate) dialer: crate::net::Dialer,
     pub(crate) node: Arc<NodeContext>,
@@ -123,7 +123,8 @@ impl Ports {
         Ok(())
     }
 
-    /// Raises the highest epoch seen, on disk first. Fails if the epoch is over.
+    /// Raises the highest epoch seen to `epoch`, on disk first and then in memory. Fails if this
+    /// node has already seen a newer epoch.
     pub(crate) fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError> {
         if *self.epochs.check(epoch)? == epoch {
             return Ok(());
@@ -146,7 +147,7 @@ impl Ports {
         Ok(())
     }
 
-    /// Returns the position of each database that has a transaction.
+    /// Returns the position of each database that has at least one committed transaction.
     pub(crate) fn positions(&self) -> Vec<(DbName, Pos)> {
         self.store
             .all()

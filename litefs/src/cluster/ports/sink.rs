@@ -16,7 +16,7 @@ use crate::db::range::{Applied, LtxRange, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
-/// Applies what a primary sends to the store.
+/// Writes the data that a replica receives from its primary into the store.
 pub(crate) struct StoreSink {
     ports: Arc<Ports>,
     /// Where the primary's histories have been, as it said before the snapshots that are to come.

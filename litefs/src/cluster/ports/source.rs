@@ -28,7 +28,7 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
     }
 }
 
-/// Reads the store for the replicas.
+/// Reads the data that a primary sends to its replicas from the store.
 pub(crate) struct StoreSource {
     pub(crate) ports: Arc<Ports>,
     /// The voters that a recovery has shut out. A leaf lock.

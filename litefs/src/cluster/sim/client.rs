@@ -1,5 +1,5 @@
-//! Programs that commit, and the answers that they get. The steps follow `mount::commits`,
-//! `db::primary::pending` and `quorum`.
+//! Programs that commit, and the answers that they get. The simulated steps mirror the code in
+//! `mount::commits`, `db::primary::pending` and `quorum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

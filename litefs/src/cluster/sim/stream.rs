@@ -637,8 +637,8 @@ impl World {
             self.break_conn(no);
             return;
         }
-        // As `Diverged::relation`, which compares the two logs. For an old primary the model takes
-        // the harder case: the logs do not reach back far enough to tell.
+        // This models `Diverged::relation`, which compares the two logs. For an old primary the
+        // model takes the harder case: the logs do not reach back far enough to tell.
         let has_parted = !was_primary && !log.starts_with(&copy.log);
         let is_kept = has_parted || lineage::is_kept(copy.pos(), end_of(&log), was_primary);
         let before = std::mem::take(&mut copy.log);
@@ -663,7 +663,7 @@ impl World {
         self.ack(id, no, db);
     }
 
-    /// As `Replica::apply_drop`: the log is reset, and the database is gone.
+    /// Models `Replica::apply_drop`, which resets the log and deletes the database.
     fn take_drop(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);

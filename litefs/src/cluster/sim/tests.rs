@@ -185,7 +185,8 @@ fn a_seed_replays() {
     }
 }
 
-/// Prints the first seed that notices a fault. The search begins at `first`, and wraps around.
+/// Prints the first seed whose run fails with `mutants` enabled. The search tries the seeds from
+/// `first` up to `within`, and then those below `first`.
 fn found(mutants: &[Mutant], first: u64, within: u64) {
     match run_seeds(first, within - first, mutants).and_then(|_| run_seeds(0, first, mutants)) {
         Ok(_) => panic!("{mutants:?} is not found by {within} seeds"),

@@ -53,9 +53,10 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts a cluster in a new directory, and returns once all nodes vote.
+    /// Starts a cluster in a new directory, and returns once all nodes are voters.
     ///
-    /// The directory is in `parent`, or in the temporary one. Signals interrupt the run from now on.
+    /// The directory is created in `parent`, or by default in the system's temporary directory.
+    /// This function also installs the signal handlers that interrupt the benchmark.
     pub(super) fn start(
         parent: Option<&Path>,
         count: usize,
@@ -161,7 +162,7 @@ impl Nodes {
         found.context("no primary")
     }
 
-    /// Stops the nodes. After a failure, it first prints the end of each node's log.
+    /// Stops the nodes. If the benchmark has failed, first prints the end of each node's log.
     pub(super) fn finish(self, has_failed: bool) {
         if !has_failed || is_interrupted() {
             return;

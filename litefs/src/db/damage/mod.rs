@@ -9,9 +9,10 @@
 //! A checksum names the wanted bytes. So any node, in any role and at any position, may supply
 //! them. `node::verify` asks the other nodes.
 //!
-//! This module lists the damaged pages, and holds new programs off. `at_rest` tells a start that no
-//! program has written the file. `db::repair` finds and restores pages while programs run, and
-//! `primary::uncounted` tells them from commits.
+//! This module tracks the damaged pages, and makes new programs wait for their repair. `at_rest`
+//! records the file's metadata, so that litefs can tell at startup whether a program has written
+//! the file since. `db::repair` finds and restores damaged pages while programs run.
+//! `primary::uncounted` distinguishes damage from changes that a program made.
 
 mod at_rest;
 

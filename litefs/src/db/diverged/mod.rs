@@ -199,8 +199,8 @@ impl Diverged<'_> {
             .map_err(DbError::io("write", &mark))
     }
 
-    /// Keeps the history that ends at `last`, and marks that the winner's history takes its place.
-    /// `winner` is the epoch and the position of that history.
+    /// Saves the local history, which ends at `last`. Then writes a marker to record that another
+    /// history is replacing it. `winner` is the epoch and the position of the replacing history.
     pub(super) fn save_and_mark(
         &self,
         reason: Reason,

@@ -1,4 +1,5 @@
-//! The known state of the pages and the files of a database, in either role.
+//! The state of a database's pages and files that litefs tracks in memory, whether the database is
+//! writable or read-only.
 
 use std::time::Instant;
 
@@ -7,7 +8,7 @@ use ltx::{Checksum, PageSize, Pgno, Pos};
 use crate::db::log::WalCursor;
 use crate::db::{Busy, DbError, DbFiles, PageChecksums, Stamp};
 
-/// The part of a database's state that a change of the role keeps.
+/// The state that a database keeps when it switches between writable and read-only.
 #[derive(Debug, Default)]
 pub(in crate::db) struct Content {
     pub(in crate::db) pos: Pos,
@@ -25,11 +26,11 @@ pub(in crate::db) struct Content {
     /// Why the files may differ from `checksums`: a capture or a write of pages did not finish.
     pub(in crate::db) trouble: Option<String>,
     pub(in crate::db) lifecycle: Lifecycle,
-    /// A buffer that is kept between two ranges.
+    /// A buffer for encoding a range as LTX. It is reused to avoid an allocation for each range.
     pub(in crate::db) encoded: Vec<u8>,
 }
 
-/// Whether litefs may still write pages. A change of the role leaves this as it is.
+/// Whether litefs may still write pages. Granting or revoking writes does not change this state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::db) enum Lifecycle {
     #[default]
@@ -147,7 +148,7 @@ pub(in crate::db) struct Since {
 }
 
 impl DbFiles {
-    /// Fails once the database is closed.
+    /// Returns an error if the database has been closed.
     pub(in crate::db) fn check_is_open(&self, inner: &Content) -> Result<(), DbError> {
         match inner.lifecycle {
             Lifecycle::Open => Ok(()),

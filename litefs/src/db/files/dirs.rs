@@ -19,8 +19,9 @@ fn is_made(dir: &Path) -> bool {
 }
 
 impl DbFiles {
-    /// Fails if a name of this database leads to a link, a pipe or a device. Programs can take its
-    /// names while it is dropped.
+    /// Fails if the database file, a parent directory, or the WAL, wal-index or journal is a
+    /// symlink, pipe or device. Programs can create such files at these paths while the database is
+    /// dropped.
     pub(in crate::db) fn refuse_special_files(&self) -> Result<(), DbError> {
         match super::paths::special_file_on(&self.node.dirs.files, &self.paths.relative) {
             Some(path) => Err(DbError::SpecialFile { path }),

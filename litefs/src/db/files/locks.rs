@@ -12,7 +12,7 @@ use crate::db::{DbError, DbFiles};
 const ROUND: Duration = Duration::from_millis(10);
 /// How long new readers in a rollback mode are kept out while litefs waits for the current ones.
 const HOLD_READERS_OFF: Duration = Duration::from_millis(200);
-/// How long to wait between two tries of a lock.
+/// How long to wait between two attempts to take a lock.
 const LOCK_POLL: Duration = Duration::from_micros(50);
 
 /// Waits for a lock that programs hold most of the time, and takes it as soon as they release it.

@@ -27,7 +27,8 @@ pub(in crate::db) enum Marker {
     DivergedSaved,
     /// litefs serves the journal that programs keep, so it sees each of their commits.
     Traced,
-    /// The database is private. Holds the permissions that the primary sent.
+    /// Some users may not read the database. The marker file stores the permissions that the
+    /// primary sent.
     Private,
 }
 

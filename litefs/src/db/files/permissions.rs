@@ -73,8 +73,8 @@ impl DbFiles {
         Some(permissions)
     }
 
-    /// Takes the permissions that the database has on the primary. `has_file` says that it has
-    /// pages here.
+    /// Adopts the permissions that the database has on the primary. `has_file` is whether the
+    /// database has any pages on this node.
     ///
     /// # Errors
     /// They cannot be stored. A file that cannot be changed is only logged: it must not stop

@@ -23,7 +23,7 @@ pub(in crate::db) struct View {
     pub(in crate::db) page_size: PageSize,
     pub(in crate::db) page_count: u32,
     pub(in crate::db) header: DbHeader,
-    /// The path of `main`, for errors.
+    /// The path of the database file, for error messages.
     path: PathBuf,
     main: Current,
     wal: Option<Current>,
@@ -254,7 +254,7 @@ fn read_wal(paths: &DbPaths) -> Result<Wal, DbError> {
     Ok((Some(wal), frames, Some((header, end)), page_count))
 }
 
-/// Reads the header of a WAL. A WAL that is too short, or whose header is invalid, has none.
+/// Reads the header of a WAL. Returns `None` if the WAL is too short or its header is invalid.
 pub(crate) fn read_wal_header(wal: &File) -> std::io::Result<Option<WalHeader>> {
     let mut head = [0; WAL_HEADER_LEN];
     let len = read_full(wal, &mut head, 0)?;

@@ -102,8 +102,8 @@ impl Merged {
     }
 }
 
-/// Calls `each` with every page of an LTX file. Returns `false`, without a call, if the file has an
-/// invalid header or another page size.
+/// Calls `each` with every page of an LTX file. Returns `false` without calling `each` if the
+/// file's header is invalid or its page size differs from `page_size`.
 pub(in crate::db) fn each_page(
     ltx: &[u8],
     page_size: PageSize,

@@ -1,4 +1,5 @@
-//! The past of a database: its log, the readers of that log, and the positions before it.
+//! The history of a database: its log, the log's readers, and positions from before the log's first
+//! record.
 //!
 //! | module | job |
 //! |---|---|
@@ -34,13 +35,14 @@ const COMPRESS_PAGES: usize = 16;
 /// Bytes of records that are read at a time to be sent.
 const SEND_LEN: usize = 8 << 20;
 
-/// The log of one database, and what is known about it. It takes no lock of the database.
+/// The log of one database, with its readers and earlier positions. `History` never takes the
+/// database's lock.
 #[derive(Debug)]
 pub struct History {
     files: DbFiles,
     log: Arc<Log>,
     status: Arc<Status>,
-    /// After the lock of the database, and before those of the log.
+    /// Lock order: take this lock after the database's lock, and before the log's locks.
     ancestors: Mutex<Ancestors>,
     pub(super) log_readers: LogReaders,
     /// Bytes of LTX that were captured since the start, now and at the last upkeep.
@@ -82,7 +84,7 @@ impl History {
         self.log.sync().map(drop).map_err(self.files.log_error())
     }
 
-    /// Resets the log to the base `meta`.
+    /// Resets the log, so that it starts again at the position that `meta` describes.
     pub(super) fn restart_log(&self, meta: &RecordMeta, older: Older) -> Result<(), DbError> {
         (self.log.restart(meta, older)).map_err(self.files.log_error())
     }
@@ -92,7 +94,7 @@ impl History {
         self.log.append(meta, ltx).map_err(self.files.log_error())
     }
 
-    /// Returns the entries of diverged transactions.
+    /// Returns the handle for saving diverged transactions.
     pub(super) fn diverged(&self) -> Diverged<'_> {
         let (files, log) = (&self.files, &*self.log);
         Diverged { files, log }

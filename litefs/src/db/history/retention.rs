@@ -1,11 +1,12 @@
-//! The readers of a database's log, and the records that retention keeps for them.
+//! Decides which records of a database's log must be kept because a reader still needs them.
 //!
-//! Retention removes records for one of several [`Cause`]s. Each [`Reader`] protects the records
-//! after some TXID, but some causes override that protection. [`needed_after`] holds these rules.
+//! A [`Cause`] is a reason to remove records. Each [`Reader`] protects the records after some TXID
+//! from removal, but some causes override that protection. [`needed_after`] implements these rules.
 //!
-//! A new reader, such as a backup, calls [`History::add_reader`] with the last TXID that it has.
-//! After each step it adds the new TXID, and drops the old [`ReadPosition`]. It reads the records
-//! with `Log::read_after`. A restart forgets all positions.
+//! A new reader, such as a backup, calls [`History::add_reader`] with the last TXID that it has. It
+//! reads the records with `Log::read_after`. To advance, the reader calls `add_reader` again with
+//! its new TXID, and then drops the old [`ReadPosition`]. Read positions are kept only in memory,
+//! so they are lost when the node restarts.
 
 use std::sync::{Arc, Weak};
 
@@ -17,12 +18,14 @@ use crate::db::History;
 /// A part of the system that reads the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::db) enum Reader {
-    /// The replicas that follow, or that were seen within the retention. Their positions are not
-    /// tracked, because a replica that the log has left behind gets a snapshot.
+    /// The replicas that are connected, or were seen within the retention period. Their positions
+    /// are not tracked, because a replica gets a snapshot if the log no longer has the records that
+    /// it needs.
     Replicas,
     /// A reader with a [`ReadPosition`], such as an outgoing snapshot.
     At(Txid),
-    /// The primary that has lent this database. It may still lack commits of this log.
+    /// The primary from which this node has borrowed the database. The primary may not have all
+    /// commits of this log yet.
     Lender,
     /// The database's own files, which lack the records after this TXID.
     Files(Txid),
@@ -33,18 +36,18 @@ pub(in crate::db) enum Reader {
 pub(in crate::db) enum Cause {
     /// A program writes so fast that the log slows it down (adr/0007).
     Burst,
-    /// The records are too old or too many for `data.retention`.
+    /// The records exceed the age or size limit of `data.retention`.
     Expired,
     /// The database is idle, and its whole log has expired or is too long.
     Idle,
-    /// The log has more than its share of the volume.
+    /// The log uses more than its share of the volume's disk space.
     ShortVolume,
     /// The volume is about to be full.
     FullVolume,
 }
 
-/// Returns the TXID after which the slowest reader needs all records. Returns `None` if every
-/// reader gives way to the cause.
+/// Returns the TXID after which records must be kept for the slowest reader. Returns `None` if no
+/// reader protects records from removal for this `cause`.
 fn needed_after(readers: &[Reader], cause: Cause) -> Option<Txid> {
     let need = |reader: &Reader| match *reader {
         Reader::Replicas => (cause == Cause::Burst).then_some(Txid::ZERO),
@@ -55,14 +58,15 @@ fn needed_after(readers: &[Reader], cause: Cause) -> Option<Txid> {
     readers.iter().filter_map(need).min()
 }
 
-/// The position of one reader. The log keeps the later records until this is dropped, unless the
-/// volume is about to be full.
+/// The position of one reader in the log. The log keeps the records after this position until this
+/// value is dropped, unless the volume is almost full.
 #[derive(Debug)]
 pub struct ReadPosition {
     _txid: Arc<Txid>,
 }
 
-/// The readers that have a position. The lock is a leaf.
+/// The positions of all readers that hold a [`ReadPosition`]. No other lock is taken while this
+/// mutex is held.
 #[derive(Debug, Default)]
 pub(in crate::db) struct LogReaders(Mutex<Vec<Weak<Txid>>>);
 
@@ -74,7 +78,7 @@ impl LogReaders {
         ReadPosition { _txid: txid }
     }
 
-    /// Returns the position of the slowest one.
+    /// Returns the lowest TXID of any reader, or `None` if there are no readers.
     pub(in crate::db) fn slowest(&self) -> Option<Txid> {
         let all = self.0.lock();
         all.iter().filter_map(|txid| Some(*txid.upgrade()?)).min()
@@ -87,8 +91,8 @@ impl History {
         self.log_readers.add(txid)
     }
 
-    /// Returns the TXID after which the log's readers need all records. `in_files` is the last
-    /// transaction that the files have, if they may be behind.
+    /// Returns the TXID after which records must be kept for the log's readers. If the database's
+    /// files may lag behind the log, `in_files` is the last TXID that they contain.
     pub(in crate::db) fn needed_after(&self, cause: Cause, in_files: Option<Txid>) -> Option<Txid> {
         let readers = [
             self.files

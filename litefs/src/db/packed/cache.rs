@@ -80,7 +80,8 @@ impl PackedRanges {
         packed.unwrap_or_else(|| range.ltx.clone())
     }
 
-    /// Keeps the delta of a range, if the cluster has a far node. `read_old` reads an old page.
+    /// Caches a range as a delta against the previous versions of its pages, if the cluster has a
+    /// distant node. `read_old` reads a page as it was before the range.
     pub(in crate::db) fn keep_delta(
         &self,
         db: &DbName,

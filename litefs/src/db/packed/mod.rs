@@ -15,7 +15,7 @@
 //! | `format` | the bytes |
 //! | `cache` | keeps the newest packed ranges for the senders |
 //!
-//! `db::old_pages` finds the version of a page before a commit.
+//! `db::old_pages` reads a page as it was before a commit.
 
 mod cache;
 pub mod format;

@@ -341,8 +341,9 @@ impl Primary<'_> {
     /// Returns the most bytes of changed pages that become a range. A larger change resets the log,
     /// and travels as a snapshot.
     ///
-    /// A commit that cannot travel so may exceed the budget: a borrower's, and one that `is_unsigned`
-    /// in the WAL (`primary::pending`).
+    /// Two kinds of commit cannot be sent as a snapshot, so they may exceed the memory budget: a
+    /// borrower's commit, and a commit whose WAL frames lack checksums (`is_unsigned`, see
+    /// `primary::pending`).
     pub(super) fn max_range_len(&self, is_unsigned: bool) -> usize {
         match is_unsigned || self.status.is_borrowed() {
             true => MAX_RANGE_LEN,

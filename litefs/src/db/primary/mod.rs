@@ -1,6 +1,8 @@
-//! The role of a database that programs write: litefs captures their commits into the log.
+//! Handles a writable database: programs write to it, and litefs captures their commits into the
+//! log.
 //!
-//! A borrower has this role too. Nothing here can reach the readers of a replica.
+//! A borrower also uses this module, although its node is not the primary. This module has no
+//! access to the state with which `replica` serves readers.
 //!
 //! | module | job |
 //! |---|---|

@@ -178,8 +178,9 @@ impl Primary<'_> {
         Ok(Step::More)
     }
 
-    /// Like [`log_pending_commit`](Self::log_pending_commit), for an oversized commit. The write of
-    /// `data` at `offset` completes its frame `last`.
+    /// Like [`log_pending_commit`](Self::log_pending_commit), but scans the frames in pieces
+    /// because the commit is too large for memory. Writing `data` at `offset` completes the commit
+    /// frame, whose number is `last`.
     pub(super) fn log_oversized_commit(
         &self,
         inner: &mut Writable,

@@ -11,8 +11,9 @@
 //! has to be rewritten.
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
-//! `write_access::in_doubt` makes it an unconfirmed commit, and the cluster decides
-//! about it. A node that ends before that keeps the commit at its next start.
+//! When writes are revoked, `write_access::in_doubt` turns it into an unconfirmed commit. The
+//! cluster then decides whether to keep the commit. A node that stops before that keeps the commit
+//! at its next start.
 //!
 //! INV-HELD-2: a commit that other nodes have is in doubt if it does not take place here. Its write
 //! can fail on a full disk. Its program can also end before the wal-index shows the commit. The

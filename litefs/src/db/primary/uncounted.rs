@@ -139,7 +139,9 @@ impl Primary<'_> {
             .collect())
     }
 
-    /// Like `Damage::is_as_logged`. Lists page 1 as damaged if no other page differs.
+    /// Returns the page checksums and the WAL cursor of an encrypted file, if its pages match the
+    /// log (see `Damage::is_as_logged`). May record page 1 as damaged, if the file has no readable
+    /// header and only that page differs.
     pub(in crate::db) fn read_encrypted(
         &self,
         inner: &Writable,

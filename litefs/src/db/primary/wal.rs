@@ -625,7 +625,8 @@ pub(super) struct Commit {
     pub(super) tx_count: u64,
     pub(super) page_count: u32,
     pub(super) cursor: WalCursor,
-    /// The database is borrowed, so the primary must accept it first (`primary::forwarded`).
+    /// The database is borrowed, so the primary must accept this commit first (see
+    /// `primary::forwarded`).
     pub(super) is_forwarded: bool,
 }
 

@@ -23,7 +23,7 @@ pub(in crate::db) struct Writable {
     pub(in crate::db) oversized: Option<OversizedUndo>,
     /// A borrower's commit that waits for the primary's answer.
     pub(in crate::db) forwarded: Option<ForwardedCommit>,
-    /// A buffer that is kept between two ranges.
+    /// A buffer for WAL frames. It is reused to avoid an allocation for each range.
     pub(in crate::db) frames: Vec<u8>,
 }
 
@@ -42,14 +42,15 @@ impl DerefMut for Writable {
 }
 
 impl Writable {
-    /// Makes the state of a database without pages, whose WAL may exist already.
+    /// Creates the initial state, which has no pages yet. A WAL may already exist on disk.
     pub(in crate::db) fn at_start(paths: &DbPaths) -> Writable {
         let mut state = Writable::default();
         state.wal.round_begin = super::wal_round::round_in(&paths.wal);
         state
     }
 
-    /// Makes the state that continues the WAL of a replica, which ends at the cursor.
+    /// Creates the state for a read-only database that becomes writable. If litefs wrote a WAL for
+    /// readers, capture continues at the end of that WAL, `content.cursor`.
     pub(in crate::db) fn after(content: Content) -> Writable {
         let mut state = Writable {
             content,
@@ -103,11 +104,12 @@ impl Writable {
     }
 }
 
-/// The state of the programs' WAL, as the capture last saw it.
+/// The state of the WAL that programs write, as litefs saw it during the last capture.
 #[derive(Debug, Default)]
 pub(in crate::db) struct WalCapture {
     pub(super) file: Option<File>,
-    /// The beginning of the last round that was seen (`primary::wal_round`).
+    /// Where the most recently seen round of the WAL begins. A round lasts from one WAL reset to
+    /// the next (see `primary::wal_round`).
     pub(super) round_begin: Option<WalCursor>,
     /// Where a round ended, if it is known that nothing follows.
     pub(super) round_end: Option<WalCursor>,

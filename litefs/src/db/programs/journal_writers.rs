@@ -1,5 +1,5 @@
-//! Counts the programs that may write the journal. litefs waits for them before it revokes writes,
-//! because they may take no POSIX locks (`replica::foreign_writes`).
+//! Counts the programs that may write the journal. litefs waits for these programs before it
+//! revokes writes, because they might not use POSIX locks (see `replica::foreign_writes`).
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! The state of the programs that use a database. Requests of the mount change it
-//! without the lock of the database.
+//! The state of the programs that use a database. FUSE request handlers update this state without
+//! taking the database's lock.
 //!
 //! | module | job |
 //! |---|---|
@@ -29,11 +29,13 @@ pub struct Programs {
     pub(super) wal_users: AtomicU32,
     /// The wal-index that programs use could not be opened in the mount.
     pub(super) is_index_unreadable: AtomicBool,
-    /// A program may change the file without its change counter (`primary::uncounted`).
+    /// A program may change the database file without updating SQLite's change counter (see
+    /// `primary::uncounted`).
     pub(super) has_uncounted_writer: AtomicBool,
     /// [`Marker::Traced`] exists. SQLite's write lock guards it.
     pub(super) is_traced: AtomicBool,
-    /// Before the locks of the status. Never held together with the lock of the database.
+    /// Lock order: take this lock before the locks in `Status`. Never hold it together with the
+    /// database's lock.
     journal_writers: Mutex<JournalWriters>,
     /// The WAL whose name was removed last.
     pub(super) removed: Mutex<Option<Removed>>,

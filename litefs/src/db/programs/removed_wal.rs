@@ -1,4 +1,4 @@
-//! Notices programs that write a WAL whose name was removed (`write_access::cut_off`).
+//! Detects programs that still write to a WAL after it was unlinked (see `write_access::cut_off`).
 
 use std::fs::File;
 use std::sync::Arc;

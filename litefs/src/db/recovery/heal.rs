@@ -64,8 +64,8 @@ impl Recovery<'_> {
         self.restore_from_log(inner, actual, false)
     }
 
-    /// Like [`heal_from_log`](Self::heal_from_log). With `allows_gaps` it also writes if the log
-    /// lacks some of the pages. Returns whether it wrote.
+    /// Restores the pages that the files lost, using the log. If the log lacks some of those pages,
+    /// this writes only when `allows_gaps` is set. Returns whether it wrote.
     pub(super) fn restore_from_log(
         &self,
         inner: &mut Content,

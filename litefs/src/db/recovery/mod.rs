@@ -54,7 +54,7 @@ use crate::db::{
     Replica, State, Status, steps,
 };
 
-/// Makes the files and the log of one database agree at a start.
+/// Makes the files and the log of one database consistent at startup.
 pub(super) struct Recovery<'a> {
     pub(super) name: &'a DbName,
     pub(super) paths: &'a DbPaths,

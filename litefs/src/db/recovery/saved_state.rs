@@ -1,4 +1,5 @@
-//! Reads the saved position and page checksums at a start, and brings them to the log's end.
+//! Loads the saved position and page checksums at startup, and updates them by replaying the newer
+//! records of the log.
 
 use ltx::{Decoder, PageSize, Pos};
 

@@ -1,4 +1,5 @@
-//! Finds and restores damaged pages while programs use the database. `db::damage` has the rules.
+//! Finds and restores damaged pages while programs use the database. `db::damage` documents the
+//! invariants.
 //!
 //! | module | job |
 //! |---|---|

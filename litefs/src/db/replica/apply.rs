@@ -18,7 +18,7 @@ use crate::db::role_lock::Locked;
 use crate::db::{Busy, DbError, ReadOnly, Replica, Stamp, View, steps};
 
 impl Replica<'_> {
-    /// Applies consecutive records, as `Db::apply` describes.
+    /// Applies consecutive records to a read-only database. See `Db::apply` for details.
     pub(in crate::db) fn apply_ranges(
         &self,
         inner: &mut ReadOnly,
@@ -467,7 +467,8 @@ impl Replica<'_> {
     /// the position after it. It confirms an unconfirmed commit that it follows.
     ///
     /// # Errors
-    /// `PosMismatch` if it begins elsewhere. As `Db::apply`.
+    /// Returns `PosMismatch` if the record does not begin at the expected position. The other
+    /// errors are the same as for `Db::apply`.
     pub fn apply_forwarded(
         &self,
         record: &LtxRange,

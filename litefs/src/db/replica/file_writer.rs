@@ -110,8 +110,9 @@ impl ReplicaFile {
             }
             let len = pages.page_size().len_of(pages.page_count());
             let written = reserve_room(&*node.disk, &self.backing, len).map(|()| {
-                // The change counter is on the first page, which goes last. A reader without locks
-                // then drops what it cached meanwhile.
+                // Write the first page last, because it contains the change counter. A reader
+                // without locks then sees the new counter, and discards the pages that it cached
+                // during the write.
                 let mut pgnos = pages.pgnos();
                 let first = pgnos.next();
                 match write_in_order(&*node.disk, &self.backing, pages, pgnos.chain(first)) {

@@ -1,6 +1,8 @@
-//! The role of a database that litefs writes: it applies ranges, and serves the programs that read.
+//! Handles a read-only database: litefs applies ranges of transactions to it, and serves the
+//! programs that read it.
 //!
-//! A primary's database has this role too while it is lent. Nothing here can reach the capture.
+//! The primary also uses this module for a database that it has lent to another node. This module
+//! has no access to the state with which `primary` captures commits.
 //!
 //! | module | job |
 //! |---|---|
@@ -42,7 +44,8 @@ use crate::db::{
     Busy, DbError, DbFiles, DbPaths, History, NodeContext, Programs, ReadOnly, Status,
 };
 
-/// Applies ranges to one database, and serves its readers. A writable database takes no pages.
+/// Applies ranges to one database, and serves its readers. Ranges cannot be applied while the
+/// database is writable.
 pub struct Replica<'a> {
     pub(super) name: &'a DbName,
     pub(super) paths: &'a DbPaths,

@@ -81,7 +81,7 @@ pub(super) fn write_file(disk: &dyn Disk, file: &File, pages: &dyn Pages) -> io:
     write_in_order(disk, file, pages, pages.pgnos())
 }
 
-/// Writes the pages that `pgnos` names, in that order, and sets the file's length.
+/// Writes the pages listed in `pgnos`, in that order, and sets the file's length.
 pub(super) fn write_in_order(
     disk: &dyn Disk,
     file: &File,

@@ -18,7 +18,7 @@ use crate::db::Content;
 #[derive(Debug, Default)]
 pub(in crate::db) struct ReadOnly {
     pub(in crate::db) content: Content,
-    /// Change it with `Replica::set_readers`.
+    /// How litefs serves readers. Change this field through `Replica::set_readers`.
     pub(in crate::db) readers: Readers,
     /// A commit that is logged, and that readers do not see yet (INV-HIDE-1).
     pub(in crate::db) unconfirmed: Option<Unconfirmed>,
@@ -54,7 +54,8 @@ impl ReadOnly {
         }
     }
 
-    /// Returns the frame of that WAL in which readers find a page.
+    /// Returns the number of the frame that holds page `pgno` in the WAL that litefs writes for
+    /// readers.
     pub(in crate::db) fn frame_of(&self, pgno: Pgno) -> Option<u32> {
         match &self.readers {
             Readers::Wal(wal) => wal.frame_of(pgno),
@@ -73,17 +74,17 @@ impl ReadOnly {
     }
 }
 
-/// What litefs knows about readers without the lock of the database. It outlasts a change of the
-/// role.
+/// State about readers that is accessible without the database's lock. This state is kept when the
+/// database switches between writable and read-only.
 #[derive(Debug, Default)]
 pub(in crate::db) struct ReaderState {
     pub(in crate::db) handles: Mutex<Handles>,
     pub(in crate::db) old_file: Mutex<Option<OldFile>>,
-    /// `Marker::HidesLast` exists.
+    /// Whether the marker file `Marker::HidesLast` exists on disk.
     pub(in crate::db) is_hiding_noted: AtomicBool,
     /// A program without POSIX locks has written the database while it was read-only.
     pub(in crate::db) has_lockless_writer: AtomicBool,
-    /// The commit that was unconfirmed at the start.
+    /// The commit that was unconfirmed when the database was opened.
     pub(in crate::db) unconfirmed_at_start: OnceLock<(Instant, Pos)>,
     /// The position of files that a start could not restore. No reader may see them.
     pub(in crate::db) unrestored_at_start: OnceLock<(Instant, Pos)>,

@@ -212,14 +212,14 @@ impl ReplicaWal {
         (self.node.disk).write_all_at(step, &self.main_backing, page, at)
     }
 
-    /// Gives the WAL's header new salts, in memory. No frame in the WAL matches them.
+    /// Generates new salts for the in-memory WAL header. No existing frame matches the new salts.
     fn renew_header(&mut self, page_size: PageSize) {
         self.wal_header.page_size = page_size;
         self.wal_header.checkpoint_seq = self.wal_header.checkpoint_seq.wrapping_add(1);
         self.wal_header.salts = WalSalts(rand::random(), rand::random());
     }
 
-    /// Returns the next header of the wal-index, for a WAL without frames.
+    /// Returns a wal-index header that describes an empty WAL, with the change counter incremented.
     fn empty_index(&self, page_count: u32) -> WalIndexHeader {
         WalIndexHeader {
             change: self.header.change.wrapping_add(1),
@@ -227,7 +227,7 @@ impl ReplicaWal {
         }
     }
 
-    /// Returns the checksum that the next frame continues.
+    /// Returns the running checksum from which the next frame's checksum is computed.
     fn last_checksum(&self) -> WalChecksum {
         match self.header.mx_frame {
             0 => self.wal_header.checksum(),

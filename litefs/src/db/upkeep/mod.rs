@@ -38,7 +38,7 @@ pub struct LogLimit {
     pub is_urgent: bool,
 }
 
-/// Maintains one database, in either role.
+/// Performs the periodic maintenance of one database, whether it is writable or read-only.
 pub struct Upkeep<'a> {
     pub(super) name: &'a DbName,
     pub(super) paths: &'a DbPaths,

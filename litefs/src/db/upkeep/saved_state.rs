@@ -1,4 +1,5 @@
-//! Saves the position and the page checksums now and then, so that a start has little to replay.
+//! Periodically saves the position and the page checksums, so that litefs has few log records to
+//! replay at startup.
 
 use ltx::PageSize;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Grants and revokes the right to write a database while programs have it open. No other code
-//! changes the role of a database.
+//! Grants and revokes the right to write a database while programs have it open. Only this module
+//! switches a database between writable and read-only.
 //!
 //! | module | job |
 //! |---|---|
@@ -29,7 +29,7 @@ use crate::db::{
     Replica, State, Status, Writable,
 };
 
-/// Changes the role of one database.
+/// Switches one database between writable and read-only.
 pub struct WriteAccess<'a> {
     pub(super) name: &'a DbName,
     pub(super) paths: &'a DbPaths,
@@ -101,7 +101,7 @@ impl WriteAccess<'_> {
     /// up.
     ///
     /// # Errors
-    /// As [`grant_writes`](Self::grant_writes).
+    /// Returns the same errors as [`grant_writes`](Self::grant_writes).
     pub fn borrow_in(&self, epoch: u64) -> Result<(), DbError> {
         self.status.set_loan(Loan::Borrowed { epoch });
         self.grant_writes().inspect_err(|_| self.loan_ended())
@@ -117,8 +117,8 @@ impl WriteAccess<'_> {
     /// Revokes writes here, so that another node can borrow the database.
     ///
     /// # Errors
-    /// As [`revoke_writes`](Self::revoke_writes). Writes may be revoked all the same, and
-    /// [`grant_writes`](Self::grant_writes) undoes that.
+    /// Fails if [`revoke_writes`](Self::revoke_writes) fails, or if the disk fails. After an error,
+    /// writes may remain revoked. Call [`grant_writes`](Self::grant_writes) to restore them.
     pub fn lend(&self, patience: Duration) -> Result<(), DbError> {
         self.revoke_writes(patience)?;
         // From now on, pages go into the log first, and into the files without a sync.

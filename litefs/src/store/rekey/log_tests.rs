@@ -56,7 +56,8 @@ fn append(log: &Log) {
 }
 
 impl Dir {
-    /// Makes a log with sealed files and segments, in memory if possible: these tests sync a lot.
+    /// Creates a log with sealed files and segments. The log is in `/dev/shm` if possible, because
+    /// these tests sync often.
     fn filled(key: &str) -> Dir {
         let metas = tempfile::tempdir_in("/dev/shm")
             .or_else(|_| tempfile::tempdir())

@@ -1,4 +1,4 @@
-//! A primary and a replica are killed at each step in turn.
+//! Tests recovery by killing a primary and a replica at each named disk operation (step) in turn.
 
 use super::*;
 

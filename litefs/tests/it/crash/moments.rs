@@ -1,4 +1,4 @@
-//! A node or a program is killed or absent at one chosen moment.
+//! Tests specific moments at which a node or a program is killed or is not running.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The primary dies or pauses, and another node follows it.
+//! Tests failovers: the primary dies or pauses, and another node becomes the primary.
 
 use super::*;
 

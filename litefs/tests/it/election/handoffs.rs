@@ -1,4 +1,4 @@
-//! The role moves while programs write.
+//! Tests handoffs: another node becomes the primary while programs are writing.
 
 use super::*;
 

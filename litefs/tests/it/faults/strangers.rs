@@ -1,4 +1,4 @@
-//! Nodes whose data does not belong together.
+//! Tests nodes that connect to each other although their data has unrelated histories.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! The stream is cut, changed or slow, or a peer sends nonsense.
+//! Tests replication when the stream is interrupted, corrupted or slow, or a peer sends invalid
+//! data.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Databases that are copied, renamed, replaced or made again.
+//! Tests databases that are copied, renamed, replaced or recreated.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Transactions of every shape, and the readers beside them.
+//! Tests many kinds of transactions, and readers that run concurrently with them.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The power is cut at one chosen moment.
+//! Tests recovery from a power loss at specific moments.
 
 use super::*;
 

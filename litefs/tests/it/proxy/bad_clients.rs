@@ -1,4 +1,4 @@
-//! Clients that send nonsense, or nothing, harm no other client.
+//! Tests that a client that sends invalid data, or nothing at all, does not affect other clients.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Requests meet a missing program or a missing primary.
+//! Tests the proxy while the program or the primary is down.
 
 use super::*;
 

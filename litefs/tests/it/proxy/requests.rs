@@ -1,4 +1,4 @@
-//! Requests, bodies and streams arrive as they were sent.
+//! Tests that the proxy passes on requests, bodies and streams unchanged.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The command line: failed starts, import and export, and the programs of a node.
+//! Tests the command line: startup failures, import and export, and the programs that a node runs.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Other users meet the permissions of the files and of the mount.
+//! Tests that the permissions of the files and of the mount are enforced for other Unix users.
 
 use super::*;
 

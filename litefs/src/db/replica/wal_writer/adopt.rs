@@ -105,9 +105,9 @@ impl ReplicaWal {
             .map_err(DbError::io("read", &paths.wal))
     }
 
-    /// Rewrites the checksums from the first frame that has none, as SQLite 3.40 leaves some
-    /// (`primary::pending`). A program that rebuilds the wal-index needs them to find the end
-    /// of the WAL.
+    /// Rewrites the frame checksums, starting at the first frame that has no checksum. SQLite 3.40
+    /// can leave such frames (see `primary::pending`). A program that rebuilds the wal-index needs
+    /// the checksums to find the end of the WAL.
     fn sign_frames(&mut self, paths: &DbPaths) -> Result<(), DbError> {
         let io = || DbError::io("sign", &paths.wal);
         let (wal, page_size) = (&self.wal, self.wal_header.page_size);
