@@ -17,6 +17,8 @@ pub(super) struct FakeNode {
     hub: ChangeHub,
     primary: watch::Sender<Primary>,
     hides_last: AtomicBool,
+    /// The next `is_seen` ends this node's role, and with it the last commit.
+    pub(super) is_being_demoted: AtomicBool,
 }
 
 impl FakeNode {
@@ -27,6 +29,7 @@ impl FakeNode {
             hub: ChangeHub::new(),
             primary: watch::Sender::new(Primary::Unknown),
             hides_last: AtomicBool::new(false),
+            is_being_demoted: AtomicBool::new(false),
         })
     }
 
@@ -126,7 +129,12 @@ impl ProxyNode for FakeNode {
 
     fn capture(&self, _: &DbName) {}
 
-    fn is_seen(&self, _: &DbName) -> bool {
+    fn is_seen(&self, db: &DbName) -> bool {
+        if self.is_being_demoted.swap(false, Ordering::AcqRel) {
+            let at = self.standing(db).unwrap();
+            self.put(db.as_str(), at.pos.txid.0 - 1, at.epoch);
+            self.set_primary(Primary::Unknown);
+        }
         !self.hides_last.load(Ordering::Acquire)
     }
 

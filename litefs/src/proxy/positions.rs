@@ -180,8 +180,15 @@ impl Positions {
     /// Waits until this node has reached the positions in `token`, and its readers can see those
     /// transactions.
     pub(super) async fn reach_and_show(self: &Arc<Self>, token: &Token) {
-        self.reach(token).await;
-        self.show(token).await;
+        loop {
+            self.reach(token).await;
+            self.show(token).await;
+            // A primary counts its pending commit. If it loses its role meanwhile, it falls back
+            // behind that commit (INV-PROXY-5).
+            if self.has(token) {
+                return;
+            }
+        }
     }
 
     fn wait(self: &Arc<Self>) -> Waiter<'_> {

@@ -195,6 +195,20 @@ fn a_primary_does_not_answer_a_strong_read_without_a_commit_that_others_may_have
 }
 
 #[test]
+fn a_primary_that_loses_its_role_does_not_answer_without_the_commit_that_a_client_saw() {
+    let site = site(|_| {}, |_, tcp| say(tcp, "200 OK"));
+    site.node.put("app.db", 5, 1);
+    let at = FakeNode::standing_at(5, 1);
+    let seen = Token::of("app.db".parse().unwrap(), at.into());
+    let session = format!("GET / HTTP/1.1\r\nLitefs-Position: {}", seen.to_text());
+    (site.node.is_being_demoted).store(true, std::sync::atomic::Ordering::Release);
+    let answer = site.ask(&session);
+    assert!(answer.starts_with("HTTP/1.1 50"), "{answer}");
+    site.node.put("app.db", 5, 1);
+    assert!(site.ask(&session).starts_with("HTTP/1.1 200 "));
+}
+
+#[test]
 fn answers_that_shared_caches_keep_say_nothing_of_positions() {
     let site = site(
         |_| {},

@@ -35,14 +35,7 @@ impl Proxy {
             match level {
                 Consistency::Eventual => Current::Yes,
                 _ if mutants::is_on(Mutant::PositionIgnored) => Current::Yes,
-                Consistency::Session => {
-                    if !self.reach_rest(started, token).await {
-                        return Current::No;
-                    }
-                    let current = self.wait_for(token).await;
-                    self.positions.show(&self.must_show(token, level)).await;
-                    current
-                }
+                Consistency::Session => self.reach_session(started, token).await,
                 Consistency::Bounded(_) | Consistency::Strong
                     if self.node.primary() == Primary::Here =>
                 {
@@ -80,6 +73,19 @@ impl Proxy {
             current = tokio::time::timeout_at(deadline.into(), wait) => current.unwrap_or(Current::No),
             () = self.far_behind() => Current::No,
         }
+    }
+
+    /// Waits until programs here see all that a client has seen.
+    async fn reach_session(&self, started: Instant, token: &Token) -> Current {
+        while self.reach_rest(started, token).await && self.wait_for(token).await {
+            let shown = self.must_show(token, Consistency::Session);
+            self.positions.show(&shown).await;
+            // A primary that has lost its role meanwhile no longer has its pending commit.
+            if self.positions.has(token) || self.is_primary_for(token).await {
+                return Current::Yes;
+            }
+        }
+        Current::No
     }
 
     /// Drops the positions of epochs that this cluster has never had. A client keeps those of a
@@ -121,7 +127,7 @@ impl Proxy {
         let Some(evidence) = self.confirm.ask(started).await else {
             return false;
         };
-        self.positions.reach(&evidence.token).await;
+        self.positions.reach_and_show(&evidence.token).await;
         true
     }
 
@@ -149,10 +155,10 @@ impl Proxy {
         }
     }
 
-    /// Waits until this node has all of a token, or it is plain that it will not have it soon.
-    async fn wait_for(&self, token: &Token) -> Current {
+    /// Waits until this node has all of a token. Returns false once it is plain that it never will.
+    async fn wait_for(&self, token: &Token) -> bool {
         if self.positions.has(token) {
-            return Current::Yes;
+            return true;
         }
         let doubt = async {
             let mut pause = DOUBT;
@@ -175,12 +181,12 @@ impl Proxy {
         let mut doubt = std::pin::pin!(doubt);
         loop {
             if self.is_primary_for(token).await {
-                return Current::Yes;
+                return true;
             }
             let changed = self.node.primary_changed();
             tokio::select! {
-                () = self.positions.reach(token) => return Current::Yes,
-                () = &mut doubt => return Current::No,
+                () = self.positions.reach(token) => return true,
+                () = &mut doubt => return false,
                 () = changed => {}
             }
         }
