@@ -101,7 +101,7 @@ pub struct Overview {
     /// Its process. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Process>,
-    /// Of the primary: the ids of the nodes that follow it, and have asked to become members.
+    /// The ids of the nodes that have followed this node, and have lately asked it to join.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<String>,
     /// Whether the former member that the request names may join again without an operator.

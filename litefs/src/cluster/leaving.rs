@@ -32,7 +32,6 @@ impl Election {
         if !self.roster.identity.is_settled() {
             return;
         }
-        let newcomers = self.newcomers_of_cluster().await;
         if self.ports.node.is_primary() && self.cluster.view().voters.len() >= 2 {
             let handing = async { self.hand_over(self.staying_voter().await).await };
             match tokio::time::timeout(LAST_HANDOFF, handing).await {
@@ -50,6 +49,7 @@ impl Election {
                 }
             }
         }
+        let newcomers = self.newcomers_of_cluster().await;
         if !newcomers.is_empty() {
             tracing::info!("new nodes are joining: this one stops once they are members");
             // Without this node they may still find a majority.
@@ -61,27 +61,27 @@ impl Election {
         }
     }
 
-    /// Returns the nodes that follow this primary, and have asked to become members.
+    /// Returns the nodes that have followed this node, and have lately asked it to become members.
     pub(super) fn newcomers(&self) -> Vec<NodeId> {
-        let (view, asked) = (self.cluster.view(), self.roster.joining.requests());
-        (self.replicas.connected().into_iter())
-            .filter(|id| asked.contains_key(id) && !view.is_member(*id))
-            .collect()
+        let has_followed = |id| self.replicas.list().iter().any(|r| r.node_id == id);
+        let asked = self.roster.joining.requests().into_keys();
+        let view = self.cluster.view();
+        (asked.filter(|id| !view.is_member(*id) && has_followed(*id))).collect()
     }
 
-    /// Returns the newcomers that need this node's vote: none, if no primary tells of any.
+    /// Returns the newcomers that need this node's vote. It asks all voters, because the primary
+    /// that has heard the newcomers may have handed its role over a moment ago.
     async fn newcomers_of_cluster(&self) -> Vec<NodeId> {
-        let view = self.peers.with_addresses(self.cluster.view());
-        if self.ports.node.is_primary() {
-            return self.newcomers();
-        }
-        let is_voter = view.voters.contains_key(&self.node_id()) && self.cluster.is_led();
-        let Some((_, leader)) = view.leader.filter(|_| is_voter) else {
+        let mut view = self.peers.with_addresses(self.cluster.view());
+        if view.voters.remove(&self.node_id()).is_none() {
             return Vec::new();
-        };
-        let overview = self.peers.overview(&leader.url).await;
-        let ids = overview.map(|o| o.newcomers).unwrap_or_default();
-        ids.iter().filter_map(|id| parse_id(id).ok()).collect()
+        }
+        let asked = (view.voters.values()).map(|voter| self.peers.overview(&voter.url));
+        let overviews = join_all(asked).await.into_iter().flatten();
+        let ids = overviews.flat_map(|overview| overview.newcomers);
+        (ids.filter_map(|id| parse_id(&id).ok()))
+            .chain(self.newcomers())
+            .collect()
     }
 
     async fn until_members(&self, ids: &[NodeId]) {

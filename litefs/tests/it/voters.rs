@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cli_cluster::{fails, succeeds, write};
-use crate::election::count;
+use crate::election::{count, signal};
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 pub(crate) fn quorum() -> Options {
@@ -92,6 +92,15 @@ fn three_new_machines_go_on_when_the_three_old_ones_stop_or_are_killed_at_once()
 
 #[test]
 fn old_machines_that_stop_wait_until_the_new_ones_are_members() {
+    old_machines_stop_early(false);
+}
+
+#[test]
+fn old_machines_wait_for_the_new_ones_also_after_their_primary_has_handed_over() {
+    old_machines_stop_early(true);
+}
+
+fn old_machines_stop_early(is_primary_first: bool) {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     write(&cluster.nodes[cluster.primary()], 5);
@@ -103,9 +112,19 @@ fn old_machines_that_stop_wait_until_the_new_ones_are_members() {
     cluster.nodes[3..]
         .iter_mut()
         .for_each(Node::wait_until_ready);
+    let first = is_primary_first.then(|| cluster.primary());
+    if let Some(primary) = first.map(|index| &cluster.nodes[index]) {
+        signal(primary, libc::SIGTERM);
+        wait_for("the handoff", || {
+            primary.log().contains("no longer the primary")
+        });
+    }
     std::thread::scope(|scope| {
-        for node in &mut cluster.nodes[..3] {
-            scope.spawn(move || node.stop());
+        for (index, node) in cluster.nodes[..3].iter_mut().enumerate() {
+            scope.spawn(move || match first == Some(index) {
+                true => wait_for("its end", || node.has_ended()),
+                false => node.stop(),
+            });
         }
     });
     wait_for_voters(&cluster, &[3, 4, 5]);
