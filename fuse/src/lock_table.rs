@@ -91,7 +91,7 @@ impl<W> LockTable<W> {
         granted
     }
 
-    /// Removes the waiters for which `ends` returns true from the queue, and returns them.
+    /// Removes a waiter from the queue if `ends` returns true for it. Returns the removed waiters.
     pub(crate) fn give_up(&mut self, ends: impl Fn(&W) -> bool) -> Vec<W> {
         self.waiting
             .extract_if(.., |waiting| ends(&waiting.waiter))

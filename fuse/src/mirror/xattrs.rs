@@ -8,7 +8,10 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use fuser::Errno;
-use rustix::fs::{XattrFlags, fgetxattr, lgetxattr, llistxattr, lremovexattr, lsetxattr};
+use rustix::fs::{
+    XattrFlags, fgetxattr, fgetxattr_query, lgetxattr, lgetxattr_query, llistxattr, lremovexattr,
+    lsetxattr,
+};
 
 use super::Shared;
 use super::sys::{Res, errno};
@@ -31,10 +34,13 @@ impl<V: Volume> Shared<V> {
     pub(super) fn get_xattr(&self, node: &Node, name: &OsStr, buf: &mut [u8]) -> Res<usize> {
         refuse_acl(name)?;
         // The kernel asks for capabilities at each first write after a look at the attributes.
-        match node.open_file() {
-            Some(file) => fgetxattr(&file, name, buf).map_err(errno),
-            None => lgetxattr(self.xattr_path(node)?, name, buf).map_err(errno),
-        }
+        let len = match (node.open_file(), buf.is_empty()) {
+            (Some(file), true) => fgetxattr_query(&file, name),
+            (Some(file), false) => fgetxattr(&file, name, buf),
+            (None, true) => lgetxattr_query(self.xattr_path(node)?, name),
+            (None, false) => lgetxattr(self.xattr_path(node)?, name, buf),
+        };
+        len.map_err(errno)
     }
 
     /// Reads the names of all attributes, each ended by NUL, and returns their length.
