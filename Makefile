@@ -56,7 +56,7 @@ $(APPS)/node: examples/apps/node/package.json
 $(LINTERS): scripts/lint-requirements.txt examples/apps/chat/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install $(^:%=-r %) && touch $@
 
-test test-long lint: PACKAGES += shellcheck
+test lint: PACKAGES += shellcheck
 lint: $(LINTERS)
 	@scripts/lint
 
@@ -69,10 +69,13 @@ it: setup
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test --workspace --lib cluster::sim::tests::a_seed_replays -- --nocapture
 
-test test-long it: PACKAGES += curl iproute2
-test test-long: PACKAGES += valgrind
-test test-long: tools $(LINTERS)
-	@scripts/test $(if $(filter test-long,$@),--long)
+test it: PACKAGES += curl iproute2
+test: PACKAGES += valgrind
+test: tools $(LINTERS)
+	@scripts/test $(TEST)
+
+test-long: TEST := --long
+test-long: test
 
 fuzz: PACKAGES += g++
 fuzz: setup
@@ -89,7 +92,7 @@ demo: setup
 	@scripts/demo
 
 .PHONY: dist check-deploy
-test test-long dist check-deploy: PACKAGES += binutils buildah rpm
+test dist check-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
@@ -124,11 +127,11 @@ conformance: setup
 	@scripts/conformance-replicas
 	@scripts/conformance-replicas --user-space
 
-test test-long kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
+test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup
 	@scripts/kernels
 
-test test-long jepsen jepsen-regions jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test jepsen jepsen-regions jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	@rm -f target/jepsen-runs.tsv

@@ -73,8 +73,16 @@ fn explain(failure: &Failure) -> String {
 
 #[test]
 fn whatever_happens_the_invariants_hold() {
-    let count = env("LITEFS_CONSENSUS_SEEDS").unwrap_or(1500);
-    let first = env("LITEFS_CONSENSUS_FIRST").unwrap_or(0);
+    let count = env("LITEFS_CONSENSUS_SEEDS").unwrap_or(500);
+    invariants_hold(env("LITEFS_CONSENSUS_FIRST").unwrap_or(0), count);
+}
+
+#[test]
+fn the_invariants_hold_for_further_seeds() {
+    invariants_hold(500, 1000);
+}
+
+fn invariants_hold(first: u64, count: u64) {
     let reports = match run_seeds(first, count, None) {
         Ok(reports) => reports,
         Err(failure) => panic!("{}", explain(&failure)),

@@ -45,16 +45,20 @@ fn wait_for_pos(world: &Regions, name: &str) {
     });
 }
 
-/// Returns the bytes on the wire for each call of `commit`. Each commit travels alone.
+/// Returns the median of the bytes on the wire for a call of `commit`. Each commit travels alone.
+///
+/// On a busy machine, a checkpoint may overwrite a page before litefs has read it. That commit has
+/// no delta, and would spoil a mean.
 fn len_per_commit(world: &Regions, name: &str, commit: impl Fn(u64)) -> u64 {
-    const COUNT: u64 = 12;
-    let before = world.network.sent_len(0, 1);
-    for n in 0..COUNT {
-        let pos = world.nodes[1].pos(name);
+    let measure = |n| {
+        let (before, pos) = (world.network.sent_len(0, 1), world.nodes[1].pos(name));
         commit(n);
         wait_for("the commit", || world.nodes[1].pos(name) != pos);
-    }
-    (world.network.sent_len(0, 1) - before) / COUNT
+        world.network.sent_len(0, 1) - before
+    };
+    let mut lens: Vec<u64> = (0..12).map(measure).collect();
+    lens.sort_unstable();
+    lens[lens.len() / 2]
 }
 
 const FILL: &str = "

@@ -1,6 +1,6 @@
 //! The times that the node and the simulation both go by.
 //!
-//! The timeouts that the manual documents are in `base::timeouts`.
+//! `base::timeouts` has the timeouts that are described in the manual.
 
 use std::time::Duration;
 

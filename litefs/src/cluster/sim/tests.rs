@@ -68,8 +68,13 @@ fn explain(failure: &Failure) -> String {
 }
 
 #[test]
+fn the_invariants_hold_for_further_seeds() {
+    invariants_hold(500, 500);
+}
+
+#[test]
 fn whatever_happens_the_invariants_hold() {
-    let counts = invariants_hold(0, 1000);
+    let counts = invariants_hold(0, 500);
     for reached in [
         "a candidate fences, and loses",
         "a stream outlasts a lapse of the lease",

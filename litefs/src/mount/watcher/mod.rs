@@ -154,8 +154,8 @@ impl Watcher {
         self.arm(&Look::File(main.to_owned()), false);
     }
 
-    /// Calls [`written_at`](Self::written_at) after writes to `db` were granted. An untouched
-    /// database is skipped, because its inotify mark is still in place.
+    /// Calls [`written_at`](Self::written_at) for a database that has just become writable. An
+    /// untouched database is skipped, because its inotify mark is still in place.
     pub fn granted(&self, db: &Db) {
         if !db.status().is_untouched() {
             self.written_at(&db.paths().relative);
