@@ -61,12 +61,16 @@ impl Election {
         }
     }
 
-    /// Returns the nodes that have followed this node, and have lately asked it to become members.
+    /// Returns the nodes that follow this node, and have lately asked it to become members. A former
+    /// primary has no streams, so it counts the nodes that followed it before.
     pub(super) fn newcomers(&self) -> Vec<NodeId> {
-        let has_followed = |id| self.replicas.list().iter().any(|r| r.node_id == id);
+        let follows = |id| {
+            let replica = self.replicas.list().into_iter().find(|r| r.node_id == id);
+            replica.is_some_and(|replica| replica.is_connected || !self.ports.node.is_primary())
+        };
         let asked = self.roster.joining.requests().into_keys();
         let view = self.cluster.view();
-        (asked.filter(|id| !view.is_member(*id) && has_followed(*id))).collect()
+        (asked.filter(|id| !view.is_member(*id) && follows(*id))).collect()
     }
 
     /// Returns the newcomers that need this node's vote. It asks all voters, because the primary
