@@ -15,6 +15,7 @@ struct Mutant {
     says: &'static str,
     workload: &'static str,
     fault: &'static str,
+    node_count: usize,
 }
 
 const ALL: [Mutant; 4] = [
@@ -23,25 +24,29 @@ const ALL: [Mutant; 4] = [
         says: "acknowledged before the sync",
         workload: "set+bank",
         fault: "power-disk-primary",
+        node_count: 3,
     },
     Mutant {
         name: "FenceSkipped",
         says: "the new primary asks nobody what it has",
-        // A replica is always late there, and may win.
-        workload: "http",
-        fault: "kill-primary",
+        // Two of five nodes may lack a commit, and either of them may win.
+        workload: "set",
+        fault: "partition-primary",
+        node_count: 5,
     },
     Mutant {
         name: "EpochIgnored",
         says: "an old primary goes on, and is listened to",
         workload: "register+append",
         fault: "pause-primary",
+        node_count: 3,
     },
     Mutant {
         name: "PositionIgnored",
         says: "the proxy waits for no position",
         workload: "http",
         fault: "none",
+        node_count: 3,
     },
 ];
 
@@ -59,6 +64,7 @@ pub(crate) fn run(base: &Plan, budget: Duration, only: Option<&str>) -> Result<b
         let mut plan = Plan {
             workload: mutant.workload.parse().map_err(anyhow::Error::msg)?,
             fault: mutant.fault.into(),
+            nodes: base.nodes.max(mutant.node_count),
             ..base.clone()
         };
         plan.daemon.mutant = Some(mutant.name.into());
