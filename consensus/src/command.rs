@@ -24,6 +24,8 @@ pub enum Durability {
     },
     /// Once a majority of voters has it on disk.
     Quorum,
+    /// At once, but the output of programs waits until a majority of voters has it on disk.
+    Gated,
 }
 
 /// A change of the replicated state.
@@ -166,7 +168,7 @@ impl ClusterState {
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 4;
+pub(crate) const COMMAND_VERSION: u32 = 5;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +182,10 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::SetDurability {
+                    value: Some(Durability::Gated),
+                    ..
+                } => 5,
                 Command::SetDeparted(..) | Command::Expel(_) => 4,
                 Command::SetRemoved { .. } => 3,
                 _ => 2,

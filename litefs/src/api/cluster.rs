@@ -110,6 +110,9 @@ pub struct Overview {
     /// Whether the former member that the request names may join again without an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
+    /// Whether its version knows `durability: gated`.
+    #[serde(default)]
+    pub knows_gated: bool,
 }
 
 impl Overview {

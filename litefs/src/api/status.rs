@@ -187,6 +187,9 @@ pub struct NodeStatus {
     /// The same for single databases that have their own setting.
     #[serde(default)]
     pub database_durability: BTreeMap<String, String>,
+    /// The history number, for `/v1/wait?confirmed=true`. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<u64>,
     /// The region whose voters are to have the primary's role; empty: none.
     #[serde(default)]
     pub preferred_region: String,

@@ -85,9 +85,13 @@ impl Election {
         target: watch::Sender<Option<String>>,
     ) -> Arc<Election> {
         let ports = roles.ports.clone();
-        let quorum = Quorum::new(ports.node.clone(), cluster.clone());
+        let quorum = Quorum::new(ports.node.clone(), &ports.store, cluster.clone());
         replicas.set_listener(quorum.clone());
         let _ = ports.node.hooks.gate.set(quorum.clone());
+        if ports.node.role.was_primary.load(Ordering::Acquire) {
+            // Programs may have committed before the marker of a gate was on disk.
+            ports.switch_gates_on();
+        }
         let listed_voters = Mutex::new(ports.data_dir.voters());
         Arc::new(Election {
             cluster,

@@ -282,6 +282,7 @@ impl ClusterApi for Cluster {
             process: Some(election.process()),
             newcomers: election.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
+            knows_gated: true,
         }
     }
 
@@ -520,6 +521,9 @@ impl ClusterApi for Cluster {
         value: Option<consensus::Durability>,
     ) -> Answering<'_, Vec<String>> {
         Box::pin(async move {
+            if value == Some(consensus::Durability::Gated) {
+                self.election.check_all_know_gated().await?;
+            }
             let set = consensus::Command::SetDurability {
                 db: db.clone(),
                 value,
@@ -533,6 +537,8 @@ impl ClusterApi for Cluster {
             });
             // A later request may have changed the setting again.
             let _ = tokio::time::timeout(SETTLE, is_known).await;
+            // The promise of `gated` begins before the command returns.
+            self.election.switch_gates(&self.election.ports.store.all());
             self.election.ports.warn_of_unheld();
             Ok(self.election.ports.unheld())
         })

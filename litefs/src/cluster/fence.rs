@@ -58,6 +58,8 @@ impl Election {
         let mut is_damaged = self.ports.store.has_broken();
         let accepted = self.ports.epochs.accepted();
         let databases = self.ports.store.all().into_iter().filter_map(|db| {
+            // The winner may need a snapshot with the queue. If this fails, the log still has it.
+            let _ = db.replica().show_all();
             let pos = db.sound_pos();
             is_damaged |= pos.is_none();
             let epoch = db

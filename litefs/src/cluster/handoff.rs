@@ -259,11 +259,15 @@ impl Election {
                     .iter()
                     .find(|acked| acked.0 == to)
                     .map(|acked| acked.1);
-                if applied.is_some_and(|applied| {
-                    // The node shows the last commit once `Decided` arrives. This does not wait a
-                    // round trip to hear so: without `Decided`, the node asks a majority itself.
-                    has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
-                }) {
+                // Responses that wait here would fail if this node stopped after the handoff.
+                let is_confirmed = !db.gate().is_ahead();
+                if is_confirmed
+                    && applied.is_some_and(|applied| {
+                        // The node shows the last commit once `Decided` arrives. This does not wait a
+                        // round trip to hear so: without `Decided`, the node asks a majority itself.
+                        has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
+                    })
+                {
                     break;
                 }
                 // The node's fence finds a commit that a majority has. Its own acknowledgement may

@@ -5,6 +5,7 @@
 //! A node with a static lease uses only `ports`, `roles` and `primary_programs`.
 
 mod bootstrap;
+mod confirmer;
 pub(crate) mod decide;
 pub(crate) mod dns;
 pub(crate) mod election;

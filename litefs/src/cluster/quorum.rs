@@ -11,8 +11,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use consensus::{Cluster, Durability, NodeId, View};
@@ -32,6 +32,7 @@ use crate::base::timeouts::COMMIT_PATIENCE;
 use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
+use crate::store::Store;
 use crate::traces;
 
 /// How fast a replica installs a snapshot at least, in bytes a second. No bytes travel meanwhile.
@@ -68,9 +69,10 @@ struct Known {
 /// Makes commits wait for a majority.
 pub(crate) struct Quorum {
     node: Arc<NodeContext>,
+    store: Weak<Store>,
     cluster: Cluster,
     view: watch::Receiver<View>,
-    /// Order: after the locks of the databases, before `coming`.
+    /// Order: after the locks of the databases and of their gates, before `coming`.
     known: Mutex<Known>,
     changed: Wakeups,
     /// A leaf lock.
@@ -86,9 +88,10 @@ pub(crate) struct Quorum {
 }
 
 impl Quorum {
-    pub(crate) fn new(node: Arc<NodeContext>, cluster: Cluster) -> Arc<Quorum> {
+    pub(crate) fn new(node: Arc<NodeContext>, store: &Arc<Store>, cluster: Cluster) -> Arc<Quorum> {
         Arc::new(Quorum {
             node,
+            store: Arc::downgrade(store),
             view: cluster.watch(),
             cluster,
             known: Mutex::default(),
@@ -104,12 +107,48 @@ impl Quorum {
     /// Makes commits wait for a majority of these voters too (INV-QUORUM-4).
     pub(crate) fn expect_voters(&self, voters: Option<BTreeSet<NodeId>>) {
         *self.coming.lock() = voters;
+        self.confirm_all();
     }
 
     /// Notes that a node has accepted an epoch.
     pub(crate) fn accepted(&self, node: NodeId, epoch: u64) {
         self.known.lock().acks.accepted(node, epoch);
         self.changed.wake_all();
+        self.confirm_all();
+    }
+
+    /// Notes that this node has synced a gated database, and was still the primary afterwards.
+    pub(super) fn synced_here(&self, epoch: u64, db: &DbName, pos: Pos) {
+        self.known.lock().acks.synced_here(epoch, db, pos);
+    }
+
+    /// Returns the last transaction for which this node counts in an epoch.
+    pub(super) fn synced_txid(&self, epoch: u64, db: &DbName) -> Option<Txid> {
+        self.known.lock().acks.here(epoch, db).map(|pos| pos.txid)
+    }
+
+    /// Confirms the commits of a gated database that a majority has. It waits for no disk.
+    pub(super) fn confirm(&self, db: &Db) {
+        let (epoch, me) = (
+            self.node.role.epoch.load(Ordering::Acquire),
+            self.node.node_id,
+        );
+        db.gate().confirm(epoch, |is_ours| {
+            let acks = &mut self.known.lock().acks;
+            acks.newest_on_majority(epoch, db.name(), me, is_ours, |nodes| {
+                self.is_majority(nodes)
+            })
+        });
+    }
+
+    fn confirm_all(&self) {
+        for db in self.gated_store().iter().flat_map(|store| store.all()) {
+            self.confirm(&db);
+        }
+    }
+
+    fn gated_store(&self) -> Option<Arc<Store>> {
+        self.node.gates.is_any_on().then(|| self.store.upgrade())?
     }
 
     /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no
@@ -196,8 +235,12 @@ impl Quorum {
             return false;
         }
         let bound = match self.view.borrow().state.durability_of(db.name().as_str()) {
-            Durability::Async if self.knows_settings.load(Ordering::Acquire) => return true,
-            Durability::Async => None,
+            Durability::Async | Durability::Gated => {
+                match self.knows_settings.load(Ordering::Acquire) {
+                    true => return true,
+                    false => None,
+                }
+            }
             Durability::Bounded { ms, transactions } => Some((ms, transactions)),
             Durability::Quorum => None,
         };
@@ -259,6 +302,9 @@ impl AckListener for Quorum {
         known.acks.acked(node_id, epoch, db, applied.durable);
         drop(known);
         self.changed.of(db).notify_all();
+        if let Some(db) = self.gated_store().and_then(|store| store.get(db.as_str())) {
+            self.confirm(&db);
+        }
     }
 
     fn sent(&self, node_id: u64, db: &DbName, len: u64) {
@@ -275,8 +321,10 @@ impl CommitGate for Quorum {
         }
         // A WAL keeps its mode while it is open. So until the node knows the settings, programs
         // must get a WAL whose commits can wait (INV-QUORUM-3).
-        view.state.durability_of(db.as_str()) != Durability::Async
-            || !self.knows_settings.load(Ordering::Acquire)
+        !matches!(
+            view.state.durability_of(db.as_str()),
+            Durability::Async | Durability::Gated
+        ) || !self.knows_settings.load(Ordering::Acquire)
     }
 
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
@@ -290,6 +338,10 @@ impl CommitGate for Quorum {
         }
         self.waits.add(began.elapsed(), has_majority);
         has_majority
+    }
+
+    fn is_gated(&self, db: &DbName) -> bool {
+        self.view.borrow().state.durability_of(db.as_str()) == Durability::Gated
     }
 
     fn hides(&self, db: &DbName) -> bool {

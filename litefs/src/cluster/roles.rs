@@ -173,6 +173,7 @@ impl Roles {
             true => Standing::Settling,
             false => Standing::Primary,
         });
+        self.ports.switch_gates_on();
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
         self.wake_guard(); // INV-ELECT-2

@@ -93,7 +93,7 @@ struct RemoveArgs {
 /// With --db, the value `default` returns that database to the cluster's setting.
 #[derive(Debug, clap::Args)]
 struct DurabilityArgs {
-    /// The durability: async, quorum, bounded:TIME,COUNT, or default.
+    /// The durability: async, gated, quorum, bounded:TIME,COUNT, or default.
     value: String,
     /// Only for this database, by its name relative to the mount.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]

@@ -103,7 +103,8 @@ fn parse_durability(text: &str) -> Result<Durability, String> {
     match config::parse_durability(text) {
         Ok(consensus::Durability::Async) => Ok(Durability::Async),
         Ok(consensus::Durability::Bounded { .. }) => Ok(Durability::Bounded),
-        Ok(consensus::Durability::Quorum) => Ok(Durability::Quorum),
+        // Replicas sync and acknowledge for both.
+        Ok(consensus::Durability::Quorum | consensus::Durability::Gated) => Ok(Durability::Quorum),
         Err(_) => Err("write async, bounded or quorum".to_owned()),
     }
 }

@@ -1,4 +1,5 @@
-//! `litefs wait`: returns once a database is where a client has seen it, on the node that is asked.
+//! `litefs wait`: returns once a database has reached a position on a node, or once the commits
+//! that its programs can see are confirmed.
 
 use std::time::Duration;
 
@@ -10,29 +11,38 @@ use super::output::Output;
 use crate::api::client::Client;
 use crate::base::DbName;
 use crate::config::Consistency;
-use crate::proxy::{Waited, check_pos, wait_path};
+use crate::proxy::{Confirmed, Waited, check_pos, confirmed_path, wait_path};
 
 /// How much longer than the node the command waits for its answer.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Wait until a database has reached a position on a node.
+/// Wait for a position, or until commits are confirmed.
 ///
 /// This is for programs that do not use the HTTP proxy. The writer reads NAME-pos after its commit,
 /// and passes the position to the reader.
+///
+/// With durability gated, run it with --confirmed before a mail or a payment.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     node: NodeArgs,
     /// Database, by its path in the mount.
-    #[arg(long, value_name = "NAME")]
-    db: DbName,
+    #[arg(long, value_name = "NAME", required_unless_present = "confirmed")]
+    db: Option<DbName>,
     /// Position to wait for: the content of NAME-pos, its first 16 digits, or the value of the
     /// proxy's cookie or header.
-    #[arg(long, value_name = "POS", required_unless_present = "consistency")]
+    #[arg(long, value_name = "POS", required_unless_present_any = ["consistency", "confirmed"])]
     pos: Option<String>,
     /// Wait for a consistency level instead of a position: strong, or bounded=DURATION.
     #[arg(long, value_name = "LEVEL", conflicts_with = "pos")]
     consistency: Option<Consistency>,
+    /// Wait until no failover can lose what programs on this node have written or read, in all gated
+    /// databases. Prints the history number.
+    #[arg(long, conflicts_with_all = ["pos", "consistency"])]
+    confirmed: bool,
+    /// With --confirmed: fail if the node has lost commits since it had this history number.
+    #[arg(long, value_name = "NUMBER", requires = "confirmed")]
+    history: Option<u64>,
     /// How long to wait at most.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::config::parse_duration)]
     timeout: Duration,
@@ -41,22 +51,30 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    let Some(db) = args.db.as_ref().filter(|_| !args.confirmed) else {
+        let path = confirmed_path(args.history, args.timeout);
+        let confirmed: Confirmed = ask(args, &path).await?;
+        return Ok(args.output.done(confirmed.history, &json!(confirmed)));
+    };
     if let Some(pos) = &args.pos {
-        check_pos(&args.db, pos).context("-pos")?;
+        check_pos(db, pos).context("-pos")?;
     }
-    let client = Client::new(args.node.url.clone());
     let level = args.consistency.map(|level| level.to_string());
     let path = wait_path(
-        args.db.as_str(),
+        db.as_str(),
         args.pos.as_deref().map(str::trim),
         level.as_deref(),
         args.timeout,
     );
-    let asked = client.get_json::<Waited>(&path);
-    let Ok(waited) = tokio::time::timeout(args.timeout + GRACE, asked).await else {
-        bail!("{} does not answer: see its log", args.node.url);
-    };
-    let position = waited?.position;
+    let position = ask::<Waited>(args, &path).await?.position;
     let json = json!({"position": position});
     Ok(args.output.done(position.unwrap_or_default(), &json))
+}
+
+async fn ask<T: serde::de::DeserializeOwned>(args: &Args, path: &str) -> anyhow::Result<T> {
+    let client = Client::new(args.node.url.clone());
+    let Ok(reply) = tokio::time::timeout(args.timeout + GRACE, client.get_json(path)).await else {
+        bail!("{} does not answer: see its log", args.node.url);
+    };
+    Ok(reply?)
 }

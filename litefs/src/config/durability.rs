@@ -1,5 +1,5 @@
 //! When a commit returns, as `litefs.yml`, the API and the command line write it: `async`,
-//! `quorum`, `bounded`, `bounded:500ms`, `bounded:100`, `bounded:500ms,100`.
+//! `gated`, `quorum`, `bounded`, `bounded:500ms`, `bounded:100`, `bounded:500ms,100`.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub enum DurabilityError {
 }
 
 /// What to write instead.
-pub const DURABILITY_REMEDY: &str = "write async, quorum, bounded, or bounded with the longest time and the most transactions that other nodes may be \
+pub const DURABILITY_REMEDY: &str = "write async, gated, quorum, bounded, or bounded with the longest time and the most transactions that other nodes may be \
      behind, as in bounded:500ms,100";
 
 /// Reads a durability. A bound that is not given is no bound; plain `bounded` is a second and 1000
@@ -51,6 +51,7 @@ pub fn parse_durability(text: &str) -> Result<Durability, DurabilityError> {
     let bounds = match text {
         "async" => return Ok(Durability::Async),
         "quorum" => return Ok(Durability::Quorum),
+        "gated" => return Ok(Durability::Gated),
         "bounded" => return Ok(BOUNDED),
         _ => text.strip_prefix("bounded:").ok_or_else(error)?,
     };
@@ -83,6 +84,7 @@ pub fn show_durability(durability: Durability) -> String {
     let (ms, transactions) = match durability {
         Durability::Async => return "async".to_owned(),
         Durability::Quorum => return "quorum".to_owned(),
+        Durability::Gated => return "gated".to_owned(),
         Durability::Bounded { ms, transactions } => (ms, transactions),
     };
     let bounds: Vec<String> = [
@@ -110,6 +112,7 @@ mod tests {
         for (text, durability, shown) in [
             ("async", Durability::Async, "async"),
             ("quorum", Durability::Quorum, "quorum"),
+            ("gated", Durability::Gated, "gated"),
             ("bounded", bounded(1000, 1000), "bounded:1000ms,1000"),
             ("bounded:1.5s", bounded(1500, u64::MAX), "bounded:1500ms"),
             ("bounded:7", bounded(u64::MAX, 7), "bounded:7"),

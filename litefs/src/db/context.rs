@@ -37,6 +37,11 @@ pub trait CommitGate: Send + Sync {
     /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
     /// doubt.
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
+    /// Returns whether the cluster's settings make a database gated. Does not block.
+    fn is_gated(&self, _db: &DbName) -> bool {
+        false
+    }
+
     /// Returns whether a replica hides the last commit of a database until a majority has it.
     fn hides(&self, db: &DbName) -> bool;
     /// Returns whether a majority has `pos`, this primary's last position, on disk.
@@ -64,6 +69,8 @@ pub struct NodeContext {
     pub disk: Arc<dyn Disk>,
     /// Tells subscribers that a database has a new position.
     pub hub: ChangeHub,
+    /// The gates of the databases, for `durability: gated`.
+    pub gates: super::gating::Gates,
     /// Whether a replica may need what the logs hold.
     pub history: Arc<History>,
     /// The newest ranges, packed for far replicas.
@@ -215,6 +222,7 @@ impl NodeContext {
             hooks: Hooks::default(),
             disk: Arc::new(RealDisk),
             hub: ChangeHub::new(),
+            gates: Default::default(),
             history: Arc::new(History::new(None, None)),
             packed: Default::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
@@ -242,6 +250,12 @@ impl NodeContext {
             .get()
             .map(AsRef::as_ref)
             .filter(|gate| gate.waits(db))
+    }
+
+    /// Returns whether the cluster's settings make a database gated, as far as this node knows them.
+    #[must_use]
+    pub fn is_gated(&self, db: &DbName) -> bool {
+        self.hooks.gate.get().is_some_and(|gate| gate.is_gated(db))
     }
 
     /// Returns whether a read-only database may become writable here. Programs may then open it for

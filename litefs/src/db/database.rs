@@ -110,6 +110,10 @@ impl Db {
         let (log, health) = open_log(&files, trust)?;
         let db = Db::new(files, log);
         db.recovery().recover(trust, health)?;
+        // A replica hears from its primary which databases are gated.
+        if db.gate().is_marked() || db.node.is_primary() && db.node.is_gated(&db.name) {
+            db.status.switch_gate_on();
+        }
         Ok(db)
     }
 
@@ -163,6 +167,12 @@ impl Db {
     #[must_use]
     pub fn programs(&self) -> &Programs {
         &self.programs
+    }
+
+    /// Returns the gate, for `durability: gated`.
+    #[must_use]
+    pub fn gate(&self) -> &super::gating::Gate {
+        &self.status.gate
     }
 
     /// Returns the damaged pages.
@@ -274,8 +284,9 @@ impl Db {
         }
         let end = self.log.end_pos();
         let is_unconfirmed = inner.unconfirmed_pos() == Some(end);
-        if is_unconfirmed {
-            return Some(end); // INV-HIDE-3
+        let queued = inner.as_read_only().and_then(|inner| inner.queue.end());
+        if is_unconfirmed || queued == Some(end) {
+            return Some(end); // INV-HIDE-3, INV-GATE-4
         }
         (inner.pos.txid != end.txid || inner.pos == end).then_some(inner.pos)
     }
@@ -326,6 +337,18 @@ impl Db {
     /// # Errors
     /// The disk fails. The log then refuses new records until [`Upkeep::repair_log`] repairs it.
     pub fn sync_log(&self) -> Result<(), DbError> {
+        self.history.sync()
+    }
+
+    /// Makes all transactions after `durable` durable. After a reset of the log, only the files
+    /// have some of them.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn sync_after(&self, durable: ltx::Txid) -> Result<(), DbError> {
+        if self.log.base() > durable {
+            self.files.sync()?;
+        }
         self.history.sync()
     }
 }

@@ -28,7 +28,7 @@ impl Db {
     /// handles, no waiting commit, and nothing that is kept for an operator.
     #[must_use]
     pub fn remains(&self) -> Option<Ended> {
-        if self.published().page_count > 0 || self.log.is_broken() {
+        if self.published().page_count > 0 || self.log.is_broken() || self.gate().is_ahead() {
             return None;
         }
         let end = self.log.end();

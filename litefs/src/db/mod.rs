@@ -22,6 +22,7 @@
 //! | `role_lock`, `old_pages` | one role's view of the lock; the pages before a commit |
 //! | `history`, `programs`, `damage` | the log and its readers; the programs; the damaged pages |
 //! | `status`, `activity` | the state that needs no lock; counters |
+//! | `gating` | what is confirmed, with `durability: gated` |
 //! | `diverged` | saves transactions that the new primary lacks |
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
@@ -54,6 +55,7 @@ mod diverged_entry;
 mod drop;
 mod error;
 pub mod files;
+pub mod gating;
 pub mod history;
 mod old_pages;
 pub mod packed;

@@ -78,6 +78,8 @@ impl Db {
         let unconfirmed = (inner.as_read_only())
             .and_then(|state| state.unconfirmed.as_ref())
             .filter(|unconfirmed| unconfirmed.end == first.meta.pre_pos());
+        let queue = (inner.as_read_only().map(|state| &state.queue))
+            .filter(|queue| queue.end() == Some(first.meta.pre_pos()));
         let frame_of = |pgno| inner.as_read_only()?.frame_of(pgno);
         let frames = match inner.as_writable() {
             Some(_) => WalFrames::Captured(&self.programs),
@@ -103,6 +105,7 @@ impl Db {
             let mut read_old = |pgno, page: &mut [u8]| {
                 let newer = in_step.get(&pgno).map(|page| page.as_slice().into());
                 let newer = newer.or_else(|| unconfirmed?.page(pgno));
+                let newer = newer.or_else(|| queue?.page(pgno));
                 match newer.filter(|newer| newer.len() == page.len()) {
                     Some(newer) => page.copy_from_slice(&newer),
                     None => return in_files.read(pgno, page),

@@ -4,6 +4,7 @@
 //! holds the lock therefore publishes its changes here. No other lock is taken while a lock of this
 //! module is held.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use ltx::{PageSize, Pos};
 use parking_lot::Mutex;
 
 use super::activity::Activity;
+use super::gating::Gate;
 use super::range::Applied;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
@@ -35,6 +37,7 @@ pub struct Status {
     pub(super) durable: Mutex<Pos>,
     pub(super) cut_off: Mutex<CutOff>,
     pub(super) activity: Activity,
+    pub(super) gate: Arc<Gate>,
     /// When the database was opened, in milliseconds since 1970.
     pub(super) opened_ms: i64,
 }
@@ -65,7 +68,9 @@ impl Loan {
 
 impl Status {
     pub(super) fn new(files: &DbFiles, is_writable: bool) -> Status {
+        (files.node.gates.writable_count).fetch_add(is_writable.into(), Ordering::SeqCst);
         Status {
+            gate: Gate::new(files),
             files: files.clone(),
             is_writable: is_writable.into(),
             loan: Loan::None.encode().into(),
@@ -81,7 +86,26 @@ impl Status {
 
     /// Announces a change of the role. The caller holds the lock of the database.
     pub(super) fn set_writable(&self, is_writable: bool) {
-        self.is_writable.store(is_writable, Ordering::Release);
+        let count = &self.files.node.gates.writable_count;
+        match (
+            self.is_writable.swap(is_writable, Ordering::AcqRel),
+            is_writable,
+        ) {
+            (false, true) => count.fetch_add(1, Ordering::SeqCst),
+            (true, false) => count.fetch_sub(1, Ordering::SeqCst),
+            _ => 0,
+        };
+    }
+
+    /// Makes the output of programs wait for the commits of this database.
+    pub fn switch_gate_on(&self) {
+        self.gate.switch_on(|| self.pos());
+    }
+
+    /// Announces a position whose pages readers may see before it is published.
+    pub(super) fn announce(&self, target: Pos) {
+        self.published.lock().arriving = Some(target);
+        self.gate.change(|known| known.will_show(target));
     }
 
     pub(super) fn loan(&self) -> Loan {
@@ -131,6 +155,7 @@ impl Status {
             arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);
+        self.gate.shows(now.pos);
         self.wake();
         self.touch();
         self.files.node.hub.publish(&self.files.name);
@@ -228,6 +253,12 @@ impl Status {
             pos: self.pos(),
             durable: *self.durable.lock(),
         }
+    }
+}
+
+impl Drop for Status {
+    fn drop(&mut self) {
+        self.set_writable(false);
     }
 }
 

@@ -19,6 +19,7 @@ mod limits;
 pub mod output;
 mod primary;
 mod reap;
+mod restart;
 mod signals;
 
 use std::fs::File;
@@ -144,6 +145,7 @@ struct Current {
     /// The entries with `if-primary` may run.
     has_role: bool,
     turn: primary::Turn,
+    last: restart::Last,
 }
 
 impl Current {
@@ -336,10 +338,15 @@ impl Runner {
             if is_last {
                 report(ProgramEvent::LastStarted);
             }
-            let end = self.run_once(command);
+            let end = self.run_once(command, is_last);
+            let is_restarted = self.end_last();
             if self.shared.current.lock().is_ending() {
                 report(ProgramEvent::Stopped);
                 return end;
+            }
+            if is_restarted {
+                report(ProgramEvent::Stopped);
+                continue;
             }
             let failure = match &end {
                 Ok(Some(0) | None) => {
@@ -378,7 +385,7 @@ impl Runner {
     }
 
     /// Runs a program to its end; nothing if we were told to stop before it started.
-    fn run_once(&self, command: &ExecCommand) -> Result<Option<i32>, ExecError> {
+    fn run_once(&self, command: &ExecCommand, is_last: bool) -> Result<Option<i32>, ExecError> {
         let name = program(command);
         let failed = |source| ExecError::start(&name, source);
         let mut current = self.shared.current.lock();
@@ -387,6 +394,9 @@ impl Runner {
         }
         let kept = Kept::start(command, self.programs.lock.as_ref()).map_err(failed)?;
         current.program = Some(kept.clone());
+        if is_last {
+            current.last = restart::Last::Running;
+        }
         current.all.retain(|program| !program.is_gone());
         current.all.push(kept.clone());
         drop(current);

@@ -19,6 +19,7 @@ mod encryption;
 mod first_sync;
 mod incidents;
 mod logs;
+mod marks;
 mod metrics;
 mod phases;
 mod privileges;

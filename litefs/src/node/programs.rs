@@ -1,6 +1,8 @@
 //! Runs the programs of `exec` once they may start, until it is time to stop.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 
@@ -11,7 +13,11 @@ use crate::base::timeouts::EXEC_GRACE;
 use crate::cluster::roles::Roles;
 use crate::cluster::tasks::Elected;
 use crate::config::Resolved;
+use crate::db::gating::Gates;
 use crate::exec::{Programs, Signals, Supervisor, asks_to_stop};
+
+/// How long a program has to end before a restart. None of its responses can leave any more.
+const RESTART_GRACE: Duration = Duration::from_secs(1);
 
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
 pub(super) async fn run(
@@ -96,13 +102,37 @@ async fn supervise(
             () = signals.until_stop() => return Ok(0),
         }
     }
+    let history = ports.node.gates.history();
+    ports.node.gates.programs_start_in(history);
     let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
     let end = tokio::select! {
         end = run_programs(&supervisor, signals, roles) => end,
+        never = restart_after_losses(&supervisor, &ports.node.gates, history) => match never {},
         never = roles.programs.follow(&supervisor, ports.role.subscribe()) => match never {},
     };
     tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;
     end
+}
+
+/// Restarts the program whenever the history number changes. The proxy sends it nothing meanwhile.
+async fn restart_after_losses(
+    supervisor: &Arc<Supervisor>,
+    gates: &Gates,
+    mut known: u64,
+) -> Infallible {
+    let mut numbers = gates.watch_history();
+    loop {
+        // The sender lives as long as `gates`.
+        known = (numbers.wait_for(|number| *number != known).await).map_or(known, |number| *number);
+        tracing::warn!(
+            "a failover has lost commits that the program could see, and that no client has seen: \
+             the program restarts, because its memory may hold them"
+        );
+        let supervisor = supervisor.clone();
+        // A panic is in the log.
+        let _ = tokio::task::spawn_blocking(move || supervisor.restart(RESTART_GRACE)).await;
+        gates.programs_start_in(known);
+    }
 }
 
 /// Runs the programs until they have ended, or were told to.

@@ -21,6 +21,7 @@ const POLL: Duration = Duration::from_millis(2);
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) region: String,
+    pub(super) marks: Arc<super::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
@@ -238,6 +239,31 @@ impl ProxyNode for Proxied {
             return true;
         };
         db.is_last_seen()
+    }
+
+    fn is_gating(&self) -> bool {
+        self.ports.node.gates.is_any_on()
+    }
+
+    fn is_gated(&self, name: &DbName) -> bool {
+        self.is_gating()
+            && (self.ports.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
+    }
+
+    fn mark(&self) -> Option<crate::proxy::Marking> {
+        self.marks.take()
+    }
+
+    fn history(&self) -> u64 {
+        self.ports.node.gates.history()
+    }
+
+    fn is_program_outdated(&self) -> bool {
+        self.ports.node.gates.are_programs_outdated()
+    }
+
+    fn gate_len(&self) -> usize {
+        self.ports.node.memory.for_gate()
     }
 
     fn changes(&self) -> Changes {

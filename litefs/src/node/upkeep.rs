@@ -286,6 +286,9 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     if let Err(error) = db.upkeep().maintain_log(round.retains) {
         tracing::warn!(db = %db.name(), error = chain(&error), "log upkeep");
     }
+    if let Err(error) = db.gate().save() {
+        tracing::warn!(db = %db.name(), error = chain(&error), "cannot write the confirmed position");
+    }
     let pos = db.pos();
     let is_idle = noted.seen.replace(pos) == Some(pos);
     if is_idle {
@@ -316,7 +319,7 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
         }
     }
     noted.log_len = db.log().len_bytes();
-    if is_idle && noted.persisted == Some(pos) && !noted.lacks_stamp {
+    if is_idle && noted.persisted == Some(pos) && !noted.lacks_stamp && !db.gate().is_ahead() {
         db.upkeep().fall_asleep(pos);
     }
 }

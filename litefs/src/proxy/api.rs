@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Front;
 use super::confirm::{self, Confirm, PositionsReply};
+use super::confirmed;
 use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::Positions;
@@ -40,12 +41,25 @@ pub fn routes(front: Option<&Front>) -> Table {
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
-            .does("waits for a position")
+            .does("waits for a position, or until commits are confirmed")
             .see("reference/http-api.md#waiting-for-a-position")
-            .required("db", "the database")
+            .optional("db", "the database; needed unless `confirmed` is given")
             .optional("pos", "the position")
             .optional("consistency", "a level, in place of `pos`")
             .optional("timeout", "such as `5s`")
+            .optional(
+                "confirmed",
+                "`true` waits until all that programs here can have seen is confirmed",
+            )
+            .of(Form::Flag)
+            .optional(
+                "history",
+                "with `confirmed`: the history number from before the work began",
+            )
+            .may_fail(
+                409,
+                "The node has lost commits since it had that history number.",
+            )
             .may_fail(504, "The time is over.")
             .to(wait),
         Route::get("/v1/positions", Need::Observer, Kind::Query)
@@ -103,6 +117,9 @@ struct WaitQuery {
     pos: Option<String>,
     consistency: Option<String>,
     timeout: Option<String>,
+    #[serde(default)]
+    confirmed: bool,
+    history: Option<String>,
 }
 
 /// What `GET /v1/wait` says.
@@ -136,7 +153,6 @@ async fn wait(
     State(desk): State<Desk>,
     Query(query): Query<WaitQuery>,
 ) -> Result<Response, NodeError> {
-    let db: DbName = required(query.db, "db")?.parse()?;
     let timeout = match query.timeout.as_deref().filter(|text| !text.is_empty()) {
         None => DEFAULT_TIMEOUT,
         Some(text) => {
@@ -145,6 +161,28 @@ async fn wait(
             parsed.positive().unwrap_or_default().min(MAX_TIMEOUT)
         }
     };
+    let history = query
+        .history
+        .as_deref()
+        .map(str::trim)
+        .filter(|text| !text.is_empty());
+    if query.confirmed {
+        if query.pos.is_some() || query.consistency.is_some() {
+            return Err(bad(
+                "confirmed",
+                "it cannot be combined with pos or consistency".into(),
+            ));
+        }
+        let history = history.map(|text| {
+            text.parse()
+                .map_err(|_| bad("history", "it is not a number".into()))
+        });
+        return confirmed::wait(&*desk.positions.node, history.transpose()?, timeout).await;
+    }
+    if history.is_some() {
+        return Err(bad("history", "it needs confirmed=true".into()));
+    }
+    let db: DbName = required(query.db, "db")?.parse()?;
     let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
     let positions = &desk.positions;
     if positions.node.standing(&db).is_none() && !positions.node.may_come(&db) {

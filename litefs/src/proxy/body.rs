@@ -13,6 +13,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Sleep;
 
+use super::gate::{self, Held};
 use super::port::InFlight;
 use super::requests::Running;
 use super::server::Busy;
@@ -247,6 +248,8 @@ pub(super) struct AnswerBody {
 enum Kind {
     Ours(Option<Bytes>),
     Theirs(Incoming),
+    /// The body of this node's program, behind its gate.
+    Held(Box<Held<Incoming>>),
 }
 
 impl AnswerBody {
@@ -269,6 +272,25 @@ impl AnswerBody {
             map_trailers: None,
             deadline: None,
             busy: None,
+        }
+    }
+
+    /// Puts the body of the program behind a gate. An upgrade has none, but its head waits too.
+    pub(super) fn hold(&mut self, gate: gate::Gate) -> Box<Held<Incoming>> {
+        let source = match std::mem::replace(&mut self.kind, Kind::Ours(None)) {
+            Kind::Theirs(body) => Some(body),
+            other => {
+                self.kind = other;
+                None
+            }
+        };
+        Box::new(Held::new(source, gate))
+    }
+
+    /// Takes back the result of [`hold`](AnswerBody::hold), once the head may leave.
+    pub(super) fn release(&mut self, held: Box<Held<Incoming>>) {
+        if !held.is_end_stream() {
+            self.kind = Kind::Held(held);
         }
     }
 
@@ -315,22 +337,22 @@ impl Body for AnswerBody {
                 "the answer took too long (proxy.write-timeout)".into()
             )));
         }
-        match &mut this.kind {
+        let polled = match &mut this.kind {
             Kind::Ours(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Kind::Theirs(body) => Pin::new(body)
-                .poll_frame(cx)
-                .map_ok(|frame| match this.map_trailers.zip(frame.trailers_ref()) {
-                    Some((map, trailers)) => Frame::trailers(map(trailers)),
-                    None => frame,
-                })
-                .map_err(Into::into),
-        }
+            Kind::Theirs(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            Kind::Held(body) => Pin::new(&mut **body).poll_frame(cx),
+        };
+        polled.map_ok(|frame| match this.map_trailers.zip(frame.trailers_ref()) {
+            Some((map, trailers)) => Frame::trailers(map(trailers)),
+            None => frame,
+        })
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.kind {
             Kind::Ours(text) => text.is_none(),
             Kind::Theirs(body) => body.is_end_stream(),
+            Kind::Held(body) => body.is_end_stream(),
         }
     }
 
@@ -338,7 +360,8 @@ impl Body for AnswerBody {
         match &self.kind {
             Kind::Ours(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             // In HTTP/1.1, a body of known length has no trailers.
-            Kind::Theirs(_) if self.map_trailers.is_some() => SizeHint::default(),
+            _ if self.map_trailers.is_some() => SizeHint::default(),
+            Kind::Held(body) => body.size_hint(),
             Kind::Theirs(body) => body.size_hint(),
         }
     }

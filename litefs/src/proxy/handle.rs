@@ -24,6 +24,7 @@
 
 mod current;
 mod detour;
+mod held;
 mod home;
 mod issue;
 mod relay;
@@ -46,6 +47,7 @@ use super::answer::{
 };
 use super::body::AnswerBody;
 use super::confirm::Confirm;
+use super::gate::Gate;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::inbound::{Detour, Inbound};
@@ -92,6 +94,8 @@ pub(super) struct Proxy {
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
     learned: detour::Learned,
+    /// The bytes that responses may still read ahead while they wait for their marks.
+    gate_room: Arc<tokio::sync::Semaphore>,
     /// A leaf lock.
     sightings: parking_lot::Mutex<Sightings>,
     split_session_warning: Once,
@@ -142,6 +146,7 @@ impl Proxy {
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
+            gate_room: Arc::new(tokio::sync::Semaphore::new(positions.node.gate_len())),
             confirm: Arc::new(
                 Confirm::new(
                     positions.clone(),
@@ -575,8 +580,23 @@ impl Proxy {
             {
                 return Local::NotPrimary;
             }
-            let error = match spans::ask_program(link, inbound, target).await {
+            let history = self.note_history(inbound);
+            let sent = match self.node.is_program_outdated() {
+                true => Err(SendError::Refused(
+                    "it restarts after a failover".to_owned(),
+                )),
+                false => spans::ask_program(link, inbound, target).await,
+            };
+            let error = match sent {
                 Ok(mut answer) => {
+                    if reason != Reason::Passthrough {
+                        let (node, room) = (self.node.clone(), self.gate_room.clone());
+                        answer.extensions_mut().insert(Gate {
+                            node,
+                            history,
+                            room,
+                        });
+                    }
                     self.has_program_answered.store(true, Ordering::Relaxed);
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);

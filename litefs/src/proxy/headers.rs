@@ -21,6 +21,8 @@ pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");
 pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("litefs-consistency");
 /// Cookie of the same meaning.
 pub(super) const CONSISTENCY_COOKIE: &str = "__litefs_consistency";
+/// The history number, for the program.
+pub(super) const HISTORY: HeaderName = HeaderName::from_static("litefs-history");
 /// Positions, both ways.
 pub(super) const POSITION: HeaderName = HeaderName::from_static(super::token::HEADER);
 

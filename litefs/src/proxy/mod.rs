@@ -17,6 +17,7 @@ mod api;
 mod body;
 mod caching;
 mod confirm;
+mod confirmed;
 mod cookies;
 mod cors;
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod fake;
 mod forwarded;
 #[doc(hidden)]
 pub mod fuzz;
+mod gate;
 mod grpc;
 mod handle;
 mod headers;
@@ -66,8 +68,9 @@ use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, routes, wait_path};
+pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::Sightings;
-pub use port::{Identity, InFlight, Primary, ProxyNode, Waiting};
+pub use port::{Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Waiting};
 pub use requests::Requests;
 
 /// How often the primary is asked for its positions. That also keeps one pooled connection open.

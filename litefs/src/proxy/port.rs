@@ -34,6 +34,12 @@ pub struct Identity {
 /// What somebody waits for.
 pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Ends with `true` once all commits of a mark are confirmed, or with `false` if one is lost.
+pub type Confirming = futures_util::future::BoxFuture<'static, bool>;
+
+/// Ends once a mark is taken, which may need a capture. That goes on without being polled.
+pub type Marking = futures_util::future::BoxFuture<'static, Confirming>;
+
 /// Counts a request as being in the program, until it is dropped.
 pub type InFlight = std::sync::Arc<dyn Send + Sync>;
 
@@ -115,6 +121,37 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// for other nodes first, which may show it already; and if it is cut off from them, until it
     /// is back.
     fn is_seen(&self, db: &DbName) -> bool;
+    /// Returns whether any database is gated.
+    fn is_gating(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a database is gated. A mark captures its commits.
+    fn is_gated(&self, _db: &DbName) -> bool {
+        false
+    }
+
+    /// Begins to mark all that programs can have seen of the gated databases. Returns nothing if
+    /// that is confirmed.
+    fn mark(&self) -> Option<Marking> {
+        None
+    }
+
+    /// Returns the history number. It changes when the node loses a commit that programs could see.
+    fn history(&self) -> u64 {
+        0
+    }
+
+    /// Returns whether the program may remember a lost commit, and is about to restart.
+    fn is_program_outdated(&self) -> bool {
+        false
+    }
+
+    /// Returns how many bytes of responses may wait for their marks.
+    fn gate_len(&self) -> usize {
+        0
+    }
+
     /// Tells of databases that move.
     fn changes(&self) -> Changes;
 }

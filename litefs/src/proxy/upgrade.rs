@@ -5,9 +5,11 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
+use tokio::io::copy_bidirectional;
 
 use super::answer::{Answer, say};
 use super::body::AnswerBody;
+use super::gate::Gate;
 use super::headers;
 use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
@@ -34,6 +36,7 @@ pub(super) fn pass(
         );
     };
     let server = hyper::upgrade::on(&mut answer);
+    let gate = answer.extensions().get::<Gate>().cloned();
     let hop = headers::strip_hop_by_hop(answer.headers_mut());
     hop.restore(answer.headers_mut());
     tokio::spawn(async move {
@@ -45,6 +48,12 @@ pub(super) fn pass(
             }
         };
         let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+        let copied = async move {
+            match gate {
+                Some(gate) => copy_bidirectional(&mut client, &mut gate.upgraded(server)).await,
+                None => copy_bidirectional(&mut client, &mut server).await,
+            }
+        };
         let ended = async {
             let Some(node) = as_primary else {
                 return std::future::pending().await;
@@ -59,7 +68,7 @@ pub(super) fn pass(
         };
         tokio::select! {
             // How it ended is for the two to know.
-            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+            _ = copied => {}
             () = ended => {}
         }
     });

@@ -90,11 +90,13 @@ pub enum Kind {
     Permissions = 47,
     /// Pages of a snapshot that the replica keeps compressed until it writes them.
     PackedPages = 48,
+    /// Whether a database is gated, and its confirmed position.
+    Confirmed = 49,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 27] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -121,6 +123,7 @@ impl Kind {
         Kind::Decided,
         Kind::Permissions,
         Kind::PackedPages,
+        Kind::Confirmed,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

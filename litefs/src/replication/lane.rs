@@ -75,6 +75,10 @@ pub(super) enum What {
     Unknown,
     /// With the epoch of the sender.
     Permissions(u64, Permissions),
+    /// The gate is switched: the epoch of the sender, and the confirmed position if it is on.
+    Gated(u64, Option<Pos>),
+    /// The epoch of the sender, and a later confirmed position. It overtakes records.
+    Confirmed(u64, Pos),
     /// A record the sender gave up half way.
     Unfinished,
 }
@@ -84,7 +88,12 @@ impl What {
     fn is_of_any_generation(&self) -> bool {
         matches!(
             self,
-            What::Opened | What::Unknown | What::Unfinished | What::Permissions(..)
+            What::Opened
+                | What::Unknown
+                | What::Unfinished
+                | What::Permissions(..)
+                | What::Gated(..)
+                | What::Confirmed(..)
         )
     }
 }
@@ -361,9 +370,24 @@ impl Lane {
         if !queue.link.as_ref().is_some_and(|l| Arc::ptr_eq(l, link)) {
             return false;
         }
-        let seq = link.conn.progress.lock().begin();
-        queue.seqs.push_back(seq);
-        queue.items.push_back(item);
+        let Queue { items, seqs, .. } = &mut *queue;
+        // A confirmation goes before the last records. Between them it would split their batch,
+        // and each batch costs a sync.
+        let is_record = |item: &Item| matches!(item.what, What::LtxRange { .. });
+        let index = match item.what {
+            What::Confirmed(..) => items
+                .iter()
+                .rposition(|it| !is_record(it))
+                .map_or(0, |i| i + 1),
+            _ => items.len(),
+        };
+        let is_confirmation = |item: &Item| matches!(item.what, What::Confirmed(..));
+        if is_confirmation(&item) && index > 0 && is_confirmation(&items[index - 1]) {
+            items[index - 1] = item;
+        } else {
+            seqs.insert(index, link.conn.progress.lock().begin());
+            items.insert(index, item);
+        }
         !std::mem::replace(&mut queue.is_scheduled, true)
     }
 
@@ -493,7 +517,16 @@ impl Lane {
             Job::Single(What::Permissions(epoch, permissions)) => {
                 sink.set_permissions(&self.db, *epoch, *permissions)?
             }
-            Job::Single(What::Unknown) => sink.unknown_to_primary(&self.db),
+            Job::Single(What::Unknown) => sink.settle_unknown(&self.db)?,
+            Job::Single(What::Gated(epoch, confirmed)) => {
+                work.applied = sink.set_gated(&self.db, *epoch, confirmed.is_some())?;
+                if let Some(pos) = confirmed {
+                    work.applied = sink.confirmed(&self.db, *epoch, *pos)?;
+                }
+            }
+            Job::Single(What::Confirmed(epoch, pos)) => {
+                work.applied = sink.confirmed(&self.db, *epoch, *pos)?
+            }
             Job::Nak => {
                 let have = sink.applied(&self.db).pos;
                 self.nak(work, have);
@@ -508,8 +541,13 @@ impl Lane {
         let is_news = cover.cost > 0
             || matches!(
                 job,
-                Job::Single(What::Opened | What::Drop { .. } | What::Decided { .. })
-                    | Job::SnapshotFinish(_)
+                Job::Single(
+                    What::Opened
+                        | What::Drop { .. }
+                        | What::Decided { .. }
+                        | What::Gated(..)
+                        | What::Confirmed(..)
+                ) | Job::SnapshotFinish(_)
             );
         if is_news {
             // A store that syncs later has told its subscription, which acks too: ask for the

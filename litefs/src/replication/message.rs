@@ -34,6 +34,8 @@ pub const ENTRIES_PER_FRAME: usize = 512;
 
 const FLAG_TAKES_PERMISSIONS: u8 = 1;
 const FLAG_TAKES_PACKED: u8 = 2;
+const FLAG_TAKES_GATES: u8 = 4;
+const FLAG_HAS_GATED: u8 = 8;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +59,10 @@ pub struct Hello {
     pub takes_permissions: bool,
     /// Whether it knows packed records and [`Message::PackedPages`]. This is a flag of the frame.
     pub takes_packed: bool,
+    /// Whether it knows [`Message::Confirmed`]. This is a flag of the frame.
+    pub takes_gates: bool,
+    /// Whether it has a gated database. This is a flag of the frame.
+    pub has_gated: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -244,6 +250,13 @@ pub enum Message {
     },
     /// See [`PackedPages`].
     PackedPages(PackedPages),
+    /// Says whether the database is gated. Sent before its records, and after each change.
+    Confirmed {
+        /// Epoch of the sender.
+        sender_epoch: u64,
+        /// The newest position that a majority has, which may be zero; `None` unless it is gated.
+        pos: Option<Pos>,
+    },
 }
 
 type WirePos = (u64, u64);
@@ -283,6 +296,8 @@ impl Message {
                     Message::Hello(h) => {
                         (u8::from(h.takes_permissions) * FLAG_TAKES_PERMISSIONS)
                             | (u8::from(h.takes_packed) * FLAG_TAKES_PACKED)
+                            | (u8::from(h.takes_gates) * FLAG_TAKES_GATES)
+                            | (u8::from(h.has_gated) * FLAG_HAS_GATED)
                     }
                     _ => 0,
                 };
@@ -322,6 +337,7 @@ impl Message {
             Message::Decided { .. } => Kind::Decided,
             Message::Permissions { .. } => Kind::Permissions,
             Message::PackedPages(_) => Kind::PackedPages,
+            Message::Confirmed { .. } => Kind::Confirmed,
         }
     }
 
@@ -427,6 +443,7 @@ impl Message {
                 sender_epoch,
                 permissions: p,
             } => body(&(*sender_epoch, p.mode, p.owner, p.directory_owner)),
+            Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -527,6 +544,10 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         },
         Kind::Bye => Message::Bye { why: f.read()? },
         Kind::History => decode_history(f)?,
+        Kind::Confirmed => Message::Confirmed {
+            sender_epoch: f.read()?,
+            pos: f.read::<Option<WirePos>>()?.map(pos_in).transpose()?,
+        },
         Kind::Permissions => Message::Permissions {
             sender_epoch: f.read()?,
             permissions: Permissions {
@@ -566,6 +587,8 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
         filter_count,
         takes_permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
         takes_packed: flags & FLAG_TAKES_PACKED != 0,
+        takes_gates: flags & FLAG_TAKES_GATES != 0,
+        has_gated: flags & FLAG_HAS_GATED != 0,
     })
 }
 

@@ -37,6 +37,8 @@ fn one_of_each() -> Vec<Message> {
             filter_count: 2,
             takes_permissions: false,
             takes_packed: false,
+            takes_gates: true,
+            has_gated: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),

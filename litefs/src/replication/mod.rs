@@ -33,6 +33,7 @@ mod answers;
 pub mod conn;
 mod distance;
 pub mod frame;
+mod gates;
 mod lane;
 mod link;
 pub mod message;
@@ -162,6 +163,17 @@ pub trait Source: Send + Sync + 'static {
     fn decided(&self, _db: &DbName, _unconfirmed: Pos) -> Option<bool> {
         None
     }
+    /// Returns the position of a gated database that is confirmed in an epoch, which may be zero.
+    /// Returns `None` for other databases.
+    fn confirmed(&self, _db: &DbName, _epoch: u64) -> Option<Pos> {
+        None
+    }
+
+    /// Subscribes to the changes of [`Source::confirmed`].
+    fn confirmations(&self) -> Option<Changes> {
+        None
+    }
+
     /// Returns the mode and the owner of a database; `None` if its file is gone.
     fn permissions(&self, _db: &DbName) -> Option<Permissions> {
         None
@@ -313,6 +325,41 @@ pub trait Sink: Send + Sync + 'static {
     /// Tells that the primary has never heard of a database held here. It is kept; `status` shows
     /// it.
     fn unknown_to_primary(&self, db: &DbName);
+
+    /// Handles a database that the primary has never heard of. By default it is kept.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn settle_unknown(&self, db: &DbName) -> Result<(), SinkError> {
+        self.unknown_to_primary(db);
+        Ok(())
+    }
+
+    /// Returns whether any database here is gated. Does not block.
+    fn has_gated(&self) -> bool {
+        false
+    }
+
+    /// Learns whether a database is gated. It may not exist here yet.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn set_gated(
+        &self,
+        db: &DbName,
+        _sender_epoch: u64,
+        _is_on: bool,
+    ) -> Result<Applied, SinkError> {
+        Ok(self.applied(db))
+    }
+
+    /// Learns that a majority has a position of a gated database. Its records may still be coming.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn confirmed(&self, db: &DbName, _sender_epoch: u64, _pos: Pos) -> Result<Applied, SinkError> {
+        Ok(self.applied(db))
+    }
 
     /// Takes the mode and the owner of a database, which may not exist here yet.
     ///

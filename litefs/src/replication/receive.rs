@@ -352,6 +352,8 @@ impl Receiver {
             filter_count: count(filter.patterns().len()),
             takes_permissions: true,
             takes_packed: true,
+            takes_gates: true,
+            has_gated: self.sink.has_gated(),
         });
         let mut wire = WireBuf::default();
         hello.encode(0, &mut wire);
@@ -488,6 +490,8 @@ struct Stream {
     link: Arc<Link>,
     /// A record that has arrived in part.
     partial: Option<(RecordStart, BytesMut)>,
+    /// Whether the database is gated, once the primary has said so.
+    is_gated: Option<bool>,
 }
 
 impl Inbound {
@@ -508,6 +512,9 @@ impl Inbound {
                 } => self.heartbeat(now_ms, is_caught_up, nak_count),
                 Message::Bye { why } => return Err(ReceiveError::Closed(why)),
                 Message::Open { db } => self.open(stream, &db)?,
+                Message::Confirmed { sender_epoch, pos } => {
+                    self.confirmed(stream, sender_epoch, pos)?
+                }
                 message => self.take(stream, message)?,
             }
         }
@@ -547,6 +554,7 @@ impl Inbound {
             lane,
             link,
             partial: None,
+            is_gated: None,
         });
         self.push(stream, 0, 0, What::Opened)
     }
@@ -564,7 +572,7 @@ impl Inbound {
         cost: u64,
         what: What,
     ) -> Result<(), ReceiveError> {
-        let is_opening = matches!(what, What::Opened | What::Permissions(..));
+        let is_opening = matches!(what, What::Opened | What::Permissions(..) | What::Gated(..));
         let max_workers = match is_opening && self.streams.len() > FEW_STREAMS {
             true => OPENING_WORKERS,
             false => usize::MAX,
@@ -580,6 +588,17 @@ impl Inbound {
             self.receiver.schedule(lane, max_workers);
         }
         Ok(())
+    }
+
+    /// Takes `Confirmed`, which may come between the parts of a record.
+    fn confirmed(&mut self, stream: u16, epoch: u64, pos: Option<Pos>) -> Result<(), ReceiveError> {
+        match pos {
+            _ if self.stream(stream)?.is_gated.replace(pos.is_some()) != Some(pos.is_some()) => {
+                self.push(stream, 0, 0, What::Gated(epoch, pos))
+            }
+            Some(pos) => self.push(stream, 0, 0, What::Confirmed(epoch, pos)),
+            None => Ok(()),
+        }
     }
 
     fn take(&mut self, stream: u16, message: Message) -> Result<(), ReceiveError> {

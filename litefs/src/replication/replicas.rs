@@ -60,6 +60,7 @@ struct Entry {
     instance: u64,
     connection: Option<CancellationToken>,
     is_asked_for_pages: bool,
+    lacks_gates: bool,
     session_no: u64,
     since: Instant,
     heard_at: Instant,
@@ -203,6 +204,14 @@ impl Replicas {
         connected.map(|(node_id, _)| *node_id).collect()
     }
 
+    /// Returns the name of a replica that follows now, and whose version knows no gates.
+    #[must_use]
+    pub fn without_gates(&self) -> Option<String> {
+        let entries = self.entries.lock();
+        let old = (entries.values()).find(|e| e.connection.is_some() && e.lacks_gates);
+        old.map(|entry| entry.hostname.clone())
+    }
+
     /// Returns how many replicas follow now.
     #[must_use]
     pub fn connected_count(&self) -> usize {
@@ -255,6 +264,7 @@ impl Replicas {
             instance,
             connection: Some(ended.clone()),
             is_asked_for_pages: false,
+            lacks_gates: false,
             session_no,
             since: now,
             heard_at: now,
@@ -323,6 +333,10 @@ impl Registration {
                 self.replicas.reverted.lock().insert(self.node_id);
             }
         });
+    }
+
+    pub(crate) fn takes_gates(&self, takes_gates: bool) {
+        self.with(|entry| entry.lacks_gates = !takes_gates);
     }
 
     pub(crate) fn measured(&self, round_trip: Option<Duration>) {

@@ -8,6 +8,7 @@
 //! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
 //! `Decided`, so it is not woken for them right after it has sent everything.
 
+mod confirming;
 mod packing;
 
 use std::collections::HashMap;
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::conn::{Conn, write_all};
 use super::distance::Distance;
 use super::frame::{FrameError, FrameReader, Kind, WireBuf};
+use super::gates::SentGates;
 use super::message::{Hello, MAX_STREAMS, Message, PagePacker, Welcome};
 use super::pace::Pace;
 use super::parker::Parker;
@@ -206,6 +208,8 @@ impl Sender {
                 .takes_permissions
                 .then(SentPermissions::default),
             takes_packed: greeting.hello.takes_packed,
+            gates: SentGates::new(&greeting.hello),
+            confirmations: self.source.confirmations(),
             distance: Distance::new(socket, self.config.far_from),
             snapshots: HashMap::new(),
             names: Arc::clone(&names),
@@ -282,6 +286,7 @@ impl Sender {
             )
             .map_err(|e| SendError::Refused(e.to_string()))?;
         registration.greeted(epoch, hello.instance, &positions);
+        registration.takes_gates(hello.takes_gates);
         Ok(Greeting {
             hello,
             epoch,
@@ -411,6 +416,8 @@ struct Writer {
     /// `None` for a replica that does not know these frames.
     permissions: Option<SentPermissions>,
     takes_packed: bool,
+    gates: SentGates,
+    confirmations: Option<Changes>,
     distance: Distance,
     wire: WireBuf,
     write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
@@ -481,6 +488,8 @@ impl Writer {
             }
             self.take_inbox()?;
             self.check_epoch()?;
+            let confirmed = self.confirmations.as_mut().map(Changes::take);
+            self.send_confirmations(&confirmed.unwrap_or_default())?;
             let now = Instant::now();
             if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
                 self.session.decide_soon(now);
@@ -573,6 +582,7 @@ impl Writer {
                     self.session.changed(&db)?;
                 }
             }
+            Some(names) = confirming::next(&mut self.confirmations) => self.send_confirmations(&names)?,
             message = self.inbox.recv(), if !delays_inbox => {
                 let Some((stream, message)) = message else {
                     return Ok(false);
@@ -650,6 +660,9 @@ impl Writer {
                 found_nothing = matches!(fetched, Ok(Fetch::UpToDate));
                 if let Ok(fetch) = &mut fetched {
                     self.send_permissions(stream, &db, fetch);
+                    if !matches!(fetch, Fetch::Unknown) {
+                        self.send_confirmed(stream, &db)?;
+                    }
                     self.pack(stream, &db, after, fetch)?;
                 }
                 let wants = source.wants(&db);

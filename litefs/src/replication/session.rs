@@ -167,6 +167,7 @@ struct Db {
     is_queued: bool,
     is_settled: bool,
     is_paused: bool,
+    is_gated: bool,
     backlog: VecDeque<LtxRange>,
     /// Bytes of the first of `backlog` already sent.
     offset: usize,
@@ -303,7 +304,7 @@ impl SendSession {
         }
         let freed = done_bytes - db.done_bytes;
         db.done_bytes = done_bytes;
-        let is_complete = done_bytes == db.sent_bytes;
+        let (is_complete, is_gated) = (done_bytes == db.sent_bytes, db.is_gated);
         if db.nak_at.is_some_and(|at| at != applied.pos) {
             db.nak_at = None;
         }
@@ -314,7 +315,9 @@ impl SendSession {
         }
         self.in_flight -= freed;
         self.end_huge(stream, done_bytes);
-        self.unconfirmed.acked(stream, applied, is_complete);
+        if !is_gated {
+            self.unconfirmed.acked(stream, applied, is_complete);
+        }
         self.touch(stream);
         Ok(())
     }
@@ -414,6 +417,26 @@ impl SendSession {
         self.unconfirmed.told(stream);
     }
 
+    /// Tells the replica whether a database is gated, and its confirmed position.
+    pub fn confirmed(&mut self, stream: u16, pos: Option<Pos>) {
+        let sender_epoch = self.epoch;
+        self.frames
+            .push((stream, Message::Confirmed { sender_epoch, pos }));
+        let db = self.at(stream);
+        if pos.is_some() && !db.is_gated {
+            db.is_dirty = true; // it may have been dropped
+            self.unconfirmed.forget(stream);
+            self.touch(stream);
+        }
+        self.at(stream).is_gated = pos.is_some();
+    }
+
+    /// Returns the stream id of a database, if it has one.
+    #[must_use]
+    pub fn stream_of(&self, name: &DbName) -> Option<u16> {
+        self.by_name.get(name).copied()
+    }
+
     fn turn_of(&mut self, stream: u16) -> Option<Turn> {
         let credit = self.credit(stream)?;
         let max_bytes = self.limits.turn_bytes.min(credit);
@@ -474,7 +497,8 @@ impl SendSession {
             Fetch::Dropped { at } => {
                 let epoch = self.epoch;
                 let db = self.at(stream);
-                if db.peer != at && db.peer != Pos::ZERO {
+                // The drop of a gated database needs a majority, also of nodes that never had it.
+                if db.peer != at && (db.peer != Pos::ZERO || db.is_gated) {
                     db.phase = Phase::Dropping;
                     let generation = db.generation;
                     let drop = Message::Drop {
@@ -574,6 +598,7 @@ impl SendSession {
             is_queued: false,
             is_settled: true,
             is_paused: false,
+            is_gated: false,
             backlog: VecDeque::new(),
             offset: 0,
             wants: Wants::default(),

@@ -652,6 +652,8 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         filter_count: 0,
         takes_permissions: false,
         takes_packed: false,
+        takes_gates: false,
+        has_gated: false,
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

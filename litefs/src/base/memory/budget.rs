@@ -3,6 +3,8 @@
 //! | share | for | when it is used up |
 //! |---|---|---|
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
+//! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
+//! | a quarter | responses that `gated` holds | each moves one chunk in a round trip |
 //! | half | the bytes on their way to a replica | the primary waits for the replica |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
@@ -45,6 +47,11 @@ impl Budget {
     /// Returns the most bytes of one transaction that are held in memory.
     pub(crate) fn for_transaction(self) -> usize {
         usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the most bytes that wait for a confirmation: ranges, or the output of programs.
+    pub(crate) fn for_gate(self) -> usize {
+        self.for_transaction().min(64 << 20)
     }
 
     /// Returns the most bytes that may be on their way to one replica.

@@ -22,6 +22,8 @@ pub(crate) struct Acks {
     /// Voters that have accepted this epoch.
     accepted: BTreeSet<u64>,
     durable: HashMap<DbName, HashMap<u64, Pos>>,
+    /// What the primary has on disk of each gated database.
+    here: HashMap<DbName, Pos>,
     /// The process of each node that opened a stream last.
     instances: HashMap<u64, u64>,
 }
@@ -67,6 +69,48 @@ impl Acks {
             let of_db = acks.durable.entry(db.clone()).or_default();
             of_db.insert(node, durable);
         }
+    }
+
+    /// Notes that the primary has synced a gated database, and was still the primary afterwards.
+    pub(crate) fn synced_here(&mut self, epoch: u64, db: &DbName, pos: Pos) {
+        if let Some(acks) = self.of(epoch) {
+            acks.here.insert(db.clone(), pos);
+        }
+    }
+
+    /// Returns the last position that [`synced_here`](Acks::synced_here) got.
+    pub(crate) fn here(&self, epoch: u64, db: &DbName) -> Option<Pos> {
+        self.here.get(db).copied().filter(|_| epoch == self.epoch)
+    }
+
+    /// Returns the newest position of the primary's history that a majority has. The end of any
+    /// range counts: under load, no majority ever has the last one.
+    ///
+    /// The primary is always one of the majority. A winner trusts the report of the former primary,
+    /// and a power cut must not take a confirmed commit out of the copy that it then fetches.
+    pub(crate) fn newest_on_majority(
+        &mut self,
+        epoch: u64,
+        db: &DbName,
+        primary: u64,
+        is_ours: impl Fn(Pos) -> bool,
+        is_majority: impl Fn(&BTreeSet<u64>) -> bool,
+    ) -> Option<Pos> {
+        let here = self.here(epoch, db).filter(|pos| is_ours(*pos))?;
+        let others = self
+            .of(epoch)?
+            .durable
+            .get(db)
+            .into_iter()
+            .flat_map(HashMap::values);
+        let mut ends: Vec<Pos> = others
+            .copied()
+            .filter(|pos| pos.txid < here.txid && is_ours(*pos))
+            .chain([here])
+            .collect();
+        ends.sort_unstable_by_key(|pos| std::cmp::Reverse(pos.txid));
+        ends.into_iter()
+            .find(|end| is_majority(&self.holders(epoch, db, end.txid, &is_ours, Some(primary))))
     }
 
     /// Returns the nodes that have a transaction of the primary's history. `here` is the primary,

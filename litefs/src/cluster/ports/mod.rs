@@ -164,6 +164,13 @@ impl Ports {
             .collect()
     }
 
+    /// Switches on the gates of the databases that the cluster's settings make gated.
+    pub(crate) fn switch_gates_on(&self) {
+        for db in self.store.matching(|db| self.node.is_gated(db.name())) {
+            db.status().switch_gate_on();
+        }
+    }
+
     /// Returns whether `lease.databases` lets this node follow a database.
     pub(crate) fn follows(&self, db: &DbName) -> bool {
         self.filter.matches(db)

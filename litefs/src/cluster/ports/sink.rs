@@ -64,6 +64,15 @@ impl StoreSink {
         }
     }
 
+    /// Shows the queue of a gated database.
+    pub(crate) fn show_all(&self, name: &DbName) -> Result<Applied, SinkError> {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            return Ok(Applied::default());
+        };
+        db.replica().show_all().map_err(|e| sink_error(name, e))?;
+        Ok(db.status().applied())
+    }
+
     /// Returns a database that the primary sends. The caller holds the guard from `Epochs::check`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
         if self.ports.store.has_broken() && self.ports.store.why_broken(name.as_str()).is_some() {
@@ -128,7 +137,46 @@ impl Sink for StoreSink {
     }
 
     fn positions(&self) -> Vec<(DbName, Pos)> {
+        // The next primary may have another history, so the queues end here (INV-GATE-4).
+        for db in self.ports.store.all() {
+            if let Err(error) = db.replica().show_all() {
+                tracing::warn!(db = %db.name(), error = chain(&error), "the files are behind the log");
+            }
+        }
         self.ports.positions()
+    }
+
+    fn has_gated(&self) -> bool {
+        self.ports.node.gates.is_any_on()
+    }
+
+    fn set_gated(
+        &self,
+        name: &DbName,
+        sender_epoch: u64,
+        is_on: bool,
+    ) -> Result<Applied, SinkError> {
+        let _epoch = self.ports.epochs.check(sender_epoch)?;
+        if !is_on
+            && self
+                .ports
+                .store
+                .get(name.as_str())
+                .is_none_or(|db| !db.gate().is_on())
+        {
+            return Ok(self.applied(name));
+        }
+        let db = self.db(name)?;
+        (db.replica().set_gated(is_on)).map_err(|e| sink_error(name, e))?;
+        Ok(db.status().applied())
+    }
+
+    fn confirmed(&self, name: &DbName, sender_epoch: u64, pos: Pos) -> Result<Applied, SinkError> {
+        let _epoch = self.ports.epochs.check(sender_epoch)?;
+        let db = self.db(name)?;
+        db.gate().tell(sender_epoch, pos);
+        (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;
+        Ok(db.status().applied())
     }
 
     fn take_new_damage(&self) -> bool {
@@ -156,7 +204,12 @@ impl Sink for StoreSink {
     fn apply(&self, name: &DbName, batch: Batch) -> Result<Applied, SinkError> {
         let _epoch = self.ports.epochs.check(batch.sender_epoch)?;
         let db = self.db(name)?;
+        let end = batch
+            .records
+            .last()
+            .map_or(Pos::ZERO, |last| last.meta.post_pos());
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
+            .and_then(|()| db.replica().joined(batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
@@ -180,6 +233,7 @@ impl Sink for StoreSink {
         let db = self.db(name)?;
         db.replica()
             .apply_drop(at, sender_epoch)
+            .and_then(|()| db.replica().joined(sender_epoch, at))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
@@ -217,6 +271,19 @@ impl Sink for StoreSink {
         .map_err(|e| sink_error(name, e))
     }
 
+    fn settle_unknown(&self, name: &DbName) -> Result<(), SinkError> {
+        let epoch = self.ports.epochs.followed.load(Ordering::Acquire);
+        let _epoch = self.ports.epochs.check(epoch)?;
+        let gated = (self.ports.store.get(name.as_str())).filter(|db| db.gate().is_on());
+        let is_removed = gated.map_or(Ok(false), |db| {
+            db.replica().remove_if_never_confirmed(epoch)
+        });
+        if !is_removed.map_err(|e| sink_error(name, e))? {
+            self.unknown_to_primary(name);
+        }
+        Ok(())
+    }
+
     fn unknown_to_primary(&self, name: &DbName) {
         tracing::warn!(db = %name, "the primary has never heard of this database; it is kept here as it is");
         self.has_own.store(true, Ordering::Release);
@@ -226,6 +293,7 @@ impl Sink for StoreSink {
         let Some(db) = self.ports.store.get(name.as_str()) else {
             return Ok(None);
         };
+        db.replica().show_all().map_err(|e| sink_error(name, e))?;
         let (_, mut sums) = db.checksums();
         let mut paused = self.paused.lock();
         match paused.get(name) {
@@ -394,6 +462,7 @@ impl SnapshotWriter for Writer {
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
+            (self.db.replica().joined(self.sender_epoch, pos)).map_err(|e| sink_error(&name, e))?;
             tracing::info!(db = %name, %pos, taken, "snapshot is in place");
         }
         Ok(self.db.status().applied())

@@ -187,7 +187,9 @@ impl Source for StoreSource {
         let gate = self.ports.node.gate_of(db);
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
-            sync: gate.is_some() || self.ports.node.role.has_doubts.load(Ordering::Acquire),
+            sync: gate.is_some()
+                || self.ports.node.is_gated(db)
+                || self.ports.node.role.has_doubts.load(Ordering::Acquire),
             hides_last: gate.is_some_and(|gate| gate.hides(db)),
         }
     }
@@ -203,6 +205,19 @@ impl Source for StoreSource {
             Some(gate) => gate.has(db.history(), end).then_some(true),
             None => Some(true),
         }
+    }
+
+    fn confirmed(&self, name: &DbName, epoch: u64) -> Option<Pos> {
+        let store = &self.ports.store;
+        match store.get(name.as_str()) {
+            Some(db) => db.gate().confirmed_in(epoch),
+            // A database leaves the store only once its removal is confirmed.
+            None => Some(store.ended(name)?.pos).filter(|_| self.ports.node.is_gated(name)),
+        }
+    }
+
+    fn confirmations(&self) -> Option<Changes> {
+        Some(self.ports.node.gates.news.subscribe())
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {

@@ -4,7 +4,7 @@
 //! database, and few exist. So [`SeenMarkers`] answers for those that this process has never seen.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::base::disk::OpenMode;
 use crate::base::parallel;
@@ -30,10 +30,12 @@ pub(in crate::db) enum Marker {
     /// Some users may not read the database. The marker file stores the permissions that the
     /// primary sent.
     Private,
+    /// Programs may see commits that are not confirmed. Holds a confirmed position, or nothing.
+    Gated,
 }
 
 /// The markers with the names of their files, in the order of the enum.
-const FILES: [(Marker, &str); 8] = [
+const FILES: [(Marker, &str); 9] = [
     (Marker::Healing, "healing"),
     (Marker::Lent, "lent"),
     (Marker::HidesLast, "hides-last"),
@@ -42,6 +44,7 @@ const FILES: [(Marker, &str); 8] = [
     (Marker::DivergedSaved, "giving-way"),
     (Marker::Traced, "traced"),
     (Marker::Private, "permissions"),
+    (Marker::Gated, "gated"),
 ];
 
 impl Marker {
@@ -49,7 +52,7 @@ impl Marker {
         FILES[self as usize].1
     }
 
-    fn bit(self) -> u8 {
+    fn bit(self) -> u16 {
         1 << self as u8
     }
 }
@@ -57,7 +60,7 @@ impl Marker {
 /// The markers that may exist: they were there at the start, or this process has written them.
 /// A removal leaves the bit, so that it cannot hide a marker that another thread writes meanwhile.
 #[derive(Debug)]
-pub(in crate::db) struct SeenMarkers(AtomicU8);
+pub(in crate::db) struct SeenMarkers(AtomicU16);
 
 impl SeenMarkers {
     /// Lists a database's directory. If that fails, every marker may exist.
@@ -69,12 +72,12 @@ impl SeenMarkers {
                 std::io::Result::Ok(bits | found.map_or(0, |(marker, _)| marker.bit()))
             })
         };
-        SeenMarkers(AtomicU8::new(list().unwrap_or(u8::MAX)))
+        SeenMarkers(AtomicU16::new(list().unwrap_or(u16::MAX)))
     }
 }
 
 impl DbFiles {
-    pub(super) fn marker_path(&self, marker: Marker) -> PathBuf {
+    pub(in crate::db) fn marker_path(&self, marker: Marker) -> PathBuf {
         self.paths.meta.join(marker.file_name())
     }
 
@@ -161,12 +164,12 @@ mod tests {
     fn a_start_sees_each_marker_that_exists_and_assumes_all_if_it_cannot_look() {
         let dir = tempfile::tempdir().unwrap();
         let seen = |path: &Path| SeenMarkers::in_dir(path).0.into_inner();
-        assert_eq!(seen(&dir.path().join("missing")), u8::MAX);
+        assert_eq!(seen(&dir.path().join("missing")), u16::MAX);
         std::fs::write(dir.path().join("name"), "").unwrap();
         assert_eq!(seen(dir.path()), 0);
         for (index, (marker, _)) in FILES.into_iter().enumerate() {
             std::fs::write(dir.path().join(marker.file_name()), "").unwrap();
-            assert_eq!(seen(dir.path()), u8::MAX >> (7 - index));
+            assert_eq!(seen(dir.path()), u16::MAX >> (7 - index));
         }
     }
 }

@@ -91,6 +91,11 @@ impl Merged {
         (self.pages.iter()).map(|(pgno, page)| (*pgno, self.bytes_of(page)))
     }
 
+    /// Returns how many bytes of pages were copied out of the records, at most.
+    pub(in crate::db) fn copied_len(&self) -> usize {
+        (self.pages.len() * self.page_size.len()).min(COPIED_LEN)
+    }
+
     /// Returns the page numbers, in order.
     pub(in crate::db) fn numbers(&self) -> impl DoubleEndedIterator<Item = Pgno> {
         self.pages.keys().copied()

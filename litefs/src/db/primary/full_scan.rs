@@ -188,6 +188,22 @@ impl Primary<'_> {
         Ok(())
     }
 
+    /// Captures the commits that programs could see before the call. Returns `false` if it may have
+    /// left one out. The watcher finds those that need SQLite's locks.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn capture_visible(&self) -> Result<bool, DbError> {
+        if !self.status.is_writable() || self.has_no_news() {
+            return Ok(true);
+        }
+        if !self.try_capture_wal()? {
+            return Ok(false);
+        }
+        // A stand-in is no database, and has no commits.
+        Ok(self.is_captured() || self.capture_untraced(None)? != Scanned::Busy)
+    }
+
     /// Captures untraced writes before a program creates a journal or a WAL, which shows only later
     /// changes. That program holds SQLite's lock, so no other transaction is under way.
     ///

@@ -74,7 +74,7 @@ impl Primary<'_> {
     }
 
     /// Returns false if the capture ended at an invalid wal-index header.
-    fn try_capture_wal(&self) -> Result<bool, DbError> {
+    pub(super) fn try_capture_wal(&self) -> Result<bool, DbError> {
         let Some(mut inner) = self.lock_if_writable() else {
             return Ok(true);
         };

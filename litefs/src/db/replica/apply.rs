@@ -10,6 +10,7 @@ use super::pages::{Pages, write_file};
 use crate::base::disk::{OpenMode, crash_point};
 use crate::db::diverged_entry::Reason;
 use crate::db::files::overwrite::is_blank;
+use crate::db::gating::confirmation::Confirmation;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::old_pages::{OldPages, WalFrames};
@@ -26,6 +27,10 @@ impl Replica<'_> {
         sender_epoch: u64,
         wants: Wants,
     ) -> Result<Pos, DbError> {
+        let is_gated = self.status.gate.is_on() && !wants.hides_last;
+        if !is_gated {
+            self.show_whole_queue(inner)?;
+        }
         self.decide_by_next_ranges(inner, records, sender_epoch, wants.hides_last)?;
         match records.split_last() {
             Some((last, before)) if wants.hides_last => {
@@ -37,7 +42,10 @@ impl Replica<'_> {
             }
             _ => {
                 self.note_hiding(false)?;
-                self.apply_locked(inner, records, sender_epoch, wants.sync)
+                match is_gated {
+                    true => self.apply_gated(inner, records, sender_epoch, wants.sync),
+                    false => self.apply_locked(inner, records, sender_epoch, wants.sync),
+                }
             }
         }
     }
@@ -133,7 +141,7 @@ impl Replica<'_> {
     /// The disk or the log fails.
     pub fn sync_applied(&self) -> Result<(), DbError> {
         let mut locked = self.state.lock();
-        let unconfirmed = locked.role().and_then(|inner| inner.unconfirmed_pos());
+        let unconfirmed = (locked.role()).and_then(|it| it.unconfirmed_pos().or(it.queue.end()));
         let inner = locked.content();
         let is_replica = !self.status.is_writable() || self.status.is_borrowed();
         let end = unconfirmed.unwrap_or(inner.pos);
@@ -149,6 +157,16 @@ impl Replica<'_> {
     /// # Errors
     /// The disk or the log fails.
     pub fn apply_drop(&self, at: Pos, sender_epoch: u64) -> Result<(), DbError> {
+        self.remove_at(at, sender_epoch, Reason::Dropped)
+    }
+
+    /// Removes the database, and resets its log to `at`. Diverged transactions are saved.
+    pub(super) fn remove_at(
+        &self,
+        at: Pos,
+        sender_epoch: u64,
+        reason: Reason,
+    ) -> Result<(), DbError> {
         let mut inner = self.lock_for_pages()?;
         if inner.pos == at {
             return Ok(());
@@ -166,12 +184,15 @@ impl Replica<'_> {
         let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
         let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
             let (diverged, winner) = (self.history.diverged(), (sender_epoch, at));
-            diverged.save_and_mark(Reason::Dropped, inner.pos, None, winner)?
+            diverged.save_and_mark(reason, inner.pos, None, winner)?
         } else {
             Older::Remove
         };
         self.history.restart_log(&meta, older)?;
-        inner.unconfirmed = None;
+        // Nothing says whether the primary had the commits that readers saw here.
+        self.status.gate.change(Confirmation::will_replace);
+        // The drop ends the history that the queue belongs to.
+        (inner.unconfirmed, inner.queue) = Default::default();
         *self.status.durable.lock() = Pos::ZERO;
         let merged = Merged::empty(page_size);
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
@@ -291,6 +312,7 @@ impl Replica<'_> {
     }
 
     pub(in crate::db) fn finish_locked(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
+        self.show_whole_queue(inner)?;
         if inner.unconfirmed_pos().is_some() {
             return Ok(()); // the files have all earlier commits
         }
@@ -336,7 +358,7 @@ impl Replica<'_> {
         pages: &dyn Pages,
         target: Pos,
     ) -> Result<(), DbError> {
-        self.status.published.lock().arriving = Some(target);
+        self.status.announce(target);
         self.write_pages(inner, pages)
             .inspect_err(|_| self.status.published.lock().arriving = None)
     }

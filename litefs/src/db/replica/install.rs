@@ -167,6 +167,7 @@ impl Replica<'_> {
             page_count: delta.page_count,
             sums: &sums,
         };
+        self.status.gate.change(|known| known.will_replace());
         self.show_pages(inner, &pages, end.pos())?;
         self.copy_is_written(inner, all, &end)?;
         tracing::info!(db = %self.name, pos = %inner.pos, "installed the delta snapshot that had failed before");

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `apply` | checks a range, logs it, and writes its pages |
 //! | `unconfirmed` | a logged commit that readers do not see yet |
+//! | `queue` | the logged ranges of a gated database that readers do not see yet |
 //! | `install` | finishes the installation of a snapshot |
 //! | `pages` | the source of those pages, in memory or in a file |
 //! | `readers` | holds SQLite's locks from the first open to the last close |
@@ -26,6 +27,7 @@ mod foreign_writes;
 pub(super) mod install;
 pub(super) mod old_file;
 pub(super) mod pages;
+pub(super) mod queue;
 pub(super) mod read_only;
 pub(super) mod readers;
 mod rollback_mode;

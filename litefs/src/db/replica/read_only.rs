@@ -22,6 +22,8 @@ pub(in crate::db) struct ReadOnly {
     pub(in crate::db) readers: Readers,
     /// A commit that is logged, and that readers do not see yet (INV-HIDE-1).
     pub(in crate::db) unconfirmed: Option<Unconfirmed>,
+    /// The ranges of a gated database that are logged, and that readers do not see yet.
+    pub(in crate::db) queue: super::queue::Queue,
     /// The position at which the files were last synced.
     pub(in crate::db) synced: Option<Pos>,
 }

@@ -288,6 +288,7 @@ impl IncomingSnapshot {
         let db = self.db.clone();
         let path = db.files.copy_path();
         let mut inner = db.replica().lock_for_pages()?;
+        db.replica().show_whole_queue(&mut inner)?;
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
         let older = self.save_if_diverged(&inner, target)?;
         let meta = RecordMeta {
@@ -328,7 +329,13 @@ impl IncomingSnapshot {
         }
         db.replica().mark_installing(target, delta.as_ref())?;
         *db.status.durable.lock() = Pos::ZERO;
-        match inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos) {
+        let is_continued =
+            inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos);
+        db.status.gate.change(|known| match is_continued {
+            true => known.will_show(target),
+            false => known.will_replace(),
+        });
+        match is_continued {
             true => db.history.continue_log(inner.pos.txid, &meta, older)?,
             false => db.history.restart_log(&meta, older)?,
         }
@@ -463,7 +470,7 @@ impl IncomingSnapshot {
             return Ok(());
         };
         tracing::info!(db = %db.name, "the volume has no room for these pages in the WAL: readers wait while they are written");
-        db.status.published.lock().arriving = Some(target);
+        db.status.announce(target);
         let Err(error) = wal.replace_unread(&db.paths, &self.in_file(page_count)) else {
             return Ok(());
         };

@@ -65,6 +65,7 @@ impl WriteAccess<'_> {
             content,
             readers,
             unconfirmed,
+            queue: Default::default(),
             synced: None,
         }));
         *self.status.cut_off.lock() = CutOff::None;

@@ -133,6 +133,9 @@ pub(in crate::node) fn confirmed(node: &NodeContext, db: &Db) -> Result<Txid, Er
     if db.status().attention() != Attention::Asleep {
         db.primary().capture_wal().map_err(local)?;
     }
+    if let Some(confirmed) = db.gate().confirmed() {
+        return Ok(confirmed);
+    }
     let gate = node.gate_of(db.name()).filter(|gate| gate.hides(db.name()));
     let (Some(gate), Some(last)) = (gate, db.log().end()) else {
         return Ok(db.pos().txid);

@@ -156,7 +156,9 @@ impl Opened {
         } = self;
         let mut is_clean = true;
         for db in store.all() {
-            if let Err(error) = db.upkeep().persist(true) {
+            // The next start shows the whole log in any case.
+            let shown = db.replica().show_all().and_then(|()| db.gate().save());
+            if let Err(error) = shown.and(db.upkeep().persist(true)) {
                 is_clean = false;
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot write down the state");
             }

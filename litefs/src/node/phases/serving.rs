@@ -116,9 +116,17 @@ impl Serving {
             leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
+        if joined.elected.is_none() && ports.node.is_primary() {
+            // The data directory may come from a cluster that elects. Nothing is confirmed here.
+            for db in ports.store.all() {
+                // A marker that stays is tried again at the next start.
+                let _ = db.gate().switch_off();
+            }
+        }
         let front = crate::proxy::Front::new(
             Arc::new(proxied::Proxied {
                 region: config.lease.election.region.clone(),
+                marks: crate::node::marks::Marks::new(ports.node.clone(), ports.store.clone()),
                 programs: roles.programs.clone(),
                 ports: ports.clone(),
                 election: joined.election(),

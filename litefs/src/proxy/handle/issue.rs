@@ -6,6 +6,7 @@ use hyper::Response;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 
+use super::held::HeldAnswer;
 use super::{Kind, Proxy};
 use crate::base::DbName;
 use crate::proxy::answer::Answer;
@@ -28,9 +29,25 @@ impl Proxy {
         let is_write = matches!(kind, Kind::Write { .. });
         let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
         let now_ms = crate::base::clock::wall_ms();
-        if !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms) {
-            return upgrade::pass(inbound, answer, None);
+        let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
+        let as_primary = (is_write && !is_at_home).then(|| self.node.clone());
+        let mut answer = upgrade::pass(inbound, answer, as_primary);
+        let held = HeldAnswer::mark(&mut answer).await;
+        if !is_shared {
+            // Before the wait: a later position would make the client's next read wait longer.
+            self.add_token(inbound, &mut answer, caller, kind).await;
         }
+        self.release(inbound, answer, held).await
+    }
+
+    async fn add_token(
+        &self,
+        inbound: &mut Inbound,
+        answer: &mut Answer,
+        caller: &Token,
+        kind: Kind,
+    ) {
+        let is_write = matches!(kind, Kind::Write { .. });
         let leased_epoch = self.node.leased_epoch();
         let mut is_misnamed = false;
         // A replica's program that gets a write has borrowed the database.
@@ -41,6 +58,7 @@ impl Proxy {
                 self.warn_of_wrong_name(&all);
                 (names, is_misnamed) = (all, true);
             }
+            names.retain(|db| !self.node.is_gated(db));
             self.positions.capture(&names).await;
         }
         let here = self.here(caller);
@@ -57,11 +75,7 @@ impl Proxy {
                 is_followed,
             } => (*is_followed || *before != here) && token != caller,
         };
-        let mut answer = upgrade::pass(
-            inbound,
-            answer,
-            (is_write && !is_at_home).then(|| self.node.clone()),
-        );
+
         let text = token.to_text();
         if needs_cookie {
             cookies::replace(
@@ -77,7 +91,6 @@ impl Proxy {
         {
             answer.headers_mut().insert(POSITION, value);
         }
-        answer
     }
 
     /// Combines what the client had seen with the positions of this node.

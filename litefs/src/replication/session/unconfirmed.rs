@@ -55,6 +55,11 @@ impl UnconfirmedCommits {
         }
     }
 
+    /// Ends the checks of a database that has become gated.
+    pub(super) fn forget(&mut self, stream: u16) {
+        self.0.remove(&stream);
+    }
+
     /// Notes that the outcome was sent.
     pub(super) fn told(&mut self, stream: u16) {
         if let Some(check) = self.0.get_mut(&stream) {

@@ -1,0 +1,232 @@
+//! Decides, without I/O, how much of a database's history on this node is confirmed.
+//!
+//! Invariants:
+//! - INV-GATE-1: no failover can lose a transaction of this node's history up to `confirmed`. So
+//!   a node believes a primary only about positions that both of them have.
+//! - INV-GATE-2: a node confirms nothing while another history replaces its files. Afterwards it
+//!   reports whether programs can have seen a commit that is gone.
+
+use std::collections::VecDeque;
+
+use ltx::{Pos, Txid};
+
+/// The most positions that are kept. A majority that is further behind confirms nothing.
+const MAX_ENDS: usize = 1 << 14;
+
+/// What one node knows of one database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    /// Where the ranges of this history end, from the confirmed position on. Never empty.
+    ends: VecDeque<Pos>,
+    /// The newest transaction that programs can have seen.
+    shown: Txid,
+    confirmed: Txid,
+    /// The newest position that a primary has confirmed, and its epoch. It may be ahead of `ends`.
+    told: Option<(u64, Pos)>,
+    /// This history is that of the primary of an epoch, up to a transaction.
+    joined: Option<(u64, Txid)>,
+    is_replacing: bool,
+}
+
+impl Confirmation {
+    /// Begins with the position that programs see. Nothing is confirmed.
+    pub(crate) fn at(pos: Pos) -> Confirmation {
+        Confirmation {
+            ends: VecDeque::from([pos]),
+            shown: pos.txid,
+            confirmed: Txid::ZERO,
+            told: None,
+            joined: None,
+            is_replacing: false,
+        }
+    }
+
+    /// Returns the last transaction that is confirmed.
+    pub(crate) fn confirmed(&self) -> Txid {
+        self.confirmed
+    }
+
+    /// Returns the position after that transaction, if it is known.
+    pub(crate) fn confirmed_pos(&self) -> Option<Pos> {
+        (self.ends.front().copied()).filter(|pos| pos.txid == self.confirmed)
+    }
+
+    /// Returns the newest position that the primary of an epoch has confirmed.
+    pub(crate) fn told_in(&self, epoch: u64) -> Option<Pos> {
+        self.told.filter(|told| told.0 == epoch).map(|told| told.1)
+    }
+
+    /// Returns the transaction that must be confirmed before a program's output may leave, if any.
+    pub(crate) fn mark(&self) -> Option<Txid> {
+        match self.is_replacing {
+            true => Some(Txid(u64::MAX)),
+            false => (self.shown > self.confirmed).then_some(self.shown),
+        }
+    }
+
+    /// Returns whether a range of this history ends at a position that is not before `confirmed`.
+    pub(crate) fn has(&self, pos: Pos) -> bool {
+        let found = self.ends.binary_search_by_key(&pos.txid, |end| end.txid);
+        found.is_ok_and(|index| self.ends[index] == pos)
+    }
+
+    /// Notes a range that continues this history. Programs do not see it yet.
+    pub(crate) fn logged(&mut self, pos: Pos) {
+        if self.ends.back().is_none_or(|end| end.txid < pos.txid) {
+            if self.ends.len() >= MAX_ENDS {
+                self.ends.pop_front();
+            }
+            self.ends.push_back(pos);
+            self.settle();
+        }
+    }
+
+    /// Notes that programs are about to see a later position of this history.
+    pub(crate) fn will_show(&mut self, pos: Pos) {
+        if !self.is_replacing {
+            self.logged(pos);
+            self.shown = self.shown.max(pos.txid);
+        }
+    }
+
+    /// Notes that the files are about to get a state that may lack commits of this history.
+    pub(crate) fn will_replace(&mut self) {
+        self.is_replacing = true;
+    }
+
+    /// Notes the position that the files have. Returns whether they have lost a commit that was
+    /// visible and not confirmed: the history number must change then.
+    #[must_use]
+    pub(crate) fn shows(&mut self, pos: Pos) -> bool {
+        self.will_show(pos);
+        if !self.is_replacing && (pos.txid < self.confirmed || self.has(pos)) {
+            return false;
+        }
+        let is_lost = self.shown > self.confirmed;
+        *self = Confirmation {
+            told: self.told,
+            ..Confirmation::at(pos)
+        };
+        self.settle();
+        is_lost
+    }
+
+    /// Notes that the primary of an epoch has sent the history up to `pos`.
+    pub(crate) fn joined(&mut self, epoch: u64, pos: Pos) {
+        if self.has(pos) {
+            self.joined = Some((epoch, pos.txid));
+            self.settle();
+        }
+    }
+
+    /// Notes that a majority has a position of the primary of an epoch.
+    pub(crate) fn tell(&mut self, epoch: u64, pos: Pos) {
+        if (self.told).is_none_or(|(known, at)| (known, at.txid) < (epoch, pos.txid)) {
+            self.told = Some((epoch, pos));
+            self.settle();
+        }
+    }
+
+    fn settle(&mut self) {
+        let Some((epoch, told)) = self.told.filter(|_| !self.is_replacing) else {
+            return;
+        };
+        let common = match self.joined {
+            _ if self.has(told) => told.txid,
+            Some((of, end)) if of == epoch => told.txid.min(end),
+            _ => return,
+        };
+        self.confirmed = self.confirmed.max(common);
+        while self.ends.len() > 1 && self.ends[0].txid < self.confirmed {
+            self.ends.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ltx::Checksum;
+
+    use super::*;
+
+    /// A position of the history `line`.
+    fn pos(line: u64, txid: u64) -> Pos {
+        Pos {
+            txid: Txid(txid),
+            post_apply_checksum: Checksum::new(line << 32 | txid),
+        }
+    }
+
+    fn showing(txids: std::ops::RangeInclusive<u64>) -> Confirmation {
+        let mut known = Confirmation::at(pos(1, *txids.start()));
+        txids.for_each(|txid| assert!(!known.shows(pos(1, txid))));
+        known
+    }
+
+    #[test]
+    fn the_end_of_any_range_confirms_what_came_before() {
+        let mut known = showing(1..=5);
+        known.tell(1, pos(1, 3));
+        assert_eq!((known.confirmed(), known.mark()), (Txid(3), Some(Txid(5))));
+        known.tell(1, pos(1, 5));
+        assert_eq!(
+            (known.confirmed_pos(), known.mark()),
+            (Some(pos(1, 5)), None)
+        );
+    }
+
+    #[test]
+    fn a_position_of_another_history_confirms_nothing() {
+        let mut known = showing(1..=5);
+        known.joined(1, pos(1, 5));
+        for txid in [4, 5, 9] {
+            known.tell(2, pos(2, txid));
+            assert_eq!(known.confirmed(), Txid::ZERO);
+        }
+    }
+
+    #[test]
+    fn a_node_that_lags_confirms_what_the_same_primary_has_sent() {
+        let mut known = showing(1..=2);
+        known.tell(7, pos(1, 9));
+        known.logged(pos(1, 4));
+        assert_eq!(known.confirmed(), Txid::ZERO);
+        known.joined(7, pos(1, 4));
+        assert_eq!(known.confirmed(), Txid(4));
+        // A borrower's own commit, which the primary may never get.
+        assert!(!known.shows(pos(3, 5)));
+        assert_eq!((known.confirmed(), known.mark()), (Txid(4), Some(Txid(5))));
+    }
+
+    #[test]
+    fn ranges_that_are_only_logged_hold_no_output() {
+        let mut known = showing(1..=1);
+        known.tell(1, pos(1, 1));
+        known.logged(pos(1, 2));
+        assert_eq!(known.mark(), None);
+        known.will_show(pos(1, 2));
+        assert_eq!(known.mark(), Some(Txid(2)));
+    }
+
+    #[test]
+    fn a_replaced_history_is_lost_only_if_it_was_ahead_of_the_confirmed_position() {
+        for (confirmed, is_lost) in [(4, true), (5, false)] {
+            let mut known = showing(1..=5);
+            known.tell(1, pos(1, confirmed));
+            known.will_replace();
+            known.will_show(pos(2, 8));
+            known.tell(2, pos(2, 8));
+            assert_eq!(known.confirmed(), Txid(confirmed));
+            assert!(known.mark() > Some(Txid(8)));
+            assert_eq!(known.shows(pos(2, 8)), is_lost);
+            assert_eq!((known.confirmed(), known.mark()), (Txid(8), None));
+        }
+    }
+
+    #[test]
+    fn a_step_back_that_was_not_announced_counts_as_a_loss() {
+        let mut known = showing(1..=5);
+        assert!(known.shows(pos(2, 4)));
+        assert_eq!(known.mark(), Some(Txid(4)));
+    }
+}

@@ -1,0 +1,113 @@
+//! Takes the marks for which the output of programs waits (`db::gating`).
+//!
+//! INV-GATE-5: a mark covers every commit that a program could see when the mark was asked for. It
+//! is taken only after a capture that began later and that left nothing out.
+//!
+//! One thread captures for all requests that have asked meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::base::chain;
+use crate::base::complaint::is_news;
+use crate::db::gating::Mark;
+use crate::db::{Db, NodeContext};
+use crate::proxy::{Confirming, Marking};
+use crate::store::Store;
+
+/// The pause before a capture is repeated that could not find all commits.
+const RETRY: Duration = Duration::from_millis(1);
+/// With more databases in use, even the check for new commits is left to the thread.
+const FEW: usize = 4;
+
+/// The requests that wait for a capture.
+pub(super) struct Marks {
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    /// `Some` while the thread runs. A leaf lock.
+    asked: Mutex<Option<Vec<oneshot::Sender<Mark>>>>,
+}
+
+fn confirming(mark: Option<Mark>) -> Confirming {
+    Box::pin(async move {
+        match mark {
+            Some(mark) => mark.confirmed().await,
+            None => false,
+        }
+    })
+}
+
+impl Marks {
+    pub(super) fn new(node: Arc<NodeContext>, store: Arc<Store>) -> Arc<Marks> {
+        let asked = Mutex::default();
+        Arc::new(Marks { node, store, asked })
+    }
+
+    /// Begins to take a mark. Returns nothing if all that programs can have seen is confirmed.
+    pub(super) fn take(self: &Arc<Self>) -> Option<Marking> {
+        if !self.node.gates.is_any_on() {
+            return None;
+        }
+        let written = self.written();
+        if written.len() <= FEW && written.iter().all(|db| db.primary().has_no_news()) {
+            let mark = Some(self.node.gates.mark()).filter(|mark| !mark.is_clear())?;
+            return Some(Box::pin(std::future::ready(confirming(Some(mark)))));
+        }
+        let (sender, marked) = oneshot::channel();
+        let mut asked = self.asked.lock();
+        if asked.is_none() {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.serve());
+        }
+        asked.get_or_insert_default().push(sender);
+        Some(Box::pin(async { confirming(marked.await.ok()) }))
+    }
+
+    /// Returns the gated databases that may have commits which are not captured.
+    fn written(&self) -> Vec<Arc<Db>> {
+        if !self.node.gates.is_any_writable() {
+            return Vec::new();
+        }
+        (self.store)
+            .matching(|db| db.is_writable() && db.gate().is_on() && !db.status().is_untouched())
+    }
+
+    fn serve(&self) {
+        loop {
+            let mut asked = self.asked.lock();
+            let Some(mut waiting) = asked.take().filter(|waiting| !waiting.is_empty()) else {
+                return;
+            };
+            *asked = Some(Vec::new());
+            drop(asked);
+            let mut left = self.written();
+            loop {
+                left.retain(|db| !capture(db));
+                // Each request gives up at its own deadline.
+                waiting.retain(|sender| !sender.is_closed());
+                if left.is_empty() || waiting.is_empty() {
+                    break;
+                }
+                std::thread::sleep(RETRY);
+            }
+            let mark = self.node.gates.mark();
+            for sender in waiting {
+                let _ = sender.send(mark.clone());
+            }
+        }
+    }
+}
+
+/// Returns whether all commits that programs could see before the call are captured.
+fn capture(db: &Db) -> bool {
+    db.primary().capture_visible().unwrap_or_else(|error| {
+        let error = chain(&error);
+        if is_news(format_args!("mark {}", db.name()), &error) {
+            tracing::error!(db = %db.name(), error, "cannot capture, so responses are held");
+        }
+        false
+    })
+}

@@ -1,0 +1,224 @@
+//! Holds the output of the program until the commits that it can tell of are confirmed.
+//!
+//! ```text
+//! program ─▶ frame ─▶ mark ─▶ queue ─▶ confirmed, and the same history number ─▶ client
+//! ```
+//! The head of a response, each frame of its body and its end get a mark after they were read
+//! (INV-GATE-3 in `db::gating`). The proxy reads ahead meanwhile. Otherwise a download would move
+//! one frame in each round trip.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Body, Frame, SizeHint};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::io::{ReaderStream, StreamReader};
+
+use super::body::BodyError;
+use super::port::{Confirming, ProxyNode};
+use crate::base::timeouts::COMMIT_PATIENCE;
+
+/// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
+const LEAST_LEN: usize = 1 << 10;
+/// Bytes that are read at a time from an upgraded connection.
+const READ_LEN: usize = 8 << 10;
+
+/// The gate of one request. It lies among the extensions of the program's response.
+#[derive(Clone)]
+pub(super) struct Gate {
+    pub(super) node: Arc<dyn ProxyNode>,
+    /// The history number from before the program got the request.
+    pub(super) history: u64,
+    /// The bytes that all responses together may still read ahead.
+    pub(super) room: Arc<Semaphore>,
+}
+
+impl Gate {
+    /// Begins to take a mark. Returns nothing if the output that was read may leave at once.
+    fn mark(&self) -> Option<futures_util::future::BoxFuture<'static, Confirming>> {
+        let marking = self.node.mark();
+        if marking.is_none() && self.node.history() == self.history {
+            return None;
+        }
+        let (gate, deadline) = (self.clone(), Instant::now() + COMMIT_PATIENCE);
+        Some(Box::pin(async move {
+            let confirming = match marking {
+                Some(marking) => timeout_at(deadline, marking).await.ok(),
+                None => None,
+            };
+            let verdict = async move {
+                let is_confirmed = match confirming {
+                    Some(confirming) => timeout_at(deadline, confirming).await == Ok(true),
+                    None => false,
+                };
+                is_confirmed && gate.node.history() == gate.history
+            };
+            Box::pin(verdict) as Confirming
+        }))
+    }
+
+    /// Holds the bytes that the program sends on an upgraded connection. It parses none of them.
+    pub(super) fn upgraded(
+        self,
+        program: impl AsyncRead + AsyncWrite + Send + 'static,
+    ) -> impl AsyncRead + AsyncWrite + Send + Unpin {
+        let (read, write) = tokio::io::split(program);
+        let frames = ReaderStream::with_capacity(read, READ_LEN).map_ok(Frame::data);
+        let held = Held::new(Some(StreamBody::new(frames)), self);
+        let chunks = held.into_data_stream().map_err(std::io::Error::other);
+        tokio::io::join(StreamReader::new(chunks), write)
+    }
+}
+
+/// A body whose frames wait at a gate.
+pub(super) struct Held<B> {
+    /// `None` once its end has been read.
+    source: Option<B>,
+    gate: Gate,
+    queue: VecDeque<Entry>,
+    /// Bytes of data in `queue`.
+    len: usize,
+}
+
+struct Entry {
+    /// `None` is the end of the body.
+    frame: Option<Result<Frame<Bytes>, BodyError>>,
+    confirming: Option<Confirming>,
+    /// Without room, nothing more is read until this entry has left.
+    room: Option<OwnedSemaphorePermit>,
+}
+
+impl Entry {
+    fn len(&self) -> usize {
+        let frame = self.frame.as_ref().and_then(|frame| frame.as_ref().ok());
+        frame.and_then(Frame::data_ref).map_or(0, Bytes::len)
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
+    pub(super) fn new(source: Option<B>, gate: Gate) -> Held<B> {
+        Held {
+            source: source.filter(|source| !source.is_end_stream()),
+            gate,
+            queue: VecDeque::new(),
+            len: 0,
+        }
+    }
+
+    /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
+    pub(super) async fn mark_head(&mut self) -> Option<Confirming> {
+        if self.gate.node.is_gating() {
+            // A short body arrives with its head, and needs no mark of its own.
+            let first = poll_fn(|cx| Poll::Ready(self.read(cx))).await;
+            first.into_iter().for_each(|entry| self.push(entry));
+        }
+        Some(self.gate.mark()?.await)
+    }
+
+    /// Reads ahead until the mark of the head is decided. Returns whether the head may leave.
+    pub(super) async fn wait_for_head(&mut self, mut confirming: Confirming) -> bool {
+        poll_fn(|cx| {
+            let verdict = confirming.poll_unpin(cx);
+            if verdict.is_pending() {
+                self.read_ahead(cx);
+            }
+            verdict
+        })
+        .await
+    }
+
+    /// Reads a frame if one is there. It has no mark yet.
+    fn read(&mut self, cx: &mut Context<'_>) -> Option<Entry> {
+        let source = self.source.as_mut()?;
+        let Poll::Ready(frame) = Pin::new(&mut *source).poll_frame(cx) else {
+            return None;
+        };
+        if !matches!(frame, Some(Ok(_))) || source.is_end_stream() {
+            self.source = None;
+        }
+        Some(Entry {
+            frame: frame.map(|frame| frame.map_err(Into::into)),
+            confirming: None,
+            room: None,
+        })
+    }
+
+    fn push(&mut self, mut entry: Entry) {
+        self.len += entry.len();
+        // One response takes half of the room at most.
+        let (room, len) = (&self.gate.room, entry.len().max(LEAST_LEN));
+        if self.len <= room.available_permits() {
+            let len = u32::try_from(len).unwrap_or(u32::MAX);
+            entry.room = room.clone().try_acquire_many_owned(len).ok();
+        }
+        self.queue.push_back(entry);
+    }
+
+    fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        while self.queue.back().is_none_or(|last| last.room.is_some())
+            && let Some(mut entry) = self.read(cx)
+        {
+            entry.confirming = self.gate.mark().map(|marking| marking.flatten().boxed());
+            let may_leave = entry.confirming.is_none() && self.queue.is_empty();
+            if may_leave {
+                self.len += entry.len();
+                return self.queue.push_back(entry);
+            }
+            self.push(entry);
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        this.read_ahead(cx);
+        let Some(first) = this.queue.front_mut() else {
+            return match this.source {
+                Some(_) => Poll::Pending,
+                None => Poll::Ready(None),
+            };
+        };
+        if let Some(confirming) = &mut first.confirming
+            && !ready!(confirming.poll_unpin(cx))
+        {
+            // An error makes hyper break the connection off, so the body does not look complete.
+            (this.source, this.len) = (None, 0);
+            this.queue.clear();
+            let error = "no majority has confirmed what the program could see";
+            return Poll::Ready(Some(Err(error.into())));
+        }
+        this.len -= first.len();
+        Poll::Ready(this.queue.pop_front().and_then(|entry| entry.frame))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.is_none() && self.queue.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let is_data = |entry: &Entry| matches!(&entry.frame, Some(Ok(frame)) if frame.is_data());
+        let rest = match &self.source {
+            Some(source) => source.size_hint().exact(),
+            // Trailers and errors need a body of unknown length.
+            None => self.queue.iter().all(is_data).then_some(0),
+        };
+        rest.map_or_else(SizeHint::default, |rest| {
+            SizeHint::with_exact(rest + self.len as u64)
+        })
+    }
+}
