@@ -36,6 +36,7 @@ parts (default: speed):
   hour          memory after an hour of small commits; needs root
   requests      FUSE requests for each operation; this also runs in scripts/vm
   regions       failover, round trips and bytes with real distances between the nodes; needs root
+  gated         many writers through the proxy, with async, gated and quorum; needs root
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
   backups       restores and requests to S3 beside Litestream, and a writer's rate with a backup
   cost          `litefs cost` beside the bytes and requests that are counted outside; needs root

@@ -41,6 +41,7 @@ class Program:
     command: Sequence[object]
     schema: str
     proxy: Mapping[str, Any] = field(default_factory=dict)
+    durability: str = "quorum"
 
 
 @dataclass(frozen=True)
@@ -86,7 +87,7 @@ class Site:
             "http": {"addr": f":{API}"},
             "security": {"secret-file": str(self.top / "secret")},
             "lease": lease,
-            "durability": "quorum",
+            "durability": self.program.durability,
             "log": {"timestamp": True},
             "proxy": {**proxy, **self.program.proxy},
             "exec": shlex.join(str(word).format(**values) for word in self.program.command),

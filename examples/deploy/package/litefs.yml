@@ -20,7 +20,7 @@ lease:
   # peers: ["http://node1:20202", "http://node2:20202", "http://node3:20202"]
 
 # A commit returns once a majority has it on disk. This costs a round trip for each commit.
-# durability: quorum
+# durability: gated
 
 # litefs starts this program once the node has caught up.
 # exec: "setpriv --reuid myapp --regid myapp --init-groups myapp --database /litefs/app.db"

@@ -398,7 +398,7 @@ fn routes_of_primary(node: Option<Node>) -> Table {
             .to(remove),
         Route::post("/v1/cluster/durability", Need::ADMIN, Kind::Change)
             .does("sets the durability of the cluster")
-            .required("value", "`async`, `bounded` or `quorum`")
+            .required("value", "`async`, `bounded`, `gated` or `quorum`")
             .optional("db", "only of this database; `value` may be `default`")
             .to(durability),
         Route::post("/v1/cluster/preferred-region", Need::ADMIN, Kind::Change)

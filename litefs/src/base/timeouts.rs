@@ -8,6 +8,12 @@ use std::time::Duration;
 /// A commit waits this long for a majority, counted from when its last bytes were sent.
 pub(crate) const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
 
+/// Returns how long a replica may take to install a snapshot: it does 10 MB a second at least. No
+/// bytes travel meanwhile.
+pub(crate) fn snapshot_time(len: u64) -> Duration {
+    Duration::from_micros(len / 10)
+}
+
 /// A handoff waits this long for the program to finish the requests that it is serving.
 pub(crate) const RUNNING_REQUESTS: Duration = Duration::from_secs(2);
 /// Before a handoff, a program that is configured with `if-primary` gets this long to exit.

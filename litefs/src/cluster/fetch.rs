@@ -128,8 +128,7 @@ impl Sink for FetchSink {
         self.check(db)?;
         // Readers see these commits at once, so a power cut must not take them away again.
         batch.wants.sync = true;
-        self.sink.apply(db, batch)?;
-        self.sink.show_all(db)
+        self.sink.apply(db, batch)
     }
 
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use consensus::{Cluster, Durability, NodeId, View};
 use ltx::{Pos, Txid};
@@ -28,15 +28,12 @@ use super::decide::members::is_commit_quorum;
 use super::decide::timing::COMMIT_POLL;
 use super::quorum_metrics::WaitMetrics;
 use crate::base::DbName;
-use crate::base::timeouts::COMMIT_PATIENCE;
+use crate::base::timeouts::{COMMIT_PATIENCE, snapshot_time};
 use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
 use crate::store::Store;
 use crate::traces;
-
-/// How fast a replica installs a snapshot at least, in bytes a second. No bytes travel meanwhile.
-const SLOWEST: f64 = 10e6;
 
 /// Wakes the commits of one database. A few databases share each condition variable, so nothing is
 /// kept for a database.
@@ -225,8 +222,7 @@ impl Quorum {
     fn wait_for_majority(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let (base, snapshot_len) = db.base_and_len();
-        #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-        let snapshot_time = Duration::from_secs_f64(snapshot_len as f64 / SLOWEST);
+        let snapshot_time = snapshot_time(snapshot_len);
         let begin = Instant::now();
         // Check the role after logging. An earlier fence has reported a position without this
         // commit.

@@ -299,7 +299,7 @@ impl Election {
     async fn fetch(&self, epoch: u64, url: &str, wanted: Positions) -> Result<(), String> {
         let mut changes = self.ports.node.hub.subscribe();
         let sink = Arc::new(FetchSink {
-            sink: self.roles.sink.clone(),
+            sink: self.roles.sink.for_fetch(),
             wanted: wanted.clone(),
             stream: watch::Sender::new(Stream::Sending),
         });

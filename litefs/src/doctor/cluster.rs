@@ -197,7 +197,10 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
             );
             checks::FAR_QUORUM.found(
                 problem,
-                format!("{near} Or ignore this check, if that is enough."),
+                format!(
+"If your clients come through the proxy, run `litefs cluster durability gated`: \
+                     commits then share a round trip. {near} Or ignore this check."
+),
             )
         });
     let lease_ms = primary.lease_length.map_or(0, |lease| lease.ms);
@@ -216,8 +219,8 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
              of {} ms",
             ms.max(lease_ms)
         );
-        let fix =
-            "Run `litefs cluster durability quorum`, which costs a round trip for each commit.";
+        let fix = "Run `litefs cluster durability gated` if your clients come through the proxy: a \
+             response then waits a round trip. Otherwise choose `quorum`: each commit waits.";
         checks::ASYNC_LOSS.found(problem, format!("{fix} {near} Or ignore this check."))
     });
     [quorum, loss]

@@ -13,8 +13,9 @@ use tokio::sync::oneshot;
 
 use crate::base::chain;
 use crate::base::complaint::is_news;
+use crate::base::timeouts::snapshot_time;
 use crate::db::gating::Mark;
-use crate::db::{Db, NodeContext};
+use crate::db::{Db, LoggedDb, NodeContext};
 use crate::proxy::{Confirming, Marking};
 use crate::store::Store;
 
@@ -73,6 +74,17 @@ impl Marks {
         }
         (self.store)
             .matching(|db| db.is_writable() && db.gate().is_on() && !db.status().is_untouched())
+    }
+
+    /// Returns the time for a snapshot of the largest gated database that may be unconfirmed.
+    pub(super) fn snapshot_time(&self) -> Duration {
+        let is_open = |db: &Arc<Db>| db.gate().is_ahead() || !db.primary().has_no_news();
+        let lens = self
+            .written()
+            .into_iter()
+            .filter(is_open)
+            .map(|db| db.history().base_and_len().1);
+        snapshot_time(lens.max().unwrap_or(0))
     }
 
     fn serve(&self) {

@@ -262,6 +262,11 @@ impl ProxyNode for Proxied {
         self.ports.node.gates.are_programs_outdated()
     }
 
+    fn snapshot_time(&self) -> Duration {
+        // Without a lease there is no majority to wait for.
+        (self.leased_epoch()).map_or(Duration::ZERO, |_| self.marks.snapshot_time())
+    }
+
     fn gate_len(&self) -> usize {
         self.ports.node.memory.for_gate()
     }

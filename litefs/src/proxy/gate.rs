@@ -31,6 +31,9 @@ const LEAST_LEN: usize = 1 << 10;
 /// Bytes that are read at a time from an upgraded connection.
 const READ_LEN: usize = 8 << 10;
 
+/// How often a wait for a snapshot checks that it still has a reason.
+const LOOK: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// The gate of one request. It lies among the extensions of the program's response.
 #[derive(Clone)]
 pub(super) struct Gate {
@@ -48,21 +51,39 @@ impl Gate {
         if marking.is_none() && self.node.history() == self.history {
             return None;
         }
-        let (gate, deadline) = (self.clone(), Instant::now() + COMMIT_PATIENCE);
+        let (gate, began) = (self.clone(), Instant::now());
         Some(Box::pin(async move {
             let confirming = match marking {
-                Some(marking) => timeout_at(deadline, marking).await.ok(),
+                Some(marking) => gate.in_time(began, marking).await,
                 None => None,
             };
             let verdict = async move {
                 let is_confirmed = match confirming {
-                    Some(confirming) => timeout_at(deadline, confirming).await == Ok(true),
+                    Some(confirming) => gate.in_time(began, confirming).await == Some(true),
                     None => false,
                 };
                 is_confirmed && gate.node.history() == gate.history
             };
             Box::pin(verdict) as Confirming
         }))
+    }
+
+    /// Waits for a step of a mark, for as long as output may wait.
+    async fn in_time<T>(
+        &self,
+        began: Instant,
+        mut step: impl Future<Output = T> + Unpin,
+    ) -> Option<T> {
+        let mut look_at = began + COMMIT_PATIENCE;
+        loop {
+            if let Ok(done) = timeout_at(look_at, &mut step).await {
+                return Some(done);
+            }
+            if began.elapsed() >= COMMIT_PATIENCE + self.node.snapshot_time() {
+                return None;
+            }
+            look_at = Instant::now() + LOOK;
+        }
     }
 
     /// Holds the bytes that the program sends on an upgraded connection. It parses none of them.

@@ -147,6 +147,11 @@ pub trait ProxyNode: Send + Sync + 'static {
         false
     }
 
+    /// Returns how much longer than usual a mark may take now, because a snapshot may be on its way.
+    fn snapshot_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Returns how many bytes of responses may wait for their marks.
     fn gate_len(&self) -> usize {
         0

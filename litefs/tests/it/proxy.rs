@@ -7,6 +7,7 @@ mod client;
 mod detours;
 mod distance;
 mod drains;
+mod gated;
 mod outages;
 mod primary_only;
 mod protocols;

@@ -40,8 +40,8 @@ pub struct Args {
     /// Fly's regions, Compose's services, or the host names of systemd's machines.
     #[arg(long, value_name = "A,B,C", value_delimiter = ',', value_parser = host)]
     regions: Vec<String>,
-    /// What a commit waits for, in a new cluster.
-    #[arg(long, value_parser = ["async", "quorum"])]
+    /// What waits for a majority in a new cluster: nothing, responses of the proxy, or commits.
+    #[arg(long, value_parser = ["async", "gated", "quorum"])]
     durability: Option<String>,
 
     /// Command line that starts the program.

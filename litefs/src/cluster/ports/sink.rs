@@ -20,6 +20,7 @@ use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, Snapsho
 /// Writes the data that a replica receives from its primary into the store.
 pub(crate) struct StoreSink {
     ports: Arc<Ports>,
+    sender: Sender,
     /// Where the primary's histories have been, as it said before the snapshots that are to come.
     histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
     /// Snapshots that were broken off.
@@ -32,6 +33,24 @@ pub(crate) struct StoreSink {
     caught_up_epoch: AtomicU64,
 }
 
+/// The kind of node that a stream comes from.
+#[derive(Debug, Clone, Copy)]
+enum Sender {
+    Primary,
+    /// A node that answers the winner of an election. Its history need not be that of its epoch.
+    Fenced,
+}
+
+impl Sender {
+    /// Tells a gated database that it has the sender's history up to `pos` (INV-GATE-1).
+    fn has_sent(self, db: &Db, epoch: u64, pos: Pos) -> Result<(), DbError> {
+        match self {
+            Sender::Primary => db.replica().joined(epoch, pos),
+            Sender::Fenced => db.replica().show_all(),
+        }
+    }
+}
+
 /// A stream that comes back within this time is not worth an observation.
 const RECONNECT_MS: u32 = 1500;
 
@@ -39,10 +58,15 @@ type Paused = Mutex<HashMap<DbName, IncomingSnapshot>>;
 
 impl StoreSink {
     pub(crate) fn new(ports: Arc<Ports>) -> Arc<StoreSink> {
+        StoreSink::of(ports, Arc::default(), Sender::Primary)
+    }
+
+    fn of(ports: Arc<Ports>, paused: Arc<Paused>, sender: Sender) -> Arc<StoreSink> {
         Arc::new(StoreSink {
             ports,
+            sender,
             histories: Mutex::default(),
-            paused: Arc::default(),
+            paused,
             has_own: AtomicBool::new(false),
             behind: Mutex::default(),
             caught_up_epoch: AtomicU64::new(0),
@@ -64,13 +88,9 @@ impl StoreSink {
         }
     }
 
-    /// Shows the queue of a gated database.
-    pub(crate) fn show_all(&self, name: &DbName) -> Result<Applied, SinkError> {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
-            return Ok(Applied::default());
-        };
-        db.replica().show_all().map_err(|e| sink_error(name, e))?;
-        Ok(db.status().applied())
+    /// Returns a sink for the fetch of a takeover. Its sender is no primary.
+    pub(crate) fn for_fetch(&self) -> Arc<StoreSink> {
+        StoreSink::of(self.ports.clone(), self.paused.clone(), Sender::Fenced)
     }
 
     /// Returns a database that the primary sends. The caller holds the guard from `Epochs::check`.
@@ -209,7 +229,7 @@ impl Sink for StoreSink {
             .last()
             .map_or(Pos::ZERO, |last| last.meta.post_pos());
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
-            .and_then(|()| db.replica().joined(batch.sender_epoch, end))
+            .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
@@ -233,7 +253,7 @@ impl Sink for StoreSink {
         let db = self.db(name)?;
         db.replica()
             .apply_drop(at, sender_epoch)
-            .and_then(|()| db.replica().joined(sender_epoch, at))
+            .and_then(|()| self.sender.has_sent(&db, sender_epoch, at))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
@@ -348,6 +368,7 @@ impl Sink for StoreSink {
         Ok(Box::new(Writer {
             epochs: self.ports.epochs.clone(),
             paused: self.paused.clone(),
+            sender: self.sender,
             sender_epoch: s.sender_epoch,
             db,
             writer: Some(writer),
@@ -430,6 +451,7 @@ impl Sink for StoreSink {
 struct Writer {
     epochs: Arc<Epochs>,
     paused: Arc<Paused>,
+    sender: Sender,
     sender_epoch: u64,
     db: Arc<Db>,
     writer: Option<IncomingSnapshot>,
@@ -462,7 +484,8 @@ impl SnapshotWriter for Writer {
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
-            (self.db.replica().joined(self.sender_epoch, pos)).map_err(|e| sink_error(&name, e))?;
+            (self.sender.has_sent(&self.db, self.sender_epoch, pos))
+                .map_err(|e| sink_error(&name, e))?;
             tracing::info!(db = %name, %pos, taken, "snapshot is in place");
         }
         Ok(self.db.status().applied())

@@ -22,6 +22,9 @@ prints 'safe to stop' litefs drain --idle 1s --timeout 1m
 prints 'nodes drain.*node2' litefs status
 prints '"isDraining": false' litefs drain --undo --json
 
+litefs cluster durability gated
+block gated.md 'litefs wait'
+if litefs wait --confirmed --history 0; then exit 1; fi
 litefs cluster durability quorum
 eventually prints '^durability +quorum' litefs status
 prints async litefs cluster durability async --db app.db

@@ -48,7 +48,8 @@ fn new(cx: &Context<'_>, reasons: &mut Reasons) -> String {
     let durability = cx.inputs.flag("durability").map(|flag| flag.value);
     let durability = durability.as_deref().unwrap_or("async");
     let reason = match durability {
-        "async" => "a failover can lose the last commits; see --durability quorum",
+        "async" => "a failover can lose the last commits; --durability gated protects web programs",
+        "gated" => "responses wait for a majority; without the proxy, use quorum",
         _ => "each commit waits for a majority of the voters",
     };
     reasons.say("durability", durability, reason);

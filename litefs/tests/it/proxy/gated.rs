@@ -1,0 +1,320 @@
+//! `durability: gated`: no client of the proxy learns of a commit that a failover can lose.
+
+use std::net::TcpStream;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::*;
+
+struct Gated {
+    cluster: Cluster,
+    proxies: Vec<u16>,
+}
+
+impl Gated {
+    /// Starts voters that run `remembers.py`. The lease outlasts the first steps of each test.
+    fn start(dir: &Path, count: usize, fuse_keys: &str, keys: &str) -> Gated {
+        std::fs::create_dir_all(dir).unwrap();
+        let all = free_ports(3 * count);
+        let [ports, proxies, programs] = [0, 1, 2].map(|i| all[i * count..][..count].to_vec());
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/remembers.py");
+        let node = |i: usize| {
+            let (proxy, program, at) = (proxies[i], programs[i], dir.display());
+            let options = Options {
+                keys: format!(
+                    "exec: python3 {script} {program} {at}/node{i}/mnt\ndurability: gated\n{keys}\
+                     proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: a.db}}\n"
+                ),
+                lease_keys: ", ttl: 4s".into(),
+                fuse_keys: fuse_keys.into(),
+                ..Options::default()
+            };
+            Node::elector(dir, i, &ports, options)
+        };
+        let mut nodes: Vec<Node> = (0..count).map(node).collect();
+        nodes.iter_mut().for_each(Node::spawn);
+        nodes.iter_mut().for_each(Node::wait_until_ready);
+        programs.into_iter().for_each(wait_for_proxy);
+        let cluster = Cluster { nodes };
+        cluster.wait_until_all_vote();
+        let db = cluster.nodes[cluster.primary()].open("a.db");
+        db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(v); INSERT INTO t VALUES('old')")
+            .unwrap();
+        cluster.wait_until_level("a.db");
+        Gated { cluster, proxies }
+    }
+
+    fn add(&self, node: usize, db: &str, value: &str) {
+        let answer = ask(self.proxies[node], "POST", &format!("/?{db}"), "", value);
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+
+    fn read(&self, node: usize, path: &str) -> String {
+        let answer = get(self.proxies[node], path, "");
+        assert_eq!(answer.status, 200, "{answer:?}");
+        answer.body
+    }
+
+    /// Sends a request, and leaves its response unread.
+    fn send(&self, node: usize, line: &str, body: &str) -> TcpStream {
+        let mut tcp = connect(self.proxies[node]);
+        let connection = match line.contains("/socket") {
+            true => "upgrade\r\nUpgrade: websocket",
+            false => "close",
+        };
+        let len = body.len();
+        let head = format!("Host: a\r\nConnection: {connection}\r\nContent-Length: {len}");
+        write!(tcp, "{line} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+        tcp
+    }
+
+    /// Opens a stream and a WebSocket, and reads their first list of rows.
+    fn listen(&self, node: usize) -> [TcpStream; 2] {
+        [("stream", "old;\r\n"), ("socket", "old;")].map(|(kind, end)| {
+            let mut tcp = self.send(node, &format!("GET /{kind}?a.db"), "");
+            read_until(&mut tcp, end);
+            tcp
+        })
+    }
+
+    /// Returns the status of `/v1/wait?confirmed=true`.
+    fn wait(&self, node: usize, query: &str) -> u16 {
+        let path = format!("/v1/wait?confirmed=true&{query}");
+        get(self.cluster.nodes[node].port, &path, "").status
+    }
+
+    fn signal(&self, nodes: &[usize], signal: Signal) {
+        for node in nodes {
+            let pid = Pid::from_raw(self.cluster.nodes[*node].pid().cast_signed());
+            kill_process(pid.unwrap(), signal).unwrap();
+        }
+    }
+
+    /// Starts nodes again, and returns the one of `among` that becomes the primary.
+    fn elect(&mut self, nodes: &[usize], among: &[usize]) -> usize {
+        nodes.iter().for_each(|i| self.cluster.nodes[*i].spawn());
+        let mut found = None;
+        wait_for("a primary", || {
+            found = among.iter().find(|i| self.cluster.nodes[**i].is_primary());
+            found.is_some()
+        });
+        *found.unwrap()
+    }
+
+    fn wait_for_row(&self, node: usize, db: &str, value: &str) {
+        wait_for("the commit to return", || {
+            let sql = "SELECT 1 FROM t WHERE v = ?1";
+            let node = &self.cluster.nodes[node];
+            node.path(db).exists() && node.open(db).query_row(sql, [value], |_| Ok(())).is_ok()
+        });
+    }
+}
+
+fn read_until(tcp: &mut TcpStream, end: &str) {
+    let mut seen = Vec::new();
+    while !seen.ends_with(end.as_bytes()) {
+        let mut byte = [0];
+        tcp.read_exact(&mut byte).unwrap();
+        seen.push(byte[0]);
+    }
+}
+
+fn is_silent(tcp: &TcpStream) -> bool {
+    tcp.set_nonblocking(true).unwrap();
+    let peeked = tcp.peek(&mut [0]);
+    tcp.set_nonblocking(false).unwrap();
+    peeked.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+}
+
+#[test]
+fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
+    let dir = testkit::fixture!();
+    for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
+        let world = Gated::start(&dir.path().join(name), 3, fuse_keys, "");
+        let primary = world.cluster.primary();
+        // `proxy.db` names only the first. The second has a journal, and the third has none.
+        for db in ["a.db", "journal.db", "memory.db"] {
+            let listeners = (db == "a.db").then(|| world.listen(primary));
+            world.signal(&world.cluster.others(primary), Signal::STOP);
+            let mut write = world.send(primary, &format!("POST /?{db}"), "new");
+            world.wait_for_row(primary, db, "new");
+            let mut read = world.send(primary, &format!("GET /?{db}"), "");
+            let mut large = world.send(primary, "GET /large", "");
+            assert_eq!(world.wait(primary, "timeout=300ms"), 504, "{db}");
+            assert!([&write, &read, &large].into_iter().all(is_silent), "{db}");
+            assert!(listeners.iter().flatten().all(is_silent));
+
+            world.signal(&world.cluster.others(primary), Signal::CONT);
+            assert_eq!(read_answer(&mut write).unwrap().body, "added", "{db}");
+            assert!(read_answer(&mut read).unwrap().body.ends_with("new;"));
+            assert_eq!(read_answer(&mut large).unwrap().body.len(), 32 << 20);
+            for mut tcp in listeners.into_iter().flatten() {
+                read_until(&mut tcp, "old;new;");
+            }
+            let history = world.read(primary, "/history");
+            assert_eq!(world.wait(primary, &format!("history={history}")), 200);
+            assert_eq!(world.wait(primary, "history=0"), 409);
+        }
+    }
+}
+
+#[test]
+fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
+    let dir = testkit::fixture!();
+    // The next primary has another history of the first, and has never heard of the second.
+    for db in ["a.db", "new.db"] {
+        let mut world = Gated::start(&dir.path().join(db), 3, "", "");
+        let old = world.cluster.primary();
+        let (others, history) = (world.cluster.others(old), world.read(old, "/history"));
+        let listeners = (db == "a.db").then(|| world.listen(old));
+        others.iter().for_each(|i| world.cluster.nodes[*i].kill());
+        let mut write = world.send(old, &format!("POST /?{db}"), "lost");
+        world.wait_for_row(old, db, "lost");
+        let mut read = world.send(old, "GET /memory", "");
+        assert_eq!(world.wait(old, "timeout=100ms"), 504);
+
+        world.signal(&[old], Signal::STOP);
+        let next = world.elect(&others, &others);
+        world.add(next, "a.db", "kept");
+        world.signal(&[old], Signal::CONT);
+
+        assert_eq!(read_answer(&mut write).unwrap().status, 502, "{db}");
+        let answer = read_answer(&mut read).unwrap();
+        assert!(!answer.body.contains("lost"), "{db}: {answer:?}");
+        for mut tcp in listeners.into_iter().flatten() {
+            let mut rest = Vec::new();
+            let _ = tcp.read_to_end(&mut rest); // the connection may be reset
+            assert_eq!(String::from_utf8_lossy(&rest), "");
+        }
+        // The old primary's own program answers again: the other one remembers its row.
+        wait_for("the program to restart", || {
+            let answer = get(world.proxies[old], "/memory", "");
+            assert!(!answer.body.contains("lost"), "{db}: {answer:?}");
+            answer.status == 200 && answer.body.is_empty()
+        });
+        wait_for("the new history", || {
+            world.read(old, "/?a.db") == "old;kept;"
+        });
+        assert_eq!(world.wait(old, &format!("history={history}")), 409);
+        assert!(!world.cluster.nodes[old].path("new.db").exists());
+        assert!(world.cluster.nodes[old].meta(db).join("lost").exists());
+        world.add(old, db, "again");
+        world.cluster.assert_same(db);
+    }
+}
+
+#[test]
+fn a_replica_hides_what_is_not_confirmed_and_keeps_it_for_the_next_primary() {
+    let dir = testkit::fixture!();
+    let mut world = Gated::start(dir.path(), 5, "", "");
+    let old = world.cluster.primary();
+    let others = world.cluster.others(old);
+    let (replica, away) = (others[0], &others[1..]);
+    away.iter().for_each(|i| world.cluster.nodes[*i].kill());
+    let log_len = |node: &Node| -> u64 {
+        let files = std::fs::read_dir(node.meta("a.db").join("log")).unwrap();
+        let bytes = files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap());
+        bytes.filter(|byte| *byte != 0).count() as u64
+    };
+    let before = log_len(&world.cluster.nodes[replica]);
+    let _write = world.send(old, "POST /?a.db", "queued");
+    wait_for("the replica to log the commit", || {
+        log_len(&world.cluster.nodes[replica]) > before
+    });
+    assert_eq!(world.read(replica, "/?a.db"), "old;");
+
+    world.cluster.nodes[old].kill();
+    let next = world.elect(&away[..2], &others[..3]);
+    assert_eq!(world.read(next, "/?a.db"), "old;queued;");
+    wait_for("the replica to show it", || {
+        world.read(replica, "/?a.db") == "old;queued;"
+    });
+    let log = world.cluster.nodes[replica].log();
+    assert!(!log.contains("the program restarts"), "{log}");
+}
+
+#[test]
+fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 3, "", "write-forwarding: sqlite\n");
+    let nodes = &world.cluster.nodes;
+    let settle = |what: &str| {
+        world.cluster.wait_until_level("a.db");
+        (0..3).for_each(|i| assert_eq!(world.wait(i, ""), 200, "{what} on node {i}"));
+    };
+    let primary = world.cluster.primary();
+    let replica = world.cluster.others(primary)[0];
+    for sql in [
+        "INSERT INTO t VALUES(randomblob(70000000))",
+        "DELETE FROM t WHERE v != 'old'; PRAGMA journal_mode=delete; PRAGMA page_size=1024; VACUUM",
+        "PRAGMA journal_mode=wal",
+    ] {
+        nodes[primary].open("a.db").execute_batch(sql).unwrap();
+        settle(sql);
+    }
+    let borrowed = nodes[replica].open("a.db");
+    borrowed
+        .execute_batch("INSERT INTO t VALUES('borrowed')")
+        .unwrap();
+    drop(borrowed);
+    settle("a borrower's commit");
+    for _ in 0..3 {
+        (nodes[primary]
+            .open("short.db")
+            .execute_batch("CREATE TABLE t(v)"))
+        .unwrap();
+        assert_eq!(world.wait(primary, ""), 200);
+        wait_for("the database", || {
+            nodes.iter().all(|it| it.path("short.db").exists())
+        });
+        std::fs::remove_file(nodes[primary].path("short.db")).unwrap();
+        settle("a removal");
+    }
+    for level in ["quorum", "gated", "async", "gated"] {
+        let path = format!("/v1/cluster/durability?value={level}");
+        let answer = nodes[primary].ask("POST", &path).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        world.add(replica, "a.db", level);
+        settle(level);
+        wait_for("the replica's gate", || {
+            world.read(replica, "/history").is_empty() != (level == "gated")
+        });
+    }
+    world.cluster.promote(replica);
+    world.add(primary, "a.db", "handed");
+    settle("a handoff");
+    world.cluster.assert_same("a.db");
+    for log in nodes.iter().map(Node::log) {
+        assert!(
+            !log.contains("the program restarts") && !log.contains("ERROR"),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
+    let dir = testkit::fixture!();
+    let mut world = Gated::start(dir.path(), 3, "", "skip-sync: true\n");
+    let old = world.cluster.primary();
+    let others = world.cluster.others(old);
+    assert_eq!(world.wait(others[0], ""), 200);
+    let node = &world.cluster.nodes[others[0]];
+    wait_for("the confirmed position to be saved", || {
+        let saved = std::fs::read_to_string(node.meta("a.db").join("gated")).unwrap();
+        node.pos("a.db").is_some_and(|pos| pos.trim() == saved)
+    });
+    others.iter().for_each(|i| world.cluster.nodes[*i].kill());
+    let _write = world.send(old, "POST /?a.db", "unconfirmed");
+    world.wait_for_row(old, "a.db", "unconfirmed");
+    world.cluster.nodes[old].kill();
+
+    for (node, status) in [(old, 503), (others[0], 200)] {
+        world.cluster.nodes[node].launch();
+        wait_for_proxy(world.proxies[node]);
+        let answer = get(world.proxies[node], "/?a.db", "");
+        assert_eq!(answer.status, status, "{answer:?}");
+        assert!(!answer.body.contains("unconfirmed;"), "{answer:?}");
+        world.cluster.nodes[node].kill();
+    }
+}
