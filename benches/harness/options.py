@@ -8,7 +8,7 @@ from . import directories, sqlbench, systems
 from .programs import TARGET
 
 TABLES = ["speed", "account", "peers", "growth", "small", "capped", "volume", "hour"]
-TABLES += ["requests", "regions", "deploys", "backups", "cost"]
+TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
