@@ -40,6 +40,7 @@ use crate::api::{MetricKind, MetricsText};
 use crate::base::DbName;
 use crate::base::timeouts::ADMISSION;
 use crate::config::{Resolved, Role};
+use crate::db::Db;
 use crate::replication::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
@@ -220,6 +221,13 @@ impl Election {
             );
         }
         self.quorum.waits.metrics(text);
+        let unconfirmed =
+            |db: &Arc<Db>| Some(db.pos().txid.0.saturating_sub(db.gate().confirmed()?.0));
+        let ahead = self.ports.store.matching(|db| db.gate().is_on());
+        let count: u64 = ahead.iter().filter_map(unconfirmed).sum();
+        text.single("litefs_commits_unconfirmed", MetricKind::Gauge,
+"Commits of gated databases that programs on this node see, and that responses wait for.",
+f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
     }
 
     /// Runs until the process ends.

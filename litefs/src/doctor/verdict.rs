@@ -243,7 +243,7 @@ fn seats(status: &Status) -> Vec<Problem> {
         // With more voters, such an address is more often one that is out of date.
         let silent = status.silent_peers.iter();
         waiting.extend(silent.map(|url| format!("{url} (no answer)")));
-        if !waiting.is_empty() && status.uses("quorum") {
+        if !waiting.is_empty() && (status.uses("quorum") || status.uses("gated")) {
             found.push(problem("quorum-of-one", &[], QUORUM_OF_ONE));
         }
     }

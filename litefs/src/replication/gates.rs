@@ -45,3 +45,35 @@ impl SentGates {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replica(takes_gates: bool, has_gated: bool) -> SentGates {
+        let sent = HashMap::new();
+        SentGates {
+            takes_gates,
+            has_gated,
+            sent,
+        }
+    }
+
+    #[test]
+    fn only_a_replica_with_gates_hears_that_a_database_has_none() {
+        assert_eq!(replica(true, false).is_due(1, None), Ok(false));
+        let mut gates = replica(true, true);
+        let states = [None, None, Some(Pos::ZERO), Some(Pos::ZERO), None];
+        let told = states.map(|state| gates.is_due(1, state).unwrap());
+        assert_eq!(told, [true, false, true, false, true]);
+    }
+
+    #[test]
+    fn an_older_replica_gets_no_gated_database() {
+        assert_eq!(replica(false, false).is_due(1, None), Ok(false));
+        assert_eq!(
+            replica(false, false).is_due(1, Some(Pos::ZERO)),
+            Err(TooOld)
+        );
+    }
+}

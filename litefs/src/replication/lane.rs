@@ -313,6 +313,30 @@ struct Queue {
     is_scheduled: bool,
 }
 
+impl Queue {
+    /// Adds an item. A confirmation goes before the last records, and replaces one that waits there.
+    /// Between them it would split their batch, and each batch costs a sync.
+    fn add(&mut self, item: Item, next_seq: impl FnOnce() -> u64) {
+        let is_record = |item: &Item| matches!(item.what, What::LtxRange { .. });
+        let is_confirmation = |item: &Item| matches!(item.what, What::Confirmed(..));
+        let mut index = self.items.len();
+        if is_confirmation(&item) {
+            index -= self
+                .items
+                .iter()
+                .rev()
+                .take_while(|it| is_record(it))
+                .count();
+            if index > 0 && is_confirmation(&self.items[index - 1]) {
+                self.items[index - 1] = item;
+                return;
+            }
+        }
+        self.seqs.insert(index, next_seq());
+        self.items.insert(index, item);
+    }
+}
+
 #[derive(Default)]
 struct Work {
     link: Option<Arc<Link>>,
@@ -370,24 +394,7 @@ impl Lane {
         if !queue.link.as_ref().is_some_and(|l| Arc::ptr_eq(l, link)) {
             return false;
         }
-        let Queue { items, seqs, .. } = &mut *queue;
-        // A confirmation goes before the last records. Between them it would split their batch,
-        // and each batch costs a sync.
-        let is_record = |item: &Item| matches!(item.what, What::LtxRange { .. });
-        let index = match item.what {
-            What::Confirmed(..) => items
-                .iter()
-                .rposition(|it| !is_record(it))
-                .map_or(0, |i| i + 1),
-            _ => items.len(),
-        };
-        let is_confirmation = |item: &Item| matches!(item.what, What::Confirmed(..));
-        if is_confirmation(&item) && index > 0 && is_confirmation(&items[index - 1]) {
-            items[index - 1] = item;
-        } else {
-            seqs.insert(index, link.conn.progress.lock().begin());
-            items.insert(index, item);
-        }
+        queue.add(item, || link.conn.progress.lock().begin());
         !std::mem::replace(&mut queue.is_scheduled, true)
     }
 

@@ -197,3 +197,22 @@ fn waits_between_retries_are_bounded() {
     assert_eq!(retry_delay(1), FIRST_RETRY);
     assert!((1..10_000).all(|n| retry_delay(n) <= LAST_SNAPSHOT_RETRY));
 }
+
+#[test]
+fn confirmations_overtake_records_and_leave_their_batch_whole() {
+    let mut queue = Queue::default();
+    queue.add(item(0, What::Gated(1, Some(Pos::ZERO))), || 0);
+    for txid in 1..=3 {
+        queue.add(record(0, txid, txid, 10), || txid);
+        queue.add(item(0, What::Confirmed(1, pos(txid))), || 9);
+    }
+    assert_eq!(queue.seqs, [0, 9, 1, 2, 3]);
+    let jobs = jobs(&mut Decider::default(), queue.items.into()).unwrap();
+    assert_eq!(
+        jobs[1..],
+        [
+            format!("{:?}", What::Confirmed(1, pos(3))),
+            "apply 3".to_owned()
+        ]
+    );
+}

@@ -157,6 +157,10 @@ fn one_of_each() -> Vec<Message> {
             page_size: PageSize::new(512).unwrap(),
             pages: vec![(Pgno::ONE, Bytes::from(vec![7; 512]))],
         }),
+        Message::Confirmed {
+            sender_epoch: 4,
+            pos: Some(Pos::ZERO),
+        },
     ]
 }
 

@@ -174,6 +174,23 @@ mod tests {
     }
 
     #[test]
+    fn a_gated_position_needs_the_primary_and_a_majority_of_its_history() {
+        let (mut acks, db) = (Acks::default(), "a.db".parse().unwrap());
+        let newest = |acks: &mut Acks| {
+            acks.newest_on_majority(1, &db, 1, |at| at.txid.0 < 100, |nodes| nodes.len() >= 3)
+        };
+        for (node, txid) in [(2, 9), (3, 6), (4, 3), (5, 100)] {
+            acks.accepted(node, 1);
+            acks.acked(node, 1, &db, pos(txid));
+        }
+        assert_eq!(newest(&mut acks), None);
+        acks.synced_here(1, &db, pos(4));
+        assert_eq!(newest(&mut acks), Some(pos(4)));
+        acks.synced_here(1, &db, pos(12));
+        assert_eq!(newest(&mut acks), Some(pos(6)));
+    }
+
+    #[test]
     fn what_was_acknowledged_in_another_epoch_does_not_count() {
         let mut acks = Acks::default();
         let db: DbName = "a.db".parse().unwrap();
