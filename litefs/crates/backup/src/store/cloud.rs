@@ -409,3 +409,31 @@ impl Drop for Parts {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the message for an S3 server's response, which is worded as in `object_store`.
+    fn message(status: &str, code: &str) -> String {
+        let source = format!(
+            "Error performing PUT http://127.0.0.1:1/bucket/app/x in 3ms - Server returned non-2xx \
+             status code: {status}: <Error><Code>{code}</Code><Message>No.</Message></Error>"
+        );
+        let (store, source) = ("S3", source.into());
+        failed(&object_store::Error::Generic { store, source }).to_string()
+    }
+
+    #[test]
+    fn a_refusal_for_a_wrong_clock_blames_the_clock_and_not_the_credentials() {
+        let skewed = message("403 Forbidden", "RequestTimeTooSkewed");
+        let end = "127.0.0.1:1/bucket: RequestTimeTooSkewed: No; set this machine's clock right";
+        assert!(skewed.ends_with(end), "{skewed}");
+        assert!(message("403 Forbidden", "AccessDenied").contains("check the credentials"));
+    }
+
+    #[test]
+    fn a_missing_bucket_is_named_with_its_remedy() {
+        assert!(message("404 Not Found", "NoSuchBucket").contains("create the bucket"));
+    }
+}
