@@ -118,6 +118,10 @@ impl Node for Source {
         clock::wall_ms()
     }
 
+    fn boot_ms(&self) -> i64 {
+        clock::boot_ms()
+    }
+
     fn look_at_status(&self) {
         self.news.notify_one();
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -312,6 +312,11 @@ impl Node for Primary {
     fn now_ms(&self) -> i64 {
         let since = UNIX_EPOCH.elapsed().unwrap();
         i64::try_from(since.as_millis()).unwrap() + self.clock_error_ms.load(SeqCst)
+    }
+
+    fn boot_ms(&self) -> i64 {
+        static BOOT: LazyLock<Instant> = LazyLock::new(Instant::now);
+        i64::try_from(BOOT.elapsed().as_millis()).unwrap()
     }
 
     fn look_at_status(&self) {}

@@ -1,96 +1,71 @@
-//! Corrects the times of commits when this machine's clock is wrong. It does no I/O.
+//! Tells the true time from the boot clock, which never jumps. It does no I/O.
 //!
-//! The store's clock counts as right. A log may have commits from before and after a jump, so each
-//! commit gets the latest time that one of the recent errors of the clock explains.
+//! The store's clock counts as right, but its readings are coarse. So the wall clock is believed
+//! while it agrees with the store.
 
-use std::time::Instant;
-
-/// Clocks that differ by less count as equal.
+/// A wall clock that is nearer to the store's is believed, unless it has jumped away from that.
 const SLACK_MS: i64 = 60_000;
 /// A store may give its time in whole seconds.
-const PRECISION_MS: i64 = 2000;
-/// So many earlier errors of the clock are remembered.
-const REMEMBERED_COUNT: usize = 4;
+pub(super) const PRECISION_MS: i64 = 2000;
+/// A smaller difference between two of this machine's readings is no jump.
+pub(super) const JUMP_MS: i64 = 1000;
 
-/// The clocks at the last write of the claim.
-#[derive(Debug, Clone)]
-pub(super) struct Clock {
-    at: Instant,
-    wall_ms: i64,
-    store_ms: i64,
-    /// What had to be added to this machine's time before.
-    former_ms: Vec<i64>,
+/// This machine's clocks at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Reading {
+    pub(super) wall_ms: i64,
+    pub(super) boot_ms: i64,
 }
 
-fn significant(difference_ms: i64) -> i64 {
-    if difference_ms.abs() > SLACK_MS {
-        difference_ms
-    } else {
-        0
+impl Reading {
+    /// Returns the time of the boot by the wall clock. It changes only when that clock jumps.
+    pub(super) fn origin_ms(self) -> i64 {
+        self.wall_ms - self.boot_ms
     }
 }
 
+/// What the last write of the claim has shown. Both fields are times of the boot.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Clock {
+    pub(super) wall_origin_ms: i64,
+    true_origin_ms: i64,
+}
+
 impl Clock {
-    pub(super) fn new(at: Instant, wall_ms: i64, store_ms: i64, before: Option<&Clock>) -> Clock {
-        // The store's time is coarse. It only chooses between clocks that are exact.
-        let carried_ms = before.map(|clock| clock.store_ms(at));
-        let store_ms = match carried_ms {
-            _ if significant(store_ms - wall_ms) == 0 => wall_ms,
-            Some(carried_ms) if (carried_ms - store_ms).abs() < 2 * PRECISION_MS => carried_ms,
+    pub(super) fn new(now: Reading, store_ms: i64, before: Option<Clock>) -> Clock {
+        let distance = |ms: &i64| (ms - store_ms).abs();
+        // The store's time only chooses between clocks that are exact.
+        let carried_ms = before.map(|clock| clock.true_ms(now.boot_ms));
+        let nearest_ms = carried_ms.filter(|ms| distance(ms) < distance(&now.wall_ms));
+        let true_ms = match nearest_ms.unwrap_or(now.wall_ms) {
+            _ if distance(&now.wall_ms) <= PRECISION_MS => now.wall_ms,
+            nearest_ms if distance(&nearest_ms) <= SLACK_MS => nearest_ms,
             // S3 drops the milliseconds. A time that is too early would put a later commit into a
             // restore, so the estimate errs late.
             _ if store_ms % 1000 == 0 => store_ms + 1000,
             _ => store_ms,
         };
-        let mut former_ms = before.map_or_else(Vec::new, |clock| clock.former_ms.clone());
-        let last_ms = before.map_or(0, |clock| significant(clock.store_ms - clock.wall_ms));
-        if last_ms != 0 && significant(store_ms - wall_ms - last_ms) != 0 {
-            former_ms.insert(0, last_ms);
-            former_ms.truncate(REMEMBERED_COUNT);
-        }
         Clock {
-            at,
-            wall_ms,
-            store_ms,
-            former_ms,
+            wall_origin_ms: now.origin_ms(),
+            true_origin_ms: true_ms - now.boot_ms,
         }
     }
 
-    fn elapsed_ms(&self, now: Instant) -> i64 {
-        i64::try_from((now - self.at).as_millis()).unwrap_or(0)
+    pub(super) fn true_ms(self, boot_ms: i64) -> i64 {
+        self.true_origin_ms + boot_ms
     }
 
-    pub(super) fn store_ms(&self, now: Instant) -> i64 {
-        self.store_ms + self.elapsed_ms(now)
+    /// Returns whether the wall clock was set since the store was asked.
+    pub(super) fn has_jumped(self, now: Reading) -> bool {
+        (now.origin_ms() - self.wall_origin_ms).abs() >= JUMP_MS
     }
 
-    /// Returns whether the wall clock was set, or the machine was suspended.
-    pub(super) fn has_jumped(&self, now: Instant, wall_ms: i64) -> bool {
-        significant(wall_ms - self.wall_ms - self.elapsed_ms(now)) != 0
-    }
-
-    /// Returns a time for a commit that follows one at `earliest_ms`. If it seems much older, the
-    /// clock had an error that the store never showed. Only the present is sure to be late enough.
-    pub(super) fn after(&self, earliest_ms: i64, true_ms: i64, now: Instant) -> i64 {
-        match true_ms < earliest_ms - SLACK_MS {
-            true => self.store_ms(now),
-            false => true_ms,
+    /// Returns the true time of a time from a wall clock that had this origin.
+    pub(super) fn correct(self, wall_ms: i64, origin_ms: i64) -> i64 {
+        match self.true_origin_ms.saturating_sub(origin_ms) {
+            error_ms if error_ms.unsigned_abs() < JUMP_MS.unsigned_abs() => wall_ms,
+            error_ms => wall_ms.saturating_add(error_ms),
         }
-    }
-
-    /// Returns the true time of a commit, as far as it can be told.
-    pub(super) fn correct(&self, committed_ms: i64, now: Instant, wall_ms: i64) -> i64 {
-        let present_ms = significant(self.store_ms(now) - wall_ms);
-        let (now_ms, measured_ms) = (
-            wall_ms + present_ms,
-            significant(self.store_ms - self.wall_ms),
-        );
-        let corrections = [0, present_ms, measured_ms]
-            .into_iter()
-            .chain(self.former_ms.clone());
-        let times = corrections.map(|correction_ms| committed_ms.saturating_add(correction_ms));
-        let latest_ms = times.filter(|ms| *ms <= now_ms + PRECISION_MS).max();
-        latest_ms.map_or(now_ms, |ms| ms.min(now_ms))
     }
 }
 
@@ -101,45 +76,33 @@ mod tests {
     const NOW: i64 = 1_800_000_000_123;
     const HOUR: i64 = 3_600_000;
 
+    fn reading(error_ms: i64) -> Reading {
+        Reading {
+            wall_ms: NOW + error_ms,
+            boot_ms: 0,
+        }
+    }
+
     #[test]
-    fn commits_before_and_after_a_jump_get_their_true_times() {
-        let at = Instant::now();
-        for (before, after) in [(0, HOUR), (0, -HOUR), (HOUR, 0), (-HOUR, 0), (HOUR, -HOUR)] {
-            let old = Clock::new(at, NOW + before, NOW, None);
-            assert!(old.has_jumped(at, NOW + after));
-            let new = Clock::new(at, NOW + after, NOW - 900, Some(&old));
-            for clock in [old, new] {
-                for error in [before, after] {
-                    assert_eq!(clock.correct(NOW - 500 + error, at, NOW + after), NOW - 500);
-                }
-            }
+    fn the_true_time_stays_exact_through_a_jump() {
+        let jumps = [(0, HOUR), (0, -30_000), (HOUR, 0), (HOUR, -HOUR)];
+        for (before, after) in jumps {
+            let old = Clock::new(reading(before), NOW, None);
+            assert!(old.has_jumped(reading(after)) && !old.has_jumped(reading(before + 5)));
+            let new = Clock::new(reading(after), NOW - 900, Some(old));
+            assert_eq!(new.true_ms(0), NOW);
         }
     }
 
     #[test]
     fn a_store_that_gives_whole_seconds_makes_no_commit_earlier_than_it_was() {
-        let (at, wall_ms) = (Instant::now(), NOW + HOUR);
-        let clock = Clock::new(at, wall_ms, NOW / 1000 * 1000, None);
-        assert!((NOW..=NOW + 1000).contains(&clock.correct(wall_ms, at, wall_ms)));
+        let clock = Clock::new(reading(HOUR), NOW / 1000 * 1000, None);
+        assert!((NOW..=NOW + 1000).contains(&clock.true_ms(0)));
     }
 
     #[test]
-    fn a_clock_that_is_nearly_right_is_believed_and_no_commit_is_in_the_future() {
-        let at = Instant::now();
-        let clock = Clock::new(at, NOW, NOW - 5000, None);
-        assert_eq!(clock.correct(NOW - 9 * HOUR, at, NOW), NOW - 9 * HOUR);
-        assert_eq!(clock.correct(NOW + 9 * HOUR, at, NOW), NOW);
-    }
-
-    #[test]
-    fn a_commit_under_an_error_that_was_never_measured_is_not_dated_early() {
-        let (now, true_ms) = (Instant::now(), 1_800_000_000_123);
-        let clock = Clock::new(now, true_ms, true_ms, None);
-        let earliest_ms = true_ms - 5000;
-        assert_eq!(clock.after(earliest_ms, true_ms - 3_600_000, now), true_ms);
-        assert_eq!(
-            clock.after(earliest_ms, true_ms - 4000, now),
-            true_ms - 4000
-        );
+    fn a_clock_that_is_nearly_right_is_believed() {
+        let clock = Clock::new(reading(0), NOW - 5000, None);
+        assert_eq!(clock.correct(NOW - HOUR, NOW + 1), NOW - HOUR);
     }
 }

@@ -223,10 +223,16 @@ impl Job<'_> {
             .map_or(0, |line| line.label.state.time_ms)
     }
 
+    /// Replaces the log's times of commits that follow the line with their true times.
+    fn correct<'a>(&self, commits: impl IntoIterator<Item = (Txid, &'a mut i64)>) {
+        let name = &self.folder.db;
+        self.term.see(name, self.db);
+        (self.term).correct(name, commits.into_iter(), self.last_time_ms());
+    }
+
     /// Labels a state whose time is that of the log.
     fn label(&self, mut state: State, note: u64) -> Label {
-        self.term
-            .correct(std::iter::once(&mut state.time_ms), self.last_time_ms());
+        self.correct([(state.pos.txid, &mut state.time_ms)]);
         self.label_corrected(state, note)
     }
 
@@ -327,10 +333,8 @@ impl Job<'_> {
         let (store, Some(line)) = (&self.term.store, self.ticket.line.as_deref()) else {
             return Ok(false);
         };
-        let times_ms = records
-            .iter_mut()
-            .map(|record| &mut record.meta.timestamp_ms);
-        self.term.correct(times_ms, self.last_time_ms());
+        let metas = records.iter_mut().map(|record| &mut record.meta);
+        self.correct(metas.map(|meta| (meta.max_txid, &mut meta.timestamp_ms)));
         let state = records
             .last()
             .map_or(line.label.state, |last| (&last.meta).into());
@@ -520,8 +524,9 @@ impl Job<'_> {
             Ok(txid @ 1..) => return Ok(Break::Diverged(Txid(txid))),
             _ => {}
         }
-        let mut since_ms = self.db.reset_after(line.label.state.pos.txid);
-        self.term.correct(since_ms.iter_mut(), self.last_time_ms());
+        let txid = line.label.state.pos.txid;
+        let mut since_ms = self.db.reset_after(txid);
+        self.correct(since_ms.as_mut().map(|ms| (txid.next(), ms)));
         Ok(since_ms.map_or(Break::Unknown, Break::Since))
     }
 

@@ -7,7 +7,8 @@
 //! | `agenda` | does the same for the slow work |
 //! | `term` | the shared state, the workers and their memory |
 //! | `owner` | takes and changes the claim |
-//! | `clock` | corrects the times of commits |
+//! | `clock` | tells the true time |
+//! | `dating` | gives commits their true times |
 //! | `line` | uploads and merges the commits of one database |
 //! | `snapshot` | uploads all pages |
 //! | `upkeep` | periodic snapshots, retention and the daily check |
@@ -17,6 +18,7 @@
 mod agenda;
 mod board;
 mod clock;
+mod dating;
 mod line;
 mod owner;
 mod port;
@@ -139,6 +141,7 @@ impl Backup {
         let Some(db) = self.term.node.database(name) else {
             return;
         };
+        self.term.see(name, &*db);
         let (end, mut board) = (db.end().pos, self.term.board.lock());
         let known = board.known(name);
         let is_stopped = matches!(board.standing, Standing::Refused | Standing::Over);

@@ -8,8 +8,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ltx::Txid;
+
 use super::board::Standing;
 use super::clock::Clock;
+use super::dating::Dating;
 use super::term::Term;
 use crate::Error;
 use crate::claim::{self, Applicant, Claim, Listed, Private};
@@ -38,12 +41,12 @@ impl Term {
     fn write(&self, owner: &mut Owner, claim: Claim, generation: u32) -> Result<(), Error> {
         owner.is_in_doubt = true;
         let store_ms = claim::write(&*self.store, generation, &claim)?;
-        let (at, wall_ms) = (Instant::now(), self.node.now_ms());
+        let now = self.read_clocks();
         let mut figures = self.figures.lock();
         figures.verified_ms = claim.verified_ms;
         figures.fault = claim.faults.clone().pop_first();
         (owner.claim, owner.generation, owner.is_in_doubt) = (claim, generation, false);
-        owner.clock = Some(Clock::new(at, wall_ms, store_ms, owner.clock.as_ref()));
+        owner.clock = Some(Clock::new(now, store_ms, owner.clock));
         Ok(())
     }
 
@@ -203,8 +206,7 @@ impl Term {
         let is_open = |listed: &Listed| {
             listed.settled.is_none() && listed.private == private && listed.dropped_ms.is_none()
         };
-        let has_jumped = (owner.clock.as_ref())
-            .is_none_or(|clock| clock.has_jumped(Instant::now(), self.node.now_ms()));
+        let has_jumped = (owner.clock).is_none_or(|clock| clock.has_jumped(self.read_clocks()));
         if owner.claim.databases.get(name).is_some_and(is_open) && !owner.is_in_doubt && !has_jumped
         {
             return Ok(());
@@ -325,19 +327,20 @@ impl Term {
         }
     }
 
-    /// Corrects the times of commits that follow each other. They never run backwards along a
-    /// backup, because Litestream would stop there without an error.
+    /// Corrects the times of a database's commits that follow each other. They never run backwards
+    /// along a backup, because Litestream would stop there without an error.
     pub(super) fn correct<'a>(
         &self,
-        times_ms: impl Iterator<Item = &'a mut i64>,
+        name: &str,
+        commits: impl Iterator<Item = (Txid, &'a mut i64)>,
         mut earliest_ms: i64,
     ) {
-        let clock = self.owner.lock().clock.clone();
-        let (now, wall_ms) = (Instant::now(), self.node.now_ms());
-        for time_ms in times_ms {
-            let true_ms = clock.as_ref().map_or(*time_ms, |it| {
-                it.after(earliest_ms, it.correct(*time_ms, now, wall_ms), now)
-            });
+        let clock = self.owner.lock().clock;
+        let datings = self.datings.lock();
+        for (txid, time_ms) in commits {
+            let date =
+                |(clock, dating): (_, &Dating)| dating.date(clock, txid, *time_ms, earliest_ms);
+            let true_ms = clock.zip(datings.get(name)).map_or(*time_ms, date);
             earliest_ms = earliest_ms.max(true_ms);
             *time_ms = earliest_ms;
         }
@@ -349,7 +352,7 @@ impl Term {
         const GRACE: Duration = Duration::from_secs(6 * 3600);
         let retention = self.settings.retention?;
         let kept = retention.saturating_add(GRACE.min(retention / 4));
-        let store_ms = self.owner.lock().clock.as_ref()?.store_ms(Instant::now());
+        let store_ms = self.owner.lock().clock?.true_ms(self.node.boot_ms());
         let now_ms = self.node.now_ms().min(store_ms);
         Some(now_ms - i64::try_from(kept.as_millis()).ok()?)
     }

@@ -27,6 +27,8 @@ pub trait Node: Send + Sync {
     fn forget_origin(&self);
     /// Returns the time in milliseconds since 1970.
     fn now_ms(&self) -> i64;
+    /// Returns the milliseconds of a clock that never jumps, such as since the boot.
+    fn boot_ms(&self) -> i64;
     /// Learns that the backup may have a new problem, or none any more.
     fn look_at_status(&self);
 }

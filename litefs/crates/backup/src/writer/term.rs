@@ -1,9 +1,9 @@
 //! The state that the threads of one primary share.
 //!
 //! Locks, in the order in which they are taken: `verifying`, `snapshotting`, `large`, `owner`,
-//! `board`. `cache` and `figures` are leaves. No request is made under `board`.
+//! `board`. `cache`, `datings` and `figures` are leaves. No request is made under `board`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::agenda::Agenda;
 use super::board::{Board, Standing};
+use super::clock::Reading;
+use super::dating::Dating;
 use super::owner::Owner;
-use super::port::SharedNode;
+use super::port::{Database, SharedNode};
 use super::{Settings, line};
 use crate::Error;
 use crate::store::Store;
@@ -42,6 +44,7 @@ pub(super) struct Term {
     pub(super) snapshotting: Mutex<()>,
     large: Mutex<()>,
     cache: Mutex<Cache>,
+    pub(super) datings: Mutex<HashMap<Box<str>, Dating>>,
     pub(super) figures: Mutex<Figures>,
 }
 
@@ -79,6 +82,7 @@ impl Term {
             snapshotting: Mutex::default(),
             large: Mutex::default(),
             cache: Mutex::default(),
+            datings: Mutex::default(),
             figures: Mutex::default(),
         }
     }
@@ -98,6 +102,26 @@ impl Term {
         for waiting in [&self.progress, &self.chores, &self.work] {
             waiting.notify_all();
         }
+    }
+
+    /// Reads both clocks. A thread that stalls between them must not seem like a jump.
+    pub(super) fn read_clocks(&self) -> Reading {
+        let read = || {
+            let (boot_ms, wall_ms) = (self.node.boot_ms(), self.node.now_ms());
+            (Reading { wall_ms, boot_ms }, self.node.boot_ms() - boot_ms)
+        };
+        match read() {
+            (reading, ..=1) => reading,
+            _ => read().0,
+        }
+    }
+
+    /// Notes by which clock the new commits of a database were made.
+    pub(super) fn see(&self, name: &str, db: &dyn Database) {
+        let mut datings = self.datings.lock();
+        let (end, now) = (db.end(), self.read_clocks());
+        let dating = datings.entry(name.into()).or_default();
+        dating.see(end.pos.txid, end.time_ms, now);
     }
 
     /// Returns the most bytes of one upload or merge: a sixteenth of the budget.
