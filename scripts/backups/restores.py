@@ -3,13 +3,14 @@
 import itertools
 import json
 import sqlite3
+import time
 from contextlib import closing
 from pathlib import Path
 
 from harness.processes import Process
 
 from . import stores
-from .databases import file_digest, timestamp, writing
+from .databases import Database, file_digest, timestamp, writing
 from .nodes import output, until
 from .relay import Fault, Relay
 from .scene import DB, Scene, expect, expect_refusal, quick
@@ -48,6 +49,25 @@ def the_states_before_a_large_transaction_outlive_a_new_claim(scene: Scene) -> N
     until("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
     for state in states:
         expect(scene.restore("--txid", state.txid) == state.key(), f"{state} is not restored")
+
+
+@quick
+def the_last_states_of_a_removed_database_outlive_a_long_outage(scene: Scene) -> None:
+    """A node forgets a removed database after `data.retention`. One log is reset before that."""
+    node, db = scene.single(data={"retention": "1s"})
+    dbs = [db, Database(node, "reset.db").create(mode="delete")]
+    node.cli("backup", "now")
+    scene.relay.rule = lambda _: Fault.ERROR
+    states = [(each.name, each.insert()) for each in dbs * 2]
+    dbs[1].execute("pragma page_size = 1024; vacuum")
+    for each in dbs:
+        each.path.unlink()
+    time.sleep(4)
+    scene.relay.heal()
+    until("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
+    for name, state in states:
+        restored = scene.restore("--txid", state.txid, db=name)
+        expect(restored == state.key(), f"{state} of {name} is not restored")
 
 
 @quick

@@ -25,10 +25,13 @@ pub struct Ended {
 
 impl Db {
     /// Returns where a dropped database ended, if only its log is left. It must have no files, no
-    /// handles, no waiting commit, and nothing that is kept for an operator.
+    /// handles, no waiting commit, and nothing that is kept for an operator or the backup.
     #[must_use]
     pub fn remains(&self) -> Option<Ended> {
         if self.published().page_count > 0 || self.log.is_broken() {
+            return None;
+        }
+        if self.history.has_records_for_backup() {
             return None;
         }
         let end = self.log.end();

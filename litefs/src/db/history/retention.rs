@@ -164,6 +164,11 @@ impl History {
         (is_behind && self.log.len_after(txid) <= max_len).then_some(txid)
     }
 
+    /// Returns whether the backup can still use records of the log, or spared ones.
+    pub(in crate::db) fn has_records_for_backup(&self) -> bool {
+        self.backup_lacks_after().is_some() || !self.spared.lock().records.is_empty()
+    }
+
     /// Returns the last TXID that may be compacted. The backup wants each position, and its
     /// snapshot needs the one at which it ends.
     pub(in crate::db) fn compactable_upto(&self) -> Txid {
