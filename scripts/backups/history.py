@@ -14,8 +14,8 @@ OTHER_REFUSALS = ("begins later, with TXID", "history that the cluster has left"
 # Litestream cannot restore the removal of a database.
 REMOVED = "post-apply checksum must be empty for zero-length database"
 HOLE = "lacks the commits between"
-# The soak's nodes take every transaction of a smaller database into their logs.
-SMALL_LEN = 1 << 20
+# The soak's nodes log a transaction of up to this size: a quarter of their memory budget.
+LOGGED_LEN = 8 << 20
 
 
 class History:
@@ -90,11 +90,12 @@ class History:
 
         A large transaction or a new page size needs a snapshot, and the backup skips the commits
         until it has uploaded one. So a hole must begin with such a transaction, or span an upset.
+        The soak's only large transactions are insertions, so they show in the database's size.
         """
         kept = self.kept[db]
         last = [state for state in kept if state.txid <= before][-1]
         first = next(state for state in kept if state.txid > before)
-        needs_snapshot = first.page_size != last.page_size or max(first.len, last.len) > SMALL_LEN
+        needs_snapshot = first.page_size != last.page_size or first.len - last.len > LOGGED_LEN
         end = next((state.time for state in kept if state.txid > after), math.inf)
         return needs_snapshot or any(last.time <= time <= end for time in self.upsets)
 

@@ -62,6 +62,7 @@ class Soak:
                 node.fake_clock()
         self.primary = scene.start(self.cluster).primary()
         self.modes = dict.fromkeys(NAMES, "wal")
+        self.is_disk_full = False
         self.journal = scene.enter_context((scene.top / "soak.log").open("w", buffering=1))
 
     def note(self, text: str) -> None:
@@ -153,6 +154,10 @@ class Soak:
     def record(self, name: str) -> None:
         state = Database(self.primary, name).state()
         self.note(f"{name} is at {state}")
+        logged = self.history.seen[name].get(state.pos, state)
+        if self.is_disk_full and logged.digest != state.digest:
+            # With `async`, a commit to a WAL succeeds at once. It is logged when there is room.
+            raise OSError(f"the last commit of {name} has no position yet")
         self.history.record(name, state)
 
     def commit(self, name: str, sql: str) -> None:
@@ -225,8 +230,10 @@ class Soak:
     @contextlib.contextmanager
     def full_data_dir(self) -> Iterator[None]:
         self.history.upsets.append(time.time())
+        self.is_disk_full = True
         with full(self.primary.data):
             yield
+        self.is_disk_full = False
         self.history.upsets.append(time.time())
 
     @contextlib.contextmanager
