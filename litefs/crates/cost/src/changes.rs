@@ -34,7 +34,7 @@ pub(crate) fn all(cluster: &Cluster<'_>, month: &Month, prices: &Prices) -> Vec<
     let total = bill::total(&bill::items(cluster, month, prices));
     let mut variants = regions(cluster, prices);
     variants.extend(durability(cluster));
-    variants.push(sleep(cluster));
+    variants.extend(sleep(cluster));
     variants.extend(rarer_uploads(cluster));
     let priced = variants.into_iter().map(|variant| {
         let changed = month.changed(cluster, &variant.cluster);
@@ -107,11 +107,10 @@ fn durability<'p>(cluster: &Cluster<'p>) -> Option<Variant<'p>> {
     })
 }
 
-fn sleep<'p>(cluster: &Cluster<'p>) -> Variant<'p> {
-    let effect = match cluster.count(Role::Follower) {
-        0 => "there is no follower, and a majority of the voters must run",
-        _ => "each keeps its volume, and fetches the commits when it wakes",
-    };
+fn sleep<'p>(cluster: &Cluster<'p>) -> Option<Variant<'p>> {
+    if cluster.count(Role::Follower) == 0 {
+        return None;
+    }
     let mut cluster = cluster.clone();
     for node in cluster
         .nodes
@@ -120,12 +119,12 @@ fn sleep<'p>(cluster: &Cluster<'p>) -> Variant<'p> {
     {
         node.awake = AWAKE_HOURS / 24.0;
     }
-    Variant {
+    Some(Variant {
         id: "sleep",
         text: format!("followers run {AWAKE_HOURS} hours a day"),
-        effect: effect.to_owned(),
+        effect: "each keeps its volume, and fetches the commits when it wakes".to_owned(),
         cluster,
-    }
+    })
 }
 
 fn rarer_uploads<'p>(cluster: &Cluster<'p>) -> Option<Variant<'p>> {

@@ -72,7 +72,7 @@ pub fn described(
             .to_owned(),
     ];
     let month = month::Month::modelled(&cluster);
-    Ok(Report::new(&cluster, month, None, notes, prices))
+    Ok(Report::new(&cluster, month, None, notes, choices, prices))
 }
 
 /// Predicts the month of a running cluster from the counters of its nodes. The primary is the
@@ -95,6 +95,7 @@ pub fn measured(
         month,
         Some(sample.seconds),
         notes,
+        choices,
         prices,
     ))
 }

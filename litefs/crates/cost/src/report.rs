@@ -9,7 +9,7 @@ use crate::bill::{self, Item};
 use crate::changes::{self, Change};
 use crate::cluster::{Cluster, Durability, Role};
 use crate::month::Month;
-use crate::{MONTH_SECONDS, Prices, traffic};
+use crate::{Choices, MONTH_SECONDS, Prices, traffic};
 
 const WIDTH: usize = 100;
 
@@ -29,6 +29,7 @@ pub struct Report {
     pub(crate) items: Vec<Item>,
     pub(crate) changes: Vec<Change>,
     pub(crate) notes: Vec<String>,
+    is_machine_guessed: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -46,6 +47,7 @@ impl Report {
         month: Month,
         measured_seconds: Option<f64>,
         mut notes: Vec<String>,
+        choices: &Choices,
         prices: &Prices,
     ) -> Report {
         notes.extend(doubts(cluster, measured_seconds.is_none(), prices));
@@ -68,6 +70,7 @@ impl Report {
             month,
             items,
             notes,
+            is_machine_guessed: choices.machine.is_none(),
         }
     }
 
@@ -80,8 +83,15 @@ impl Report {
             Some(seconds) => format!("the nodes' counters of the last {}", duration(seconds)),
             None => "the description".to_owned(),
         };
+        let guess = match self.is_machine_guessed {
+            true => ", on guessed machines: name yours with --machine",
+            false => "",
+        };
         let mut lines = vec![
-            format!("month    {:.2} {} for 30 days", self.total, self.currency),
+            format!(
+                "month    {:.2} {} for 30 days{guess}",
+                self.total, self.currency
+            ),
             format!("prices   {}, as of {}", self.platform, self.prices_date),
             format!("from     {source}"),
             format!("regions  {}", Vec::from_iter(regions).join(", ")),

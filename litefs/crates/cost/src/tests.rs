@@ -152,6 +152,26 @@ fn a_change_costs_the_difference_to_the_changed_description() {
 }
 
 #[test]
+fn a_cluster_without_followers_is_not_told_to_let_them_sleep() {
+    let report = predict(&description("fra,ams,lhr", "", 1.0), None);
+    assert!(report.changes.iter().all(|change| change.id != "sleep"));
+}
+
+#[test]
+fn the_line_with_the_total_says_whether_the_machines_are_guessed() {
+    let prices = Prices::parse(BUILT_IN_PRICES).unwrap();
+    for machine in [None, Some("shared-1x-512mb".to_owned())] {
+        let choices = Choices {
+            machine,
+            ..Choices::default()
+        };
+        let text = described(&description("fra", "", 1.0), &choices, &prices).unwrap();
+        let says_so = text.to_string().lines().next().unwrap().contains("guessed");
+        assert_eq!(says_so, choices.machine.is_none());
+    }
+}
+
+#[test]
 fn a_measured_byte_counts_once_and_has_the_price_of_its_sender() {
     let follower = Seen {
         role: Role::Follower,
