@@ -72,6 +72,8 @@ function tiles(state, status) {
   const primary = nodeWith(status, status.primary);
   const voters = status.nodes.filter((node) => node.votes);
   const there = voters.filter((node) => node.role !== "unreachable");
+  // A single node or a fixed primary was chosen so, and needs no warning.
+  const noNode = voters.length > 1 ? h("span.warn", {}, "no node") : "no node";
   return h(
     "div.tiles",
     {},
@@ -83,7 +85,7 @@ function tiles(state, status) {
     ),
     tile(
       "May fail",
-      margin !== null && margin > 0 ? count(margin, "more node") : margin === 0 ? "no node" : "–",
+      margin !== null && margin > 0 ? count(margin, "more node") : margin === 0 ? noNode : "–",
       status.lease === "static"
         ? "the primary is fixed"
         : `${there.length} of ${count(voters.length, "voter")} answer`,
