@@ -34,6 +34,8 @@ pub struct BackupStatus {
     pub url: String,
     /// Whether new files are encrypted.
     pub is_encrypted: bool,
+    /// How long it has had its problem, in milliseconds.
+    pub problem_for_ms: Option<u64>,
     /// How it is doing.
     #[serde(flatten)]
     pub health: Health,

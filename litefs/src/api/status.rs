@@ -240,7 +240,8 @@ pub struct NodeStatus {
     /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged: Option<Vec<DbDiverged>>,
-    /// How long ago it last heard a primary or was one, in milliseconds.
+    /// How long ago it last heard a primary or was one, in milliseconds. The primary tells how long
+    /// ago it heard its predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary_heard_ms_ago: Option<u64>,
     /// Of the primary: how long ago each member last responded in this epoch, by id.
@@ -267,6 +268,9 @@ pub struct DbDiverged {
     pub entry_count: u64,
     /// The most transactions that were lost, if every entry knows that.
     pub tx_count: Option<u64>,
+    /// Whether exactly so many were lost.
+    #[serde(default)]
+    pub is_exact: bool,
     /// When the node saved the oldest entry, in milliseconds since 1970.
     pub since_ms: Option<i64>,
 }

@@ -27,6 +27,8 @@ struct Times {
     primary_ms: i64,
     /// When this node last heard a primary or was one, by [`clock::boot_ms`].
     heard_at_ms: Option<i64>,
+    /// When it last heard another node as the primary.
+    followed_at_ms: Option<i64>,
     /// Whether it was the primary at that moment.
     has_led: bool,
 }
@@ -47,6 +49,7 @@ impl Lag {
         let mut times = self.times.lock();
         (times.primary_ms, times.has_led) = (primary_ms, false);
         times.heard_at_ms = Some(clock::boot_ms());
+        times.followed_at_ms = times.heard_at_ms;
         if caught_up {
             times.current_at_ms = Some(clock::boot_ms());
             times.current_primary_ms = Some(primary_ms);
@@ -89,10 +92,15 @@ impl Lag {
         Some(clock::boot_ms() - self.times.lock().current_at_ms?)
     }
 
-    /// Returns how long ago this node last heard a primary or was one, in milliseconds.
+    /// Returns how long ago this node last heard a primary or was one, in milliseconds. The
+    /// primary returns how long ago it heard its predecessor.
     #[must_use]
-    pub fn heard_ms_ago(&self) -> Option<u64> {
-        let at_ms = self.times.lock().heard_at_ms?;
+    pub fn heard_ms_ago(&self, is_primary: bool) -> Option<u64> {
+        let times = self.times.lock();
+        let at_ms = match is_primary {
+            true => times.followed_at_ms?,
+            false => times.heard_at_ms?,
+        };
         u64::try_from(clock::boot_ms() - at_ms).ok()
     }
 

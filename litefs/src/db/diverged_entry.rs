@@ -131,6 +131,9 @@ pub struct Entry {
     pub winner: Option<Winner>,
     /// The most transactions that were lost. `None` if the point of divergence is unknown.
     pub lost_count: Option<u64>,
+    /// This node made the records as the primary, and has not compacted them.
+    #[serde(default)]
+    pub is_original: bool,
     /// The transactions that the log had.
     pub transactions: Logged,
     /// The database; none if there were too many copies already, too little room, or no pages.
@@ -140,12 +143,18 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Describes the entry for the records of incidents.
+    /// Returns whether exactly `lost_count` transactions were lost.
     ///
     /// The histories may part inside a record that joins several commits. The count is exact if no
     /// record does, or if the records are the originals that the lost primary made, so other nodes
     /// had each of them whole or not at all.
-    pub(crate) fn as_lost(&self, is_original: bool) -> incident::LostEntry {
+    pub(crate) fn is_count_exact(&self) -> bool {
+        (self.lost_count)
+            .is_some_and(|count| self.is_original || count == self.transactions.record_count)
+    }
+
+    /// Describes the entry for the records of incidents.
+    pub(crate) fn as_lost(&self) -> incident::LostEntry {
         let txid = |pos: &str| pos.parse::<ltx::Pos>().ok().map(|pos| pos.txid);
         let fork = self.fork.as_deref().filter(|_| self.lost_count.is_some());
         incident::LostEntry {
@@ -153,8 +162,7 @@ impl Entry {
             entry: self.id.clone(),
             epoch: self.epoch,
             count: self.lost_count,
-            is_exact: (self.lost_count)
-                .is_some_and(|count| is_original || count == self.transactions.record_count),
+            is_exact: self.is_count_exact(),
             first: fork.and_then(txid).map(|txid| txid.next().to_string()),
             last: txid(&self.last)
                 .map(|txid| txid.to_string())

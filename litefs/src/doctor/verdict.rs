@@ -131,6 +131,7 @@ fn availability(status: &Status) -> Vec<Problem> {
 fn diverged(row: &NodeRow) -> Option<Problem> {
     let kept = row.diverged.as_ref().filter(|kept| !kept.is_empty())?;
     let counted = kept.iter().map(|db| match db.tx_count {
+        Some(count) if db.is_exact => format!("{count} of {}", db.database),
         Some(count) => format!("up to {count} of {}", db.database),
         None => format!("an unknown number of {}", db.database),
     });
@@ -208,9 +209,13 @@ fn not_replicated(row: &NodeRow) -> Option<Problem> {
 }
 
 fn backup(status: &Status) -> Option<Problem> {
-    let why = status.backup.as_ref()?.health.problem.as_ref()?;
+    let backup = status.backup.as_ref()?;
+    let why = backup.health.problem.as_ref()?;
     let text = format!("the backup has a problem: {why}");
-    Some(problem("backup", &[], text))
+    Some(Problem {
+        since_ms: before(status, backup.problem_for_ms),
+        ..problem("backup", &[], text)
+    })
 }
 
 fn other_clusters(status: &Status) -> Vec<Problem> {

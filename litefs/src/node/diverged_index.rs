@@ -42,6 +42,7 @@ impl DivergedIndex {
             database: entry.database.clone(),
             entry_count: 1,
             tx_count: entry.lost_count,
+            is_exact: entry.is_count_exact(),
             since_ms: Some(entry.when_ms).filter(|ms| *ms > 0),
         };
         self.entries.lock().insert(entry.id.clone(), one);
@@ -65,6 +66,7 @@ impl DivergedIndex {
             let add = |sum: &mut DbDiverged| {
                 let counts = sum.tx_count.zip(one.tx_count);
                 sum.entry_count += 1;
+                sum.is_exact &= one.is_exact;
                 sum.tx_count = counts.map(|(sum, more)| sum.saturating_add(more));
                 sum.since_ms = sum.since_ms.min(one.since_ms);
             };

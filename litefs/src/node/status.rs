@@ -193,7 +193,7 @@ impl Desk {
             diverged: (detail.has_databases())
                 .then(|| self.diverged.summary())
                 .flatten(),
-            primary_heard_ms_ago: self.ports.lag.heard_ms_ago(),
+            primary_heard_ms_ago: self.ports.lag.heard_ms_ago(is_primary),
             members_heard_ms_ago: self.members_heard_ms_ago(),
             database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
             counters: (detail == Detail::Summary).then(|| self.counters()),
@@ -428,9 +428,10 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
 
     let mut found = members_of(&heard, newest, primary_id.as_ref(), &answers);
     // A former primary still lists the replicas that have left it for the new one.
-    let mut replicas: Vec<&ReplicaSeen> = heard.iter().flat_map(|s| &s.replicas).collect();
-    replicas.sort_by_key(|replica| (!replica.is_connected, replica.heard_ms_ago));
-    for replica in replicas {
+    let listed = (heard.iter()).flat_map(|s| s.replicas.iter().map(move |replica| (replica, *s)));
+    let mut replicas = Vec::from_iter(listed);
+    replicas.sort_by_key(|(replica, _)| (!replica.is_connected, replica.heard_ms_ago));
+    for (replica, lister) in replicas {
         match found.get_mut(&replica.id) {
             // Reached by others, if not from here.
             Some(known) if known.databases.is_empty() && replica.is_connected => {
@@ -438,7 +439,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
             }
             Some(_) => {}
             None => {
-                found.insert(replica.id.clone(), unlisted(replica));
+                found.insert(replica.id.clone(), unlisted(replica, lister));
             }
         }
     }
@@ -570,11 +571,15 @@ fn members_of(
 }
 
 /// Returns the row of a replica that is not a member, and has no known address.
-fn unlisted(replica: &ReplicaSeen) -> Found {
-    let error = format!(
-        "last heard {} s ago by the primary",
-        replica.heard_ms_ago / 1000
-    );
+fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
+    // Since an earlier epoch of the lister, the replica may have followed another, or been primary.
+    let is_of_this_epoch =
+        |ms: &u64| lister.is_primary && lister.primary_heard_ms_ago.is_none_or(|since| *ms < since);
+    let heard_ms_ago = Some(replica.heard_ms_ago).filter(is_of_this_epoch);
+    let error = match heard_ms_ago {
+        Some(ms) => format!("last heard {} s ago by the primary", ms / 1000),
+        None => "not heard since the primary changed".to_owned(),
+    };
     let node = Peer {
         id: replica.id.clone(),
         hostname: replica.hostname.clone(),
@@ -587,7 +592,7 @@ fn unlisted(replica: &ReplicaSeen) -> Found {
         },
         false => NodeRow {
             error: Some(error),
-            heard_ms_ago: Some(replica.heard_ms_ago),
+            heard_ms_ago,
             ..bare_row(node, NodeRole::Unreachable)
         },
     };

@@ -52,7 +52,7 @@ fn the_verdict_names_lost_commits_until_they_are_discarded_and_then_a_dead_voter
     cluster.assert_same("a.db");
 
     let named = format!(
-        "warning: node{former} keeps diverged transactions, which the cluster has lost: up to 1 of \
+        "warning: node{former} keeps diverged transactions, which the cluster has lost: 1 of \
          a.db. Run `litefs lost list --url http://"
     );
     for restarts in [false, true] {

@@ -289,18 +289,12 @@ impl Diverged<'_> {
         if let Some(tell) = self.files.node.hooks.on_diverged.get() {
             tell(&entry);
         }
-        self.observe(&entry, divergence.fork);
-        Ok(older)
-    }
-
-    /// Tells the records of incidents of a new entry.
-    fn observe(&self, entry: &Entry, fork: Option<Pos>) {
-        let node = &self.files.node;
-        let is_original = fork.is_some_and(|fork| !self.log.is_compacted_after(fork.txid))
-            && node.role.was_primary.load(Ordering::Acquire);
-        node.hooks
+        self.files
+            .node
+            .hooks
             .observations
-            .note_lost(entry.as_lost(is_original));
+            .note_lost(entry.as_lost());
+        Ok(older)
     }
 
     fn say_kept(&self, entry: &Entry, path: &Path) {
@@ -382,6 +376,9 @@ impl Diverged<'_> {
                 epoch,
                 pos: pos.to_string(),
             }),
+            is_original: (divergence.fork)
+                .is_some_and(|fork| !self.log.is_compacted_after(fork.txid))
+                && self.files.node.role.was_primary.load(Ordering::Acquire),
             lost_count: divergence
                 .fork
                 .filter(|_| divergence.reason != Reason::NotInLog)
@@ -529,6 +526,7 @@ mod tests {
             fork: None,
             winner: None,
             lost_count: Some(2),
+            is_original: false,
             transactions: Logged::default(),
             copy: None,
             note: None,

@@ -27,6 +27,7 @@ pub(crate) fn kept(database: &str, tx_count: Option<u64>, since_ms: i64) -> DbDi
         database: database.to_owned(),
         entry_count: 1,
         tx_count,
+        is_exact: false,
         since_ms: Some(since_ms),
     }
 }

@@ -1,6 +1,7 @@
 use super::sample::{NOW_MS, healthy, kept, row, silence};
 use super::*;
 use crate::api::backup::BackupStatus;
+use crate::api::status::DbDiverged;
 use crate::api::status::LeaseLength;
 use crate::base::illness::{Cause, Illness};
 
@@ -25,6 +26,7 @@ fn fail_backup(status: &mut Status) {
     status.backup = Some(BackupStatus {
         url: "s3://b".to_owned(),
         is_encrypted: false,
+        problem_for_ms: Some(3000),
         health,
     });
 }
@@ -48,6 +50,12 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
         (|s| fill_disk(&mut s.nodes[1]), Degraded, "ill-node", "is ill: the disk is full: remove"),
         (|s| { silence(s, 2, None); fill_disk(&mut s.nodes[0]) }, Down, "ill-node silent-voters", "n1"),
         (|s| s.nodes[1].diverged = Some(vec![]), Healthy, "", ""),
+        (
+            |s| s.nodes[1].diverged = Some(vec![DbDiverged { is_exact: true, ..kept("a.db", Some(5), 1) }]),
+            Degraded,
+            "diverged",
+            "has lost: 5 of a.db",
+        ),
         (
             |s| s.nodes[1].diverged = Some(vec![kept("a.db", Some(2), 1), kept("b.db", None, 1)]),
             Degraded,
@@ -113,7 +121,7 @@ fn a_problem_has_a_time_only_if_a_node_knows_it() {
         (|s| fill_disk(&mut s.nodes[1]), Some(NOW_MS - 4000)),
         (|s| s.nodes[1].diverged = Some(vec![kept("a", None, 8), kept("b", None, 5)]), Some(5)),
         (|s| lag(s, 9000), None),
-        (fail_backup, None),
+        (fail_backup, Some(NOW_MS - 3000)),
     ];
     for (index, (change, since_ms)) in cases.iter().enumerate() {
         let found = after(*change);

@@ -38,6 +38,8 @@ pub(super) struct Backups {
     counters: Arc<Counters>,
     /// The writer, or why there is none, while this node is the primary. A leaf lock.
     writer: Mutex<Option<Result<Arc<Backup>, Error>>>,
+    /// When this primary first saw the present problem. A leaf lock.
+    problem_since: Mutex<Option<Instant>>,
 }
 
 /// What a writer needs to know about the node's role.
@@ -55,6 +57,7 @@ impl Backups {
             ports,
             counters: Arc::default(),
             writer: Mutex::default(),
+            problem_since: Mutex::default(),
         })
     }
 
@@ -168,6 +171,7 @@ impl Backups {
 
     fn stop(&self) {
         let writer = self.writer.lock().take();
+        *self.problem_since.lock() = None;
         writer
             .into_iter()
             .flatten()
@@ -202,10 +206,14 @@ impl Backups {
             problem: Some(error.to_string()),
             ..Health::default()
         };
+        let health = writer.map_or_else(failed, |writer| writer.health());
+        let mut since = self.problem_since.lock();
+        *since = (health.problem.is_some()).then(|| since.unwrap_or_else(Instant::now));
         Some(BackupStatus {
             url: destination.url(),
             is_encrypted: destination.key_id.is_some(),
-            health: writer.map_or_else(failed, |writer| writer.health()),
+            problem_for_ms: since.and_then(|at| at.elapsed().as_millis().try_into().ok()),
+            health,
         })
     }
 

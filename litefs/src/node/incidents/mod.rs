@@ -196,7 +196,7 @@ impl Recorder {
                 _ => false,
             });
             if entry.when_ms >= since_ms - UNSAVED_MS && !is_reported {
-                node.hooks.observations.note_lost(entry.as_lost(false));
+                node.hooks.observations.note_lost(entry.as_lost());
             }
         }
     }

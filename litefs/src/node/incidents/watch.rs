@@ -99,7 +99,7 @@ impl Watch {
         self.lonely_count = if is_lonely { self.lonely_count + 1 } else { 0 };
         // After a start in order, the other voters may still be starting.
         let is_starting =
-            ports.lag.heard_ms_ago().is_none() && ports.last_run.ending == Ending::Clean;
+            ports.lag.heard_ms_ago(false).is_none() && ports.last_run.ending == Ending::Clean;
         let patience = if is_starting { DEPLOY } else { SILENCE };
         if self.lonely_count == patience.as_secs() && self.needs_primary() {
             let (quiet_ms, missing) = (ports.quiet_ms(), None);

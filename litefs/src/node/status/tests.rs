@@ -197,6 +197,29 @@ fn followers_are_known_from_the_primary_and_strangers_are_named() {
 }
 
 #[test]
+fn a_departed_node_is_not_silent_since_it_followed_in_an_earlier_epoch() {
+    let silence = |mut lister: NodeStatus, primary_heard_ms_ago| {
+        lister.primary_heard_ms_ago = primary_heard_ms_ago;
+        lister.replicas = vec![ReplicaSeen {
+            id: show_id(8),
+            hostname: "node8".to_owned(),
+            is_connected: false,
+            round_trip_ms: None,
+            illness: None,
+            is_draining: false,
+            heard_ms_ago: 61_000,
+            databases: Vec::new(),
+        }];
+        let mut rows = put_together(lister, Vec::new()).nodes.into_iter();
+        (rows.find(|row| row.node.id == show_id(8)).unwrap()).heard_ms_ago
+    };
+    assert_eq!(silence(primary(1, &[]), None), Some(61_000));
+    assert_eq!(silence(primary(1, &[]), Some(90_000)), Some(61_000));
+    assert_eq!(silence(primary(1, &[]), Some(5000)), None);
+    assert_eq!(silence(node(1, &[]), Some(10)), None);
+}
+
+#[test]
 fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
     let with_follower = |status: NodeStatus, is_connected| NodeStatus {
         replicas: vec![ReplicaSeen {
