@@ -56,7 +56,8 @@ pub(super) async fn run(election: Arc<Election>) {
     let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
     loop {
         let now = Circumstances::of(&views.borrow_and_update(), election.ports.primary_epoch());
-        let is_needed = now.primary_epoch.is_some() && (now.has_gated() || node.gates.is_any_on());
+        let is_needed =
+            now.primary_epoch.is_some() && (now.has_gated() || node.gates().is_any_on());
         // Other clusters pay nothing for a commit. Subscribe first, and list after.
         let looks_at_all = now != known || changes.is_none();
         changes = is_needed.then(|| changes.take().unwrap_or_else(|| node.hub.subscribe()));

@@ -145,7 +145,10 @@ impl Quorum {
     }
 
     fn gated_store(&self) -> Option<Arc<Store>> {
-        self.node.gates.is_any_on().then(|| self.store.upgrade())?
+        self.node
+            .gates()
+            .is_any_on()
+            .then(|| self.store.upgrade())?
     }
 
     /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no

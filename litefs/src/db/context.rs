@@ -69,8 +69,7 @@ pub struct NodeContext {
     pub disk: Arc<dyn Disk>,
     /// Tells subscribers that a database has a new position.
     pub hub: ChangeHub,
-    /// The gates of the databases, for `durability: gated`.
-    pub gates: super::gating::Gates,
+
     /// Whether a replica may need what the logs hold.
     pub history: Arc<History>,
     /// The newest ranges, packed for far replicas.
@@ -183,6 +182,8 @@ pub struct Hooks {
     pub on_position: OnceLock<OnPosition>,
     /// Calls for good copies of damaged pages.
     pub repairs: Repairs,
+    /// Releases the output that waits for the commits of gated databases.
+    pub gates: super::gating::Gates,
     /// Takes observations for the records of incidents.
     pub observations: crate::base::observations::Observations,
 }
@@ -222,7 +223,7 @@ impl NodeContext {
             hooks: Hooks::default(),
             disk: Arc::new(RealDisk),
             hub: ChangeHub::new(),
-            gates: Default::default(),
+
             history: Arc::new(History::new(None, None)),
             packed: Default::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
@@ -250,6 +251,12 @@ impl NodeContext {
             .get()
             .map(AsRef::as_ref)
             .filter(|gate| gate.waits(db))
+    }
+
+    /// Returns what the gates of the databases share.
+    #[must_use]
+    pub fn gates(&self) -> &super::gating::Gates {
+        &self.hooks.gates
     }
 
     /// Returns whether the cluster's settings make a database gated, as far as this node knows them.

@@ -171,7 +171,7 @@ impl Db {
 
     /// Returns the gate, for `durability: gated`.
     #[must_use]
-    pub fn gate(&self) -> &super::gating::Gate {
+    pub fn gate(&self) -> &super::Gate {
         &self.status.gate
     }
 

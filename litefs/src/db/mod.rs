@@ -22,10 +22,11 @@
 //! | `role_lock`, `old_pages` | one role's view of the lock; the pages before a commit |
 //! | `history`, `programs`, `damage` | the log and its readers; the programs; the damaged pages |
 //! | `status`, `activity` | the state that needs no lock; counters |
-//! | `gating` | what is confirmed, with `durability: gated` |
+//! | `gate` | what is confirmed, with `durability: gated` |
 //! | `diverged` | saves transactions that the new primary lacks |
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
+//! | `gating` | the marks for which the output of programs waits |
 //! | `packed`, `diverged_entry` | ranges in few bytes, for far replicas; the file `lost.json` |
 //! | `page_checksums`, `log` | the checksum of each page; the crate `txlog` |
 //! | `range`, `error`, `steps` | shared types, errors, and labels of disk writes |
@@ -55,6 +56,7 @@ mod diverged_entry;
 mod drop;
 mod error;
 pub mod files;
+mod gate;
 pub mod gating;
 pub mod history;
 mod old_pages;
@@ -93,6 +95,7 @@ pub use drop::Ended;
 pub use error::{Busy, DbError};
 pub(crate) use files::stamp::COARSE_TICK;
 pub use files::{DbFiles, paths::DbPaths};
+pub use gate::Gate;
 pub use history::{History, retention::ReadPosition};
 pub(crate) use primary::pending::is_same_file;
 pub use primary::{Primary, full_scan::Scanned};

@@ -12,7 +12,7 @@ use ltx::{PageSize, Pos};
 use parking_lot::Mutex;
 
 use super::activity::Activity;
-use super::gating::Gate;
+use super::gate::Gate;
 use super::range::Applied;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
@@ -68,7 +68,7 @@ impl Loan {
 
 impl Status {
     pub(super) fn new(files: &DbFiles, is_writable: bool) -> Status {
-        (files.node.gates.writable_count).fetch_add(is_writable.into(), Ordering::SeqCst);
+        (files.node.gates().writable_count).fetch_add(is_writable.into(), Ordering::SeqCst);
         Status {
             gate: Gate::new(files),
             files: files.clone(),
@@ -86,7 +86,7 @@ impl Status {
 
     /// Announces a change of the role. The caller holds the lock of the database.
     pub(super) fn set_writable(&self, is_writable: bool) {
-        let count = &self.files.node.gates.writable_count;
+        let count = &self.files.node.gates().writable_count;
         match (
             self.is_writable.swap(is_writable, Ordering::AcqRel),
             is_writable,

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -49,12 +50,12 @@ impl Marks {
 
     /// Begins to take a mark. Returns nothing if all that programs can have seen is confirmed.
     pub(super) fn take(self: &Arc<Self>) -> Option<Marking> {
-        if !self.node.gates.is_any_on() {
+        if !self.node.gates().is_any_on() {
             return None;
         }
         let written = self.written();
         if written.len() <= FEW && written.iter().all(|db| db.primary().has_no_news()) {
-            let mark = Some(self.node.gates.mark()).filter(|mark| !mark.is_clear())?;
+            let mark = Some(self.node.gates().mark()).filter(|mark| !mark.is_clear())?;
             return Some(Box::pin(std::future::ready(confirming(Some(mark)))));
         }
         let (sender, marked) = oneshot::channel();
@@ -64,12 +65,12 @@ impl Marks {
             tokio::task::spawn_blocking(move || this.serve());
         }
         asked.get_or_insert_default().push(sender);
-        Some(Box::pin(async { confirming(marked.await.ok()) }))
+        Some(Box::pin(marked.map(|mark| confirming(mark.ok()))))
     }
 
     /// Returns the gated databases that may have commits which are not captured.
     fn written(&self) -> Vec<Arc<Db>> {
-        if !self.node.gates.is_any_writable() {
+        if !self.node.gates().is_any_writable() {
             return Vec::new();
         }
         (self.store)
@@ -105,7 +106,7 @@ impl Marks {
                 }
                 std::thread::sleep(RETRY);
             }
-            let mark = self.node.gates.mark();
+            let mark = self.node.gates().mark();
             for sender in waiting {
                 let _ = sender.send(mark.clone());
             }

@@ -242,7 +242,7 @@ impl ProxyNode for Proxied {
     }
 
     fn is_gating(&self) -> bool {
-        self.ports.node.gates.is_any_on()
+        self.ports.node.gates().is_any_on()
     }
 
     fn is_gated(&self, name: &DbName) -> bool {
@@ -255,11 +255,11 @@ impl ProxyNode for Proxied {
     }
 
     fn history(&self) -> u64 {
-        self.ports.node.gates.history()
+        self.ports.node.gates().history()
     }
 
     fn is_program_outdated(&self) -> bool {
-        self.ports.node.gates.are_programs_outdated()
+        self.ports.node.gates().are_programs_outdated()
     }
 
     fn snapshot_time(&self) -> Duration {

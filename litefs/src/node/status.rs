@@ -147,7 +147,7 @@ impl Desk {
                 .flat_map(|s| &s.databases)
                 .map(|(db, value)| (db.clone(), show_durability(*value)))
                 .collect(),
-            history: Some(self.ports.node.gates.history()),
+            history: Some(self.ports.node.gates().history()),
             preferred_region: state
                 .map(|s| s.preferred_region.clone())
                 .unwrap_or_default(),

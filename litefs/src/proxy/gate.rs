@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::body::BodyError;
-use super::port::{Confirming, ProxyNode};
+use super::port::{Confirming, Marking, ProxyNode};
 use crate::base::timeouts::COMMIT_PATIENCE;
 
 /// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
@@ -46,26 +46,27 @@ pub(super) struct Gate {
 
 impl Gate {
     /// Begins to take a mark. Returns nothing if the output that was read may leave at once.
-    fn mark(&self) -> Option<futures_util::future::BoxFuture<'static, Confirming>> {
+    fn mark(&self) -> Option<Marking> {
         let marking = self.node.mark();
         if marking.is_none() && self.node.history() == self.history {
             return None;
         }
-        let (gate, began) = (self.clone(), Instant::now());
-        Some(Box::pin(async move {
-            let confirming = match marking {
-                Some(marking) => gate.in_time(began, marking).await,
-                None => None,
+        Some(Box::pin(self.clone().marked(Instant::now(), marking)))
+    }
+
+    /// Waits until the mark is taken. Without one, the history number has changed.
+    async fn marked(self, began: Instant, marking: Option<Marking>) -> Confirming {
+        let confirming = match marking {
+            Some(marking) => self.in_time(began, marking).await,
+            None => None,
+        };
+        Box::pin(async move {
+            let is_confirmed = match confirming {
+                Some(confirming) => self.in_time(began, confirming).await == Some(true),
+                None => false,
             };
-            let verdict = async move {
-                let is_confirmed = match confirming {
-                    Some(confirming) => gate.in_time(began, confirming).await == Some(true),
-                    None => false,
-                };
-                is_confirmed && gate.node.history() == gate.history
-            };
-            Box::pin(verdict) as Confirming
-        }))
+            is_confirmed && self.node.history() == self.history
+        })
     }
 
     /// Waits for a step of a mark, for as long as output may wait.

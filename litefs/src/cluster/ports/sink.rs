@@ -167,7 +167,7 @@ impl Sink for StoreSink {
     }
 
     fn has_gated(&self) -> bool {
-        self.ports.node.gates.is_any_on()
+        self.ports.node.gates().is_any_on()
     }
 
     fn set_gated(

@@ -217,7 +217,7 @@ impl Source for StoreSource {
     }
 
     fn confirmations(&self) -> Option<Changes> {
-        Some(self.ports.node.gates.news.subscribe())
+        Some(self.ports.node.gates().news.subscribe())
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {

@@ -9,14 +9,13 @@
 //! | module | job |
 //! |---|---|
 //! | this one | what the databases of a node share: marks, and the history number |
-//! | `gate` | one database: its marks, and its marker on disk |
+//! | `db::gate` | one database: its marks, and its marker on disk |
 //! | `confirmation` | decides what is confirmed |
 //!
 //! INV-GATE-3: output leaves only after a [`Mark`] that was taken after it is confirmed, and if the
 //! history number is then still the one from before its request.
 
 pub(crate) mod confirmation;
-mod gate;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -25,25 +24,30 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-pub use self::gate::Gate;
 use crate::base::ChangeHub;
 use crate::base::memory::Budget;
 
 /// The gates of all databases of a node.
 #[derive(Debug)]
 pub struct Gates {
-    on_count: AtomicUsize,
+    pub(super) on_count: AtomicUsize,
     /// The databases that programs may write on this node, gated or not.
     pub(super) writable_count: AtomicUsize,
     /// The gates whose programs see more than is confirmed, by address. Order: after `Gate::state`.
-    ahead: Mutex<HashMap<usize, Weak<Gate>>>,
-    history: watch::Sender<u64>,
+    pub(super) ahead: Mutex<HashMap<usize, Weak<dyn Marked>>>,
+    pub(super) history: watch::Sender<u64>,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
     /// The bytes that the queues of a replica may still take.
     queue_room: OnceLock<Arc<Semaphore>>,
     /// Announces each database whose gate was switched, or whose confirmed position has moved.
     pub news: ChangeHub,
+}
+
+/// The gate of one database, as a mark needs it.
+pub(super) trait Marked: Send + Sync {
+    /// Returns this database's part of a mark, unless all that programs see is confirmed.
+    fn mark(&self) -> Option<watch::Receiver<bool>>;
 }
 
 /// Everything that programs could have seen at one moment.
@@ -105,7 +109,7 @@ impl Gates {
     /// Takes a mark. The caller has captured the commits of all writable databases.
     #[must_use]
     pub fn mark(&self) -> Mark {
-        let ahead: Vec<Weak<Gate>> = self.ahead.lock().values().cloned().collect();
+        let ahead: Vec<Weak<dyn Marked>> = self.ahead.lock().values().cloned().collect();
         let gates = ahead.iter().filter_map(Weak::upgrade);
         Mark(gates.filter_map(|gate| gate.mark()).collect())
     }

@@ -87,7 +87,7 @@ impl Replica<'_> {
             return Ok(false);
         };
         let len = range.ltx.len() + pages.copied_len();
-        let Some(_room) = self.node.gates.take_room(len, self.node.memory) else {
+        let Some(_room) = self.node.gates().take_room(len, self.node.memory) else {
             return Ok(false);
         };
         self.append_records(one)?;

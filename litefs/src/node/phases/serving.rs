@@ -116,25 +116,7 @@ impl Serving {
             leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
-        if joined.elected.is_none() && ports.node.is_primary() {
-            // The data directory may come from a cluster that elects. Nothing is confirmed here.
-            for db in ports.store.all() {
-                // A marker that stays is tried again at the next start.
-                let _ = db.gate().switch_off();
-            }
-        }
-        let front = crate::proxy::Front::new(
-            Arc::new(proxied::Proxied {
-                region: config.lease.election.region.clone(),
-                marks: crate::node::marks::Marks::new(ports.node.clone(), ports.store.clone()),
-                programs: roles.programs.clone(),
-                ports: ports.clone(),
-                election: joined.election(),
-                target: target.subscribe(),
-            }),
-            config.proxy.as_ref(),
-            dialer,
-        );
+        let front = front(config, joined);
         let desk = desk(config, joined, &front, &backups);
         let recorder = Recorder::start(
             config,
@@ -233,4 +215,25 @@ impl Serving {
         // A panic is in the log.
         let _ = recording.await;
     }
+}
+
+/// Makes the proxy, and the routes that every node has of it.
+fn front(config: &Resolved, joined: &Joined) -> Arc<crate::proxy::Front> {
+    let ports = &joined.roles.ports;
+    if joined.elected.is_none() && ports.node.is_primary() {
+        // The data directory may come from a cluster that elects. Nothing is confirmed here.
+        for db in ports.store.all() {
+            // A marker that stays is tried again at the next start.
+            let _ = db.gate().switch_off();
+        }
+    }
+    let node = proxied::Proxied {
+        region: config.lease.election.region.clone(),
+        marks: crate::node::marks::Marks::new(ports.node.clone(), ports.store.clone()),
+        programs: joined.roles.programs.clone(),
+        ports: ports.clone(),
+        election: joined.election(),
+        target: joined.target.subscribe(),
+    };
+    crate::proxy::Front::new(Arc::new(node), config.proxy.as_ref(), &ports.dialer)
 }

@@ -11,8 +11,8 @@ use ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::Gates;
-use super::confirmation::Confirmation;
+use super::gating::confirmation::Confirmation;
+use super::gating::{Gates, Marked};
 use crate::base::disk::OpenMode;
 use crate::db::{DbError, DbFiles, Marker, steps};
 
@@ -61,7 +61,7 @@ impl Gate {
     }
 
     fn gates(&self) -> &Gates {
-        &self.files.node.gates
+        self.files.node.gates()
     }
 
     /// Returns whether output waits for the commits of this database.
@@ -228,19 +228,6 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns this database's part of a mark.
-    pub(super) fn mark(&self) -> Option<watch::Receiver<bool>> {
-        let mut locked = self.state.lock();
-        let State { known, marks, .. } = locked.as_mut()?;
-        let txid = known.mark()?;
-        if marks.back().is_none_or(|(last, _)| *last != txid) {
-            // Without a majority, only the timeouts of the requests bound the list.
-            while marks.pop_front_if(|(_, mark)| mark.is_closed()).is_some() {}
-            marks.push_back((txid, watch::Sender::new(false)));
-        }
-        marks.back().map(|(_, mark)| mark.subscribe())
-    }
-
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> Option<T> {
         (self.is_on()).then(|| self.state.lock().as_ref().map(read))?
     }
@@ -254,7 +241,10 @@ impl Gate {
         }
         let mut ahead = self.gates().ahead.lock();
         match state.known.mark() {
-            Some(_) => ahead.insert(self.this.as_ptr().addr(), self.this.clone()),
+            Some(_) => ahead.insert(
+                self.this.as_ptr().addr(),
+                self.this.clone() as Weak<dyn Marked>,
+            ),
             None => ahead.remove(&self.this.as_ptr().addr()),
         };
     }
@@ -262,6 +252,20 @@ impl Gate {
     fn leave(&self) {
         self.gates().ahead.lock().remove(&self.this.as_ptr().addr());
         self.gates().on_count.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Marked for Gate {
+    fn mark(&self) -> Option<watch::Receiver<bool>> {
+        let mut locked = self.state.lock();
+        let State { known, marks, .. } = locked.as_mut()?;
+        let txid = known.mark()?;
+        if marks.back().is_none_or(|(last, _)| *last != txid) {
+            // Without a majority, only the timeouts of the requests bound the list.
+            while marks.pop_front_if(|(_, mark)| mark.is_closed()).is_some() {}
+            marks.push_back((txid, watch::Sender::new(false)));
+        }
+        marks.back().map(|(_, mark)| mark.subscribe())
     }
 }
 
