@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use consensus::{Durability, View};
 use futures_util::future::OptionFuture;
@@ -89,19 +89,30 @@ pub(super) async fn run(election: Arc<Election>) {
 }
 
 impl Election {
-    /// Switches the gates of the primary as the cluster's settings say.
-    pub(super) fn switch_gates(&self, dbs: &[Arc<Db>]) {
+    /// Switches the gates of the primary as the cluster's settings say. Blocks.
+    fn switch_gates(&self, dbs: &[Arc<Db>]) {
         let is_current = self.cluster.watch().borrow().is_current;
         for db in dbs.iter().filter(|_| self.ports.node.is_primary()) {
             if self.quorum.is_gated(db.name()) {
                 db.status().switch_gate_on();
             } else if is_current
                 && db.gate().is_on()
+                && !self.owes_confirmation(db)
                 && let Err(error) = db.gate().switch_off()
             {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot note that the durability is no longer gated");
             }
         }
+    }
+
+    /// Returns whether a database has become `quorum` while some of its commits are not confirmed.
+    fn owes_confirmation(&self, db: &Db) -> bool {
+        let is_captured = || {
+            db.primary()
+                .capture_visible(Instant::now())
+                .unwrap_or(false)
+        };
+        self.quorum.hides(db.name()) && (!is_captured() || db.gate().is_ahead())
     }
 
     /// Refuses `gated` unless every member and every replica knows it. An older node would show
@@ -137,7 +148,8 @@ impl Election {
             .map_or(Ok(()), |name| Err(is_old(&name)))
     }
 
-    /// Has this node count for the commits of gated databases. Returns those that failed. Blocks.
+    /// Has this node count for the commits of gated databases. Returns those to look at again.
+    /// Blocks.
     fn sync_gated(&self, mut dbs: Vec<Arc<Db>>) -> Vec<DbName> {
         self.switch_gates(&dbs);
         dbs.retain(|db| db.gate().is_on());
@@ -149,7 +161,8 @@ impl Election {
                 tracing::error!(db = %db.name(), error, "this node does not count for commits, will try again");
             }
             self.quorum.confirm(db);
-            error.is_none()
+            // A gate that is on its way off needs another look.
+            error.is_none() && self.quorum.is_gated(db.name())
         });
         let failed = dbs.iter().zip(is_synced).filter(|(_, is_ok)| !is_ok);
         failed.map(|(db, _)| db.name().clone()).collect()

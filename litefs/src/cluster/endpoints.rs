@@ -538,7 +538,9 @@ impl ClusterApi for Cluster {
             // A later request may have changed the setting again.
             let _ = tokio::time::timeout(SETTLE, is_known).await;
             // The promise of `gated` begins before the command returns.
-            self.election.switch_gates(&self.election.ports.store.all());
+            if self.election.ports.node.is_primary() {
+                self.election.ports.switch_gates_on();
+            }
             self.election.ports.warn_of_unheld();
             Ok(self.election.ports.unheld())
         })

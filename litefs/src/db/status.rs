@@ -38,8 +38,17 @@ pub struct Status {
     pub(super) cut_off: Mutex<CutOff>,
     pub(super) activity: Activity,
     pub(super) gate: Arc<Gate>,
+    pub(super) last_scan: Mutex<Option<LastScan>>,
     /// When the database was opened, in milliseconds since 1970.
     pub(super) opened_ms: i64,
+}
+
+/// The last scan of a gated database that left no commit out.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastScan {
+    pub(super) began: Instant,
+    /// The stamp of the file, if that was a stand-in.
+    pub(super) stand_in: Option<Stamp>,
 }
 
 /// Whether a database is lent or borrowed for write forwarding.
@@ -71,6 +80,7 @@ impl Status {
         (files.node.gates().writable_count).fetch_add(is_writable.into(), Ordering::SeqCst);
         Status {
             gate: Gate::new(files),
+            last_scan: Mutex::default(),
             files: files.clone(),
             is_writable: is_writable.into(),
             loan: Loan::None.encode().into(),

@@ -28,10 +28,11 @@ impl LiteVolume {
         db.is_borrowed() || self.node.gate_of(db.name()).is_some()
     }
 
-    /// Returns whether commits wait for other nodes, or the starting node does not know that yet.
+    /// Returns whether litefs must see each commit of a journal: commits or output wait for other
+    /// nodes, or the starting node does not know that yet.
     pub(super) fn journal_waits(&self, main: &Path) -> bool {
         self.node.role.is_candidate && self.node.hooks.gate.get().is_none()
-            || self.owner(main).is_some_and(|db| self.commits_wait(&db))
+            || (self.owner(main)).is_some_and(|db| self.commits_wait(&db) || db.gate().is_on())
     }
 
     /// Delays a write to a WAL that completes a commit until the commit may be acknowledged.

@@ -6,7 +6,7 @@
 //! One thread captures for all requests that have asked meanwhile.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -96,9 +96,9 @@ impl Marks {
             };
             *asked = Some(Vec::new());
             drop(asked);
-            let mut left = self.written();
+            let (began, mut left) = (Instant::now(), self.written());
             loop {
-                left.retain(|db| !capture(db));
+                left.retain(|db| !capture(db, began));
                 // Each request gives up at its own deadline.
                 waiting.retain(|sender| !sender.is_closed());
                 if left.is_empty() || waiting.is_empty() {
@@ -114,9 +114,9 @@ impl Marks {
     }
 }
 
-/// Returns whether all commits that programs could see before the call are captured.
-fn capture(db: &Db) -> bool {
-    db.primary().capture_visible().unwrap_or_else(|error| {
+/// Returns whether all commits that programs could see at `asked` are captured.
+fn capture(db: &Db, asked: Instant) -> bool {
+    db.primary().capture_visible(asked).unwrap_or_else(|error| {
         let error = chain(&error);
         if is_news(format_args!("mark {}", db.name()), &error) {
             tracing::error!(db = %db.name(), error, "cannot capture, so responses are held");

@@ -107,7 +107,7 @@ async fn supervise(
     let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
     let end = tokio::select! {
         end = run_programs(&supervisor, signals, roles) => end,
-        never = restart_after_losses(&supervisor, &ports.node.gates(), history) => match never {},
+        never = restart_after_losses(&supervisor, ports.node.gates(), history) => match never {},
         never = roles.programs.follow(&supervisor, ports.role.subscribe()) => match never {},
     };
     tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;

@@ -524,7 +524,12 @@ impl Lane {
             Job::Single(What::Permissions(epoch, permissions)) => {
                 sink.set_permissions(&self.db, *epoch, *permissions)?
             }
-            Job::Single(What::Unknown) => sink.settle_unknown(&self.db)?,
+            Job::Single(What::Unknown) => {
+                if sink.settle_unknown(&self.db)? {
+                    work.applied = Applied::default();
+                    self.nak(work, Pos::ZERO);
+                }
+            }
             Job::Single(What::Gated(epoch, confirmed)) => {
                 work.applied = sink.set_gated(&self.db, *epoch, confirmed.is_some())?;
                 if let Some(pos) = confirmed {

@@ -326,13 +326,13 @@ pub trait Sink: Send + Sync + 'static {
     /// it.
     fn unknown_to_primary(&self, db: &DbName);
 
-    /// Handles a database that the primary has never heard of. By default it is kept.
+    /// Handles a database that the primary has never heard of. Returns whether it was removed.
     ///
     /// # Errors
     /// As [`Sink::apply`].
-    fn settle_unknown(&self, db: &DbName) -> Result<(), SinkError> {
+    fn settle_unknown(&self, db: &DbName) -> Result<bool, SinkError> {
         self.unknown_to_primary(db);
-        Ok(())
+        Ok(false)
     }
 
     /// Returns whether any database here is gated. Does not block.

@@ -93,7 +93,8 @@ impl StoreSink {
         StoreSink::of(self.ports.clone(), self.paused.clone(), Sender::Fenced)
     }
 
-    /// Returns a database that the primary sends. The caller holds the guard from `Epochs::check`.
+    /// Returns a database that the primary sends, behind its gate if it has one. The caller holds the
+    /// guard from `Epochs::check`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
         if self.ports.store.has_broken() && self.ports.store.why_broken(name.as_str()).is_some() {
             let opened = self.ports.store.open_broken(name);
@@ -103,10 +104,17 @@ impl StoreSink {
                 noted.map_err(|e| SinkError::Invalid(format!("{name}: {e:#}")))?;
             }
         }
-        self.ports
-            .store
-            .get_or_create(name)
-            .map_err(|e| sink_error(name, e))
+        let (node, store) = (&self.ports.node, &self.ports.store);
+        let db = store.get_or_create(name).map_err(|e| sink_error(name, e))?;
+        let is_gated = match self.sender {
+            Sender::Primary => node.gates().told.lock().contains(name),
+            Sender::Fenced => node.is_gated(name),
+        };
+        if is_gated {
+            db.status().switch_gate_on();
+            db.gate().keep_on().map_err(|e| sink_error(name, e))?;
+        }
+        Ok(db)
     }
 }
 
@@ -177,6 +185,11 @@ impl Sink for StoreSink {
         is_on: bool,
     ) -> Result<Applied, SinkError> {
         let _epoch = self.ports.epochs.check(sender_epoch)?;
+        let told = &self.ports.node.gates().told;
+        match is_on {
+            true => told.lock().insert(name.clone()),
+            false => told.lock().remove(name),
+        };
         if !is_on
             && self
                 .ports
@@ -291,17 +304,18 @@ impl Sink for StoreSink {
         .map_err(|e| sink_error(name, e))
     }
 
-    fn settle_unknown(&self, name: &DbName) -> Result<(), SinkError> {
+    fn settle_unknown(&self, name: &DbName) -> Result<bool, SinkError> {
         let epoch = self.ports.epochs.followed.load(Ordering::Acquire);
         let _epoch = self.ports.epochs.check(epoch)?;
         let gated = (self.ports.store.get(name.as_str())).filter(|db| db.gate().is_on());
         let is_removed = gated.map_or(Ok(false), |db| {
             db.replica().remove_if_never_confirmed(epoch)
         });
-        if !is_removed.map_err(|e| sink_error(name, e))? {
+        let is_removed = is_removed.map_err(|e| sink_error(name, e))?;
+        if !is_removed {
             self.unknown_to_primary(name);
         }
-        Ok(())
+        Ok(is_removed)
     }
 
     fn unknown_to_primary(&self, name: &DbName) {
@@ -425,6 +439,7 @@ impl Sink for StoreSink {
 
     fn connected(&self, primary: &PrimaryInfo) {
         self.has_own.store(false, Ordering::Release);
+        self.ports.node.gates().told.lock().clear();
         *self.ports.opening.lock() = None;
         *self.behind.lock() = Some(primary.hostname.clone());
         self.ports

@@ -94,6 +94,17 @@ impl Confirmation {
         self.is_replacing = true;
     }
 
+    /// Notes that the files are about to be removed, as the primary of an epoch says.
+    pub(crate) fn will_drop(&mut self, epoch: u64, at: Pos) {
+        match self.joined {
+            // One epoch has one history, so the removal follows all that programs have seen.
+            Some((of, end)) if of == epoch && (self.shown..at.txid).contains(&end) => {
+                self.will_show(at)
+            }
+            _ => self.will_replace(),
+        }
+    }
+
     /// Notes the position that the files have. Returns whether they have lost a commit that was
     /// visible and not confirmed: the history number must change then.
     #[must_use]
@@ -220,6 +231,17 @@ mod tests {
             assert!(known.mark() > Some(Txid(8)));
             assert_eq!(known.shows(pos(2, 8)), is_lost);
             assert_eq!((known.confirmed(), known.mark()), (Txid(8), None));
+        }
+    }
+
+    #[test]
+    fn a_removal_loses_nothing_of_the_same_primary() {
+        for (epoch, is_lost) in [(1, false), (2, true)] {
+            let mut known = showing(1..=2);
+            known.joined(1, pos(1, 2));
+            known.will_drop(epoch, pos(0, 7));
+            assert_eq!(known.shows(pos(0, 7)), is_lost);
+            assert_eq!(known.mark(), Some(Txid(7)));
         }
     }
 

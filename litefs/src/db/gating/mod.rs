@@ -17,15 +17,15 @@
 
 pub(crate) mod confirmation;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::base::ChangeHub;
 use crate::base::memory::Budget;
+use crate::base::{ChangeHub, DbName};
 
 /// The gates of all databases of a node.
 #[derive(Debug)]
@@ -36,6 +36,9 @@ pub struct Gates {
     /// The gates whose programs see more than is confirmed, by address. Order: after `Gate::state`.
     pub(super) ahead: Mutex<HashMap<usize, Weak<dyn Marked>>>,
     pub(super) history: watch::Sender<u64>,
+    /// The databases that the followed primary has called gated. It says so once, and an empty or
+    /// removed database may leave the store in between. A leaf lock.
+    pub told: Mutex<HashSet<DbName>>,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
     /// The bytes that the queues of a replica may still take.
@@ -80,6 +83,7 @@ impl Default for Gates {
             ahead: Mutex::default(),
             // JavaScript reads integers of up to 53 bits exactly.
             history: watch::Sender::new(rand::random_range(1..1 << 48)),
+            told: Mutex::default(),
             programs_history: AtomicU64::new(0),
             queue_room: OnceLock::new(),
             news: ChangeHub::new(),

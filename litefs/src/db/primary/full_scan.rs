@@ -8,6 +8,8 @@
 //! - a WAL that went back to an earlier state;
 //! - writes made while the daemon was down.
 
+use std::time::Instant;
+
 use fuse::Current;
 use ltx::Pgno;
 
@@ -18,6 +20,7 @@ use crate::db::error::open_if_found;
 use crate::db::files::inspect::JournalState;
 use crate::db::files::view::cursor_of;
 use crate::db::log::WalCursor;
+use crate::db::status::LastScan;
 use crate::db::{Busy, DbError, PageChecksums, Primary, Stamp, View, Writable, steps};
 
 /// The most bytes of changed pages in one range, whatever the memory budget.
@@ -50,6 +53,16 @@ impl Primary<'_> {
         &self,
         nobody_writes: Option<&dyn Fn() -> bool>,
     ) -> Result<Scanned, DbError> {
+        let before = (self.status.gate.is_on()).then(|| (Instant::now(), self.files.stamp()));
+        let scanned = self.scan_untraced(nobody_writes)?;
+        if let (Some((began, stamp)), Scanned::Clean | Scanned::StandIn) = (before, scanned) {
+            let stand_in = stamp.filter(|_| scanned == Scanned::StandIn);
+            *self.status.last_scan.lock() = Some(LastScan { began, stand_in });
+        }
+        Ok(scanned)
+    }
+
+    fn scan_untraced(&self, nobody_writes: Option<&dyn Fn() -> bool>) -> Result<Scanned, DbError> {
         let Some(mut inner) = self.lock_if_writable() else {
             return Ok(Scanned::Clean);
         };
@@ -188,20 +201,26 @@ impl Primary<'_> {
         Ok(())
     }
 
-    /// Captures the commits that programs could see before the call. Returns `false` if it may have
+    /// Captures the commits that programs could see at `asked`. Returns `false` if it may have
     /// left one out. The watcher finds those that need SQLite's locks.
     ///
     /// # Errors
     /// The disk or the log fails.
-    pub fn capture_visible(&self) -> Result<bool, DbError> {
+    pub fn capture_visible(&self, asked: Instant) -> Result<bool, DbError> {
         if !self.status.is_writable() || self.has_no_news() {
             return Ok(true);
         }
         if !self.try_capture_wal()? {
             return Ok(false);
         }
+        if self.is_captured() || self.capture_untraced(None)? != Scanned::Busy {
+            return Ok(true);
+        }
         // A stand-in is no database, and has no commits.
-        Ok(self.is_captured() || self.capture_untraced(None)? != Scanned::Busy)
+        let last = *self.status.last_scan.lock();
+        Ok(last.is_some_and(|last| {
+            last.began >= asked || last.stand_in.is_some() && last.stand_in == self.files.stamp()
+        }))
     }
 
     /// Captures untraced writes before a program creates a journal or a WAL, which shows only later

@@ -10,7 +10,7 @@ use super::pages::{Pages, write_file};
 use crate::base::disk::{OpenMode, crash_point};
 use crate::db::diverged_entry::Reason;
 use crate::db::files::overwrite::is_blank;
-use crate::db::gating::confirmation::Confirmation;
+
 use crate::db::history::merged::Merged;
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::old_pages::{OldPages, WalFrames};
@@ -189,8 +189,7 @@ impl Replica<'_> {
             Older::Remove
         };
         self.history.restart_log(&meta, older)?;
-        // Nothing says whether the primary had the commits that readers saw here.
-        self.status.gate.change(Confirmation::will_replace);
+        (self.status.gate).change(|known| known.will_drop(sender_epoch, at));
         // The drop ends the history that the queue belongs to.
         (inner.unconfirmed, inner.queue) = Default::default();
         *self.status.durable.lock() = Pos::ZERO;

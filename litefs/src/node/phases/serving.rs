@@ -220,12 +220,14 @@ impl Serving {
 /// Makes the proxy, and the routes that every node has of it.
 fn front(config: &Resolved, joined: &Joined) -> Arc<crate::proxy::Front> {
     let ports = &joined.roles.ports;
-    if joined.elected.is_none() && ports.node.is_primary() {
-        // The data directory may come from a cluster that elects. Nothing is confirmed here.
-        for db in ports.store.all() {
-            // A marker that stays is tried again at the next start.
-            let _ = db.gate().switch_off();
-        }
+    // The settings may have changed, so that no primary confirms a database here any more.
+    let is_fixed = joined.elected.is_none() && ports.node.is_primary();
+    for db in ports
+        .store
+        .matching(|db| is_fixed || !ports.follows(db.name()))
+    {
+        // A marker that stays is tried again at the next start.
+        let _ = db.gate().switch_off();
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),

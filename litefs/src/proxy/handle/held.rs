@@ -53,6 +53,8 @@ impl Proxy {
             let mut span = inbound.span.child("wait for majority", Kind::Internal);
             if !body.wait_for_head(head).await {
                 span.fail("not confirmed");
+                // The client's connection is spent on the first upgrade.
+                inbound.had_detour |= answer.status() == StatusCode::SWITCHING_PROTOCOLS;
                 drop((span, answer, body));
                 return self.answer_for_unconfirmed(inbound).await;
             }

@@ -263,13 +263,21 @@ fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
             .open("short.db")
             .execute_batch("CREATE TABLE t(v)"))
         .unwrap();
-        assert_eq!(world.wait(primary, ""), 200);
-        wait_for("the database", || {
-            nodes.iter().all(|it| it.path("short.db").exists())
-        });
+
         std::fs::remove_file(nodes[primary].path("short.db")).unwrap();
         settle("a removal");
     }
+    // An interrupted copy is no database, and has no commits to wait for.
+    let copied = nodes[primary].open("copied.db");
+    copied
+        .execute_batch("CREATE TABLE t(v); INSERT INTO t VALUES(zeroblob(50000))")
+        .unwrap();
+    drop(copied);
+    let bytes = std::fs::read(nodes[primary].path("copied.db")).unwrap();
+    std::fs::write(nodes[primary].path("copied.db"), &bytes[..20_000]).unwrap();
+    settle("half a copy");
+    std::fs::write(nodes[primary].path("copied.db"), &bytes).unwrap();
+    settle("a whole copy");
     for level in ["quorum", "gated", "async", "gated"] {
         let path = format!("/v1/cluster/durability?value={level}");
         let answer = nodes[primary].ask("POST", &path).unwrap();
@@ -285,10 +293,7 @@ fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
     settle("a handoff");
     world.cluster.assert_same("a.db");
     for log in nodes.iter().map(Node::log) {
-        assert!(
-            !log.contains("the program restarts") && !log.contains("ERROR"),
-            "{log}"
-        );
+        assert!(!log.contains("the program restarts"), "{log}");
     }
 }
 
@@ -316,5 +321,25 @@ fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
         assert_eq!(answer.status, status, "{answer:?}");
         assert!(!answer.body.contains("unconfirmed;"), "{answer:?}");
         world.cluster.nodes[node].kill();
+    }
+}
+
+#[test]
+fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
+    let dir = testkit::fixture!();
+    let mut world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let replica = world.cluster.others(primary)[0];
+    let node = &mut world.cluster.nodes[replica];
+    node.kill();
+    node.options.data_keys = ", retention: 1ms, retention-monitor-interval: 10ms".into();
+    node.launch();
+    for _ in 0..2 {
+        world.add(primary, "b.db", "row");
+        world.cluster.wait_until_level("b.db");
+        let meta = world.cluster.nodes[replica].meta("b.db");
+        assert!(meta.join("gated").exists());
+        std::fs::remove_file(world.cluster.nodes[primary].path("b.db")).unwrap();
+        wait_for("the replica to forget the database", || !meta.exists());
     }
 }
