@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 mod backups;
+mod btree;
 mod log;
 mod ltx;
 mod memory;
@@ -18,6 +19,7 @@ mod wire;
 use std::path::PathBuf;
 
 pub use backups::BACKUP;
+pub use btree::BTREE;
 pub use log::{ENCRYPTED, SEGMENT};
 pub use ltx::{LTX, LTX_V1};
 pub use sqlite::{DB_HEADER, JOURNAL, WAL, WAL_INDEX};

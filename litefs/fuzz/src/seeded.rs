@@ -103,6 +103,7 @@ properties! {
     the_pages_of_a_journal_lie_within_it: JOURNAL,
     a_freelist_names_only_pages_of_its_database: DB_HEADER,
     the_readers_of_a_wal_index_agree: WAL_INDEX,
+    any_b_tree_is_walked_to_an_end: BTREE,
 }
 
 #[test]
