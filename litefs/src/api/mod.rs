@@ -8,6 +8,7 @@
 mod access;
 pub mod backup;
 pub(crate) mod browsers;
+pub mod changes;
 pub mod client;
 pub mod cluster;
 mod connection;

@@ -52,6 +52,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("branch", &["branch app.db preview.db", "branch app.db before.db --at 2026-12-01T14:00:00Z"]),
     ("verify", &["verify --db app.db"]),
     ("wait", &["wait --db app.db --consistency strong"]),
+    ("changes", &["changes --db app.db", "changes --db app.db --tables cards,votes --json"]),
     ("secret", &["secret new /etc/litefs.secret"]),
     ("secret new", &["secret new /etc/litefs.secret"]),
     ("secret authority", &["secret authority /etc/litefs.secret"]),

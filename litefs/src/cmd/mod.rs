@@ -5,6 +5,7 @@
 
 mod backup;
 mod bench;
+mod changes;
 mod child;
 mod cluster;
 mod cost;
@@ -77,6 +78,7 @@ enum Command {
     Lost(lost::Args),
     Verify(verify::Args),
     Wait(wait::Args),
+    Changes(changes::Args),
     Secret(secret::Args),
     Token(token::Args),
     Version(version::Args),
@@ -148,6 +150,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Lost(args) => block_on(lost::run(&args)),
         Command::Verify(args) => verify::run(&args),
         Command::Wait(args) => block_on(wait::run(&args)),
+        Command::Changes(args) => block_on(changes::run(&args)),
         Command::Secret(args) => secret::run(&args),
         Command::Token(args) => token::run(&args),
         Command::Version(args) => version::run(&args),

@@ -14,14 +14,17 @@
 //! | module | job |
 //! |---|---|
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
+//! | `tap_reader` | gives ranges and old pages to the feed of changes |
 //! | `database`, `receive`, `drop`, `adopted` | [`Db`] itself |
 //! | `recovery` | makes files and log agree at a start |
 //! | `write_access`, `upkeep`, `repair` | change the role; maintain the log; restore pages |
 //! | `state` | the lock, and the two states that it guards |
 //! | `primary`, `replica` | capture each COMMIT; apply ranges and serve readers |
+//! | `tap_recorder` | records each range for the feed of changes, while there is one |
 //! | `role_lock`, `old_pages` | one role's view of the lock; the pages before a commit |
 //! | `history`, `programs`, `damage` | the log and its readers; the programs; the damaged pages |
 //! | `status`, `activity` | the state that needs no lock; counters |
+//! | `tap` | the queue of recorded ranges |
 //! | `diverged` | saves transactions that the new primary lacks |
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
@@ -70,6 +73,9 @@ mod snapshot;
 mod state;
 mod status;
 pub mod steps;
+mod tap;
+mod tap_reader;
+mod tap_recorder;
 mod upkeep;
 pub mod write_access;
 
@@ -102,6 +108,8 @@ pub use repair::Repair;
 pub use replica::Replica;
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot, copy_state};
 pub use status::{Attention, Status};
+pub use tap::{TapRoom, TappedRange};
+pub use tap_reader::TapReader;
 pub use txlog as log;
 pub use upkeep::{LogLimit, Upkeep};
 pub use write_access::WriteAccess;

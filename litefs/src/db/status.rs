@@ -5,6 +5,7 @@
 //! module is held.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ltx::{PageSize, Pos};
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::range::Applied;
+use super::tap::Tap;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
 
@@ -35,6 +37,8 @@ pub struct Status {
     pub(super) durable: Mutex<Pos>,
     pub(super) cut_off: Mutex<CutOff>,
     pub(super) activity: Activity,
+    /// The queue of the feed of changes, while there is one.
+    tap: Mutex<Weak<Tap>>,
     /// When the database was opened, in milliseconds since 1970.
     pub(super) opened_ms: i64,
 }
@@ -75,6 +79,7 @@ impl Status {
             durable: Mutex::new(Pos::ZERO),
             cut_off: Mutex::default(),
             activity: Activity::default(),
+            tap: Mutex::default(),
             opened_ms: clock::wall_ms(),
         }
     }
@@ -134,7 +139,16 @@ impl Status {
         self.wake();
         self.touch();
         self.files.node.hub.publish(&self.files.name);
+        self.tap().inspect(|tap| tap.wake_reader());
         self.report(&before, &now);
+    }
+
+    pub(super) fn tap(&self) -> Option<Arc<Tap>> {
+        self.tap.lock().upgrade()
+    }
+
+    pub(super) fn set_tap(&self, tap: &Arc<Tap>) {
+        *self.tap.lock() = Arc::downgrade(tap);
     }
 
     /// Reports a step from one published state to the next, if it is a transaction.

@@ -16,6 +16,7 @@ mod diverged;
 mod diverged_index;
 mod drain;
 mod encryption;
+mod feed;
 mod first_sync;
 mod incidents;
 mod logs;

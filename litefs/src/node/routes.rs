@@ -6,8 +6,8 @@ use super::verify::Verifier;
 use crate::api::cluster::{self, Member};
 use crate::api::routes::Table;
 use crate::api::{
-    Server, backup, diverged, drain, illness, incidents, loans, openapi, server, standby, status,
-    verify,
+    Server, backup, changes, diverged, drain, illness, incidents, loans, openapi, server, standby,
+    status, verify,
 };
 use crate::proxy::{self, Front};
 
@@ -27,10 +27,11 @@ pub(crate) struct Handlers {
     pub(super) standby: Option<standby::Voter>,
 }
 
-/// The handlers that tell how the cluster is doing.
+/// The handlers that tell how the cluster is doing, and what changes.
 pub(super) struct Reports {
     pub(super) status: Arc<dyn status::StatusApi>,
     pub(super) incidents: Arc<dyn incidents::IncidentsApi>,
+    pub(super) changes: Arc<dyn changes::ChangesApi>,
     pub(super) logs: Arc<dyn crate::api::logs::LogsApi>,
 }
 
@@ -40,6 +41,7 @@ pub(crate) fn table(node: Option<&Handlers>) -> Table {
     let reports = node.map(|node| &node.reports);
     let table = server::routes(node.map(|node| node.server.clone()))
         .merge(status::routes(reports.map(|it| it.status.clone())))
+        .merge(changes::routes(reports.map(|it| it.changes.clone())))
         .merge(incidents::routes(reports.map(|it| it.incidents.clone())))
         .merge(proxy::routes(node.map(|node| &*node.front)))
         .merge(crate::api::dashboard::routes(node.is_some()))

@@ -5,6 +5,7 @@
 mod addresses;
 mod apps;
 mod backups;
+mod changes;
 mod cli_cluster;
 mod clients;
 mod confinement;

@@ -67,10 +67,13 @@ impl Tracker {
             allowance,
         };
         let mut outcome = Ok(true);
-        for table in schema.tables.iter_mut().filter(|table| !table.is_mapped) {
+        let tables = schema.tables.iter_mut().enumerate();
+        for (index, table) in tables.filter(|(_, table)| !table.is_mapped) {
             match self.parents.map(&mut walk, table.root) {
                 Ok(()) => table.is_mapped = true,
                 Err(Error::TooMuch) => {
+                    // Tables take turns, so that small ones do not wait for a large one.
+                    schema.tables.rotate_left(index + 1);
                     outcome = Ok(false);
                     break;
                 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
 //! | half | the bytes on their way to a replica | the primary waits for the replica |
+//! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
 use std::ops::RangeInclusive;
@@ -44,6 +45,11 @@ impl Budget {
 
     /// Returns the most bytes of one transaction that are held in memory.
     pub(crate) fn for_transaction(self) -> usize {
+        usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the most bytes that the feeds of changes hold, apart from their maps of pages.
+    pub(crate) fn for_feeds(self) -> usize {
         usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
     }
 

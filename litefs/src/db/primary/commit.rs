@@ -12,6 +12,7 @@ use crate::base::disk::crash_point;
 use crate::db::log::{Older, RecordMeta, WalCursor};
 use crate::db::old_pages::{OldPages, WalFrames};
 use crate::db::range::from_log;
+use crate::db::tap_recorder::{Recorded, Recorder};
 use crate::db::{DbError, Marker, PageChecksums, Primary, Writable, steps};
 
 /// The pages that one or more transactions changed.
@@ -77,6 +78,7 @@ impl Primary<'_> {
         }
         let old = OldPages::new(self.files, inner, WalFrames::Captured(self.programs));
         old.keep_delta(&from_log(&meta), &encoded);
+        let recorded = self.record_for_feed(inner, &meta, &encoded);
         let appended = self.history.append(&meta, &encoded);
         self.history
             .captured_bytes
@@ -87,8 +89,20 @@ impl Primary<'_> {
         }
         appended?;
         crash_point(steps::COMMIT_LOGGED);
+        Recorded::add_to_queue(recorded);
         self.advance_to_logged(inner, &meta, &sums);
         Ok(())
+    }
+
+    /// Records a range that is about to be logged, if a feed of changes reads this database.
+    pub(super) fn record_for_feed(
+        &self,
+        inner: &Writable,
+        meta: &RecordMeta,
+        ltx: &[u8],
+    ) -> Option<Recorded> {
+        let frames = WalFrames::Captured(self.programs);
+        Some(Recorder::if_tapped(self.status, self.files, inner, frames)?.captured(meta, ltx))
     }
 
     /// Moves the position, checksums, page count and cursor past a logged range.

@@ -33,6 +33,7 @@ use crate::base::files::read_full;
 use crate::db::files::view::read_wal_header;
 use crate::db::log::{RecordMeta, WalCursor};
 use crate::db::range::LtxRange;
+use crate::db::tap_recorder::Recorded;
 use crate::db::{Busy, DbError, Primary, Writable, steps};
 
 /// A commit that is encoded, and neither logged nor in the files.
@@ -184,6 +185,7 @@ impl Primary<'_> {
         };
         self.history.append(&forwarded.meta, &forwarded.ltx)?;
         crash_point(steps::COMMIT_LOGGED);
+        Recorded::add_to_queue(self.record_for_feed(inner, &forwarded.meta, &forwarded.ltx));
         if let Some(forwarded) = inner.forwarded.take() {
             match forwarded.cursor() {
                 Some(cursor) => self.expect_to_be_shown(inner, cursor, before),

@@ -15,6 +15,7 @@ use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::old_pages::{OldPages, WalFrames};
 use crate::db::range::{LtxRange, RANGE_LEN, Wants, to_log};
 use crate::db::role_lock::Locked;
+use crate::db::tap_recorder::{Recorded, Recorder};
 use crate::db::{Busy, DbError, ReadOnly, Replica, Stamp, View, steps};
 
 impl Replica<'_> {
@@ -265,8 +266,12 @@ impl Replica<'_> {
         timestamp_ms: i64,
     ) -> Result<(), DbError> {
         crash_point(steps::APPLY_LOGGED);
+        let frames = WalFrames::Written(&|pgno| inner.frame_of(pgno));
+        let recorded = Recorder::if_tapped(self.status, self.files, inner, frames)
+            .map(|recorder| recorder.applied(merged, target, timestamp_ms));
         self.show_pages(inner, merged, target)?;
         crash_point(steps::APPLY_WRITTEN);
+        Recorded::add_to_queue(recorded);
         inner.advance(target, merged.page_size, merged.page_count, &sums);
         self.publish(inner, timestamp_ms);
         Ok(())

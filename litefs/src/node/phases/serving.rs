@@ -16,6 +16,7 @@ use crate::node::api::Api;
 use crate::node::backups::{Backups, Seat};
 use crate::node::checkup::Checker;
 use crate::node::drain::Drain;
+use crate::node::feed::Feeds;
 use crate::node::incidents::Recorder;
 use crate::node::restores::Restores;
 use crate::node::routes::{self, Handlers, Reports};
@@ -41,6 +42,7 @@ pub(crate) struct Serving {
     http: tokio::task::JoinHandle<()>,
     backups: Arc<Backups>,
     recorder: Arc<Recorder>,
+    feeds: Arc<Feeds>,
     /// They check the pages, and run the backup.
     tasks: tokio::task::JoinSet<()>,
 }
@@ -148,12 +150,14 @@ impl Serving {
             joined.election(),
             target.subscribe(),
         );
+        let feeds = Feeds::new(ports.clone());
         let table = routes::table(Some(&Handlers {
             server: server.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
             reports: Reports {
                 incidents: recorder.clone(),
                 logs: crate::node::logs::LogReader::new(config, desk.clone(), front.clone()),
+                changes: feeds.clone(),
                 status: desk,
             },
             front: front.clone(),
@@ -186,6 +190,7 @@ impl Serving {
             http,
             backups,
             recorder,
+            feeds,
             tasks,
         }
     }
@@ -200,6 +205,7 @@ impl Serving {
             http,
             backups,
             recorder,
+            feeds,
             tasks,
         } = self;
         let recording = tokio::spawn(recorder.stop());
@@ -216,6 +222,7 @@ impl Serving {
             }
         }
         sender.close();
+        feeds.close();
         let _ = stop_http.send(());
         // The proxy logs the clients that it cuts off.
         let _ = clients.await;

@@ -25,3 +25,6 @@ litefs handoff --to node1
 block write-forwarding.md './migrate'
 eventually prints 'from a replica' sql mnt1/my.db 'select * from notes'
 block clients.md 'litefs wait'
+
+# The feed of changes begins with "everything".
+(timeout 3 litefs changes --db my.db --tables notes --json --url "$(url 2)" || true) | grep -q '"everything":true'

@@ -1,0 +1,78 @@
+//! The recent events of one database. Its listeners share them, so a slow listener takes no memory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+use super::Event;
+
+/// The events that follow each other without a hole, up to the newest.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    /// A leaf lock.
+    pub(super) events: RwLock<Events>,
+    /// Wakes the listeners. The value says whether the feed has ended.
+    news: watch::Sender<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    pub(super) kept: VecDeque<Event>,
+    /// How many earlier events are gone.
+    pub(super) dropped_count: usize,
+    len: usize,
+}
+
+/// A listener's hold on a [`Backlog`].
+#[derive(Debug)]
+pub struct Subscription {
+    pub(super) backlog: Arc<Backlog>,
+    pub(super) news: watch::Receiver<bool>,
+}
+
+impl Backlog {
+    /// Adds a listener.
+    #[must_use]
+    pub fn subscribe(self: &Arc<Self>) -> Subscription {
+        Subscription {
+            backlog: self.clone(),
+            news: self.news.subscribe(),
+        }
+    }
+
+    /// Returns the number of listeners.
+    #[must_use]
+    pub fn listener_count(&self) -> usize {
+        self.news.receiver_count()
+    }
+
+    /// Adds an event, and drops the oldest ones beyond `room_len` bytes. The newest always stays.
+    pub fn push(&self, event: Event, room_len: usize) {
+        let mut events = self.events.write();
+        let event = if event.len() > room_len {
+            event.as_everything()
+        } else {
+            event
+        };
+        events.len += event.len();
+        while events.len > room_len
+            && let Some(oldest) = events.kept.pop_front()
+        {
+            events.len -= oldest.len();
+            events.dropped_count += 1;
+        }
+        events.kept.push_back(event);
+    }
+
+    /// Makes the listeners send the new events.
+    pub fn wake_listeners(&self) {
+        self.news.send_modify(|_| {});
+    }
+
+    /// Ends the streams of all listeners.
+    pub fn close(&self) {
+        self.news.send_replace(true);
+    }
+}

@@ -1,0 +1,118 @@
+use ltx::{Checksum, Txid};
+use rows::{Changes, Op, TableChange};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::listener::{CATCH_UP, HEARTBEAT};
+use super::*;
+
+const ROOM_LEN: usize = 4096;
+
+fn at(txid: u64) -> Pos {
+    Pos {
+        txid: Txid(txid),
+        ..Pos::ZERO
+    }
+}
+
+/// Adds an event that inserts the row `txid`.
+fn push(backlog: &Backlog, txid: u64, table: &str, is_merged: bool) {
+    let rows = TableChange::Rows([(txid.cast_signed(), Op::Insert)].into());
+    let changes = Changes::Tables([(table.to_owned(), rows)].into());
+    backlog.push(Event::new(at(txid), 0, changes, is_merged), ROOM_LEN);
+    backlog.wake_listeners();
+}
+
+fn backlog_up_to(last: u64) -> Arc<Backlog> {
+    let backlog = Arc::new(Backlog::default());
+    (1..=last).for_each(|txid| push(&backlog, txid, "t", false));
+    backlog
+}
+
+async fn text(listener: &mut Listener) -> String {
+    String::from_utf8(listener.next().await.unwrap().concat()).unwrap()
+}
+
+/// Returns for each event of the next text its row id, its tables, or "everything".
+async fn next(listener: &mut Listener) -> Value {
+    let summary = |event: Value| match (&event["everything"], &event["rows"][0]["rowid"]) {
+        (Value::Bool(true), _) => json!("everything"),
+        (_, Value::Null) => event["tables"].clone(),
+        (_, rowid) => rowid.clone(),
+    };
+    let text = text(listener).await;
+    let data = text.lines().filter_map(|line| line.strip_prefix("data: "));
+    data.map(|data| summary(serde_json::from_str(data).unwrap()))
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_resumes_only_at_a_position_of_the_backlog() {
+    let backlog = backlog_up_to(100);
+    let forked = Pos {
+        post_apply_checksum: Checksum::new(7),
+        ..at(98)
+    };
+    for (since, want) in [
+        (Some(at(98)), json!([99, 100])),
+        (Some(at(100)), json!([])),
+        (Some(at(1)), json!(["everything"])),
+        (Some(forked), json!(["everything"])),
+        (None, json!(["everything"])),
+    ] {
+        let mut listener = Listener::new(backlog.subscribe(), Vec::new(), since);
+        assert_eq!(next(&mut listener).await, want, "{since:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_is_ahead_waits_for_the_node_for_a_while() {
+    let (backlog, began) = (backlog_up_to(1), Instant::now());
+    let listen = |txid| Listener::new(backlog.subscribe(), Vec::new(), Some(at(txid)));
+    let (mut near, mut far) = (listen(2), listen(9));
+    let commits = async { (2..=3).for_each(|txid| push(&backlog, txid, "t", false)) };
+    assert_eq!(tokio::join!(biased; next(&mut near), commits).0, json!([3]));
+    assert_eq!(next(&mut far).await, json!(["everything"]));
+    assert_eq!(began.elapsed(), CATCH_UP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_listener_is_told_to_read_everything() {
+    let backlog = backlog_up_to(1);
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)));
+    assert_eq!(next(&mut listener).await, json!([]));
+    (2..100).for_each(|txid| push(&backlog, txid, "t", false));
+    assert_eq!(next(&mut listener).await, json!(["everything"]));
+    push(&backlog, 100, "t", false);
+    assert_eq!(next(&mut listener).await, json!([100]));
+    backlog.close();
+    assert!(listener.next().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missed_event_of_several_commits_names_whole_tables() {
+    let backlog = backlog_up_to(1);
+    push(&backlog, 5, "t", true);
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)));
+    assert_eq!(next(&mut listener).await, json!([["t"]]));
+    push(&backlog, 9, "t", true);
+    assert_eq!(next(&mut listener).await, json!([9]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_tables_only_move_the_position_of_the_heartbeat() {
+    let (backlog, began) = (backlog_up_to(1), Instant::now());
+    let mut listener = Listener::new(backlog.subscribe(), vec!["A\n\"b".to_owned()], Some(at(1)));
+    push(&backlog, 2, "a\n\"B", false);
+    let want = r#":
+id: 0000000000000001/8000000000000000
+
+id: 0000000000000002/8000000000000000
+data: {"position":"0000000000000002/8000000000000000","time":"1970-01-01T00:00:00.000Z","rows":[{"table":"a\n\"B","rowid":2,"op":"insert"}],"tables":[],"everything":false}
+
+"#;
+    assert_eq!(text(&mut listener).await, want);
+    push(&backlog, 3, "t", false);
+    assert_eq!(text(&mut listener).await, format!(":\nid: {}\n\n", at(3)));
+    assert_eq!(began.elapsed(), HEARTBEAT);
+}
