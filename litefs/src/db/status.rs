@@ -4,8 +4,8 @@
 //! holds the lock therefore publishes its changes here. No other lock is taken while a lock of this
 //! module is held.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ltx::{PageSize, Pos};
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::activity::Activity;
 use super::gate::Gate;
 use super::range::Applied;
+use super::tap::Tap;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
 
@@ -39,6 +40,8 @@ pub struct Status {
     pub(super) activity: Activity,
     pub(super) gate: Arc<Gate>,
     pub(super) last_scan: Mutex<Option<LastScan>>,
+    /// The queue of the feed of changes, while there is one.
+    tap: Mutex<Weak<Tap>>,
     /// When the database was opened, in milliseconds since 1970.
     pub(super) opened_ms: i64,
 }
@@ -90,6 +93,7 @@ impl Status {
             durable: Mutex::new(Pos::ZERO),
             cut_off: Mutex::default(),
             activity: Activity::default(),
+            tap: Mutex::default(),
             opened_ms: clock::wall_ms(),
         }
     }
@@ -169,7 +173,16 @@ impl Status {
         self.wake();
         self.touch();
         self.files.node.hub.publish(&self.files.name);
+        self.tap().inspect(|tap| tap.wake_reader());
         self.report(&before, &now);
+    }
+
+    pub(super) fn tap(&self) -> Option<Arc<Tap>> {
+        self.tap.lock().upgrade()
+    }
+
+    pub(super) fn set_tap(&self, tap: &Arc<Tap>) {
+        *self.tap.lock() = Arc::downgrade(tap);
     }
 
     /// Reports a step from one published state to the next, if it is a transaction.

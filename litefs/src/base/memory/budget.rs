@@ -6,6 +6,7 @@
 //! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
 //! | a quarter | responses that `gated` holds | each moves one chunk in a round trip |
 //! | half | the bytes on their way to a replica | the primary waits for the replica |
+//! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
 use std::ops::RangeInclusive;
@@ -52,6 +53,11 @@ impl Budget {
     /// Returns the most bytes that wait for a confirmation: ranges, or the output of programs.
     pub(crate) fn for_gate(self) -> usize {
         self.for_transaction().min(64 << 20)
+    }
+
+    /// Returns the most bytes that the feeds of changes hold, apart from their maps of pages.
+    pub(crate) fn for_feeds(self) -> usize {
+        usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
     }
 
     /// Returns the most bytes that may be on their way to one replica.
