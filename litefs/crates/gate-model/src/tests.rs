@@ -95,12 +95,16 @@ fn found(mutant: Mutant, bounds: Bounds) {
 
 #[test]
 fn no_confirmed_commit_is_lost() {
-    holds::<3>(cluster(3, 2, 1));
+    for bounds in [cluster(2, 3, 1), cluster(3, 1, 1), cluster(3, 2, 0)] {
+        holds::<3>(bounds);
+    }
+    holds::<5>(cluster(2, 1, 1));
 }
 
 #[test]
 fn no_released_commit_is_lost() {
-    holds::<3>(request(2, 2, 1));
+    holds::<3>(request(2, 1, 1));
+    holds::<3>(request(2, 2, 0));
 }
 
 #[test]
