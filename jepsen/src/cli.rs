@@ -98,7 +98,7 @@ enum Command {
     Run {
         #[arg(long)]
         fault: String,
-        /// async, quorum, or bounded:500ms,100.
+        /// async, gated, quorum, or bounded:500ms,100.
         #[arg(long, default_value = "quorum")]
         durability: Durability,
         /// How often, each time with the next seed.
@@ -138,6 +138,16 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// Clients of the proxy with `durability: gated`, under every fault and across regions.
+    Gated {
+        /// How many runs; the first 20 have failovers, power cuts and distance.
+        #[arg(long, default_value_t = 100)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// The moves of a platform: volumes are cloned, restored and broken; machines are replaced,
     /// scaled and put to sleep.
     Platform {
@@ -161,8 +171,8 @@ enum Command {
     },
     /// A few of them, for CI; the last line is "N passed, N failed, N skipped".
     Slice {
-        /// How many runs; 12 meet every workload, and 30 are all.
-        #[arg(long, default_value_t = 30)]
+        /// How many runs; 14 meet every workload, and 32 are all.
+        #[arg(long, default_value_t = 32)]
         runs: usize,
         #[command(flatten)]
         jobs: Jobs,
@@ -263,6 +273,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         }
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
+        | Command::Gated { runs, jobs, common }
         | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
@@ -272,6 +283,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             }
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
+                Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
                 Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
                 Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),
                 _ => matrix::everyday(&base, *runs, jobs.jobs),

@@ -1,4 +1,4 @@
-//! What a COMMIT waits for, as `litefs.yml` writes it: `async`, `quorum`, or `bounded:500ms,100`.
+//! What a COMMIT waits for, as `litefs.yml` writes it: `async`, `gated`, `quorum`, or `bounded:500ms,100`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,8 +16,18 @@ pub enum Durability {
         /// A majority lacks no more transactions.
         count: usize,
     },
+    /// Nobody, but the proxy holds each response until a majority has what it shows.
+    Gated,
     /// A majority.
     Quorum,
+}
+
+impl Durability {
+    /// Returns whether a failover keeps every write that these clients were told of.
+    #[must_use]
+    pub fn keeps_acknowledged(self, is_through_proxy: bool) -> bool {
+        self == Durability::Quorum || self == Durability::Gated && is_through_proxy
+    }
 }
 
 impl FromStr for Durability {
@@ -31,8 +41,9 @@ impl FromStr for Durability {
         };
         match text {
             "async" => Ok(Durability::Async),
+            "gated" => Ok(Durability::Gated),
             "quorum" => Ok(Durability::Quorum),
-            _ => bounds().ok_or_else(|| "write async, quorum, or bounded:500ms,100".into()),
+            _ => bounds().ok_or_else(|| "write async, gated, quorum, or bounded:500ms,100".into()),
         }
     }
 }
@@ -42,6 +53,7 @@ impl fmt::Display for Durability {
         let text = match self {
             Durability::Async => "async".into(),
             Durability::Bounded { ms, count } => format!("bounded:{ms}ms,{count}"),
+            Durability::Gated => "gated".into(),
             Durability::Quorum => "quorum".into(),
         };
         f.pad(&text)
@@ -54,7 +66,7 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        for text in ["async", "quorum", "bounded:500ms,100"] {
+        for text in ["async", "gated", "quorum", "bounded:500ms,100"] {
             assert_eq!(text.parse::<Durability>().unwrap().to_string(), text);
         }
         for text in [

@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::checker::alive::GUARANTEE as ALIVE;
 use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
-use crate::durability::Durability::{self, Async, Quorum};
+use crate::durability::Durability::{self, Async, Gated, Quorum};
 use crate::nemesis::FAULTS;
 use crate::run::{self, Outcomes, Plan};
 
@@ -162,6 +162,32 @@ const REGIONS: [Cell; 30] = [
     cell("set+bank", "secrets+kill-one", Quorum).across(APART, Clean),
 ];
 
+/// The first runs for `gated`: failovers, power cuts and distance. Those with `async` show that the
+/// checker finds losses. Without the proxy, `gated` has the promises of `async`.
+#[rustfmt::skip]
+const GATED: [Cell; 20] = [
+    cell("http", "partition-primary", Gated),
+    cell("http", "power-primary", Gated).across(THREE, Jitter),
+    cell("http", "partition-primary", Async),
+    cell("http", "kill-primary", Gated).across(THREE, Clean),
+    cell("http", "power-all", Gated).across(APART, Lossy),
+    cell("http", "partition-primary", Gated).across(THREE, Rough),
+    cell("set+bank", "kill-primary", Gated),
+    cell("http", "power-one+partition-primary", Gated).across(FIVE, Clean),
+    cell("http", "pause-primary", Gated).across(APART, Jitter),
+    cell("http", "handoff", Gated).across(THREE, Lossy),
+    cell("http", "power-primary", Async).across(THREE, Jitter),
+    cell("http", "partition-half", Gated).across(SIX, Clean),
+    cell("http", "oneway-from-primary", Gated).across(THREE, Narrow),
+    cell("mapped+journals", "power-primary", Gated),
+    cell("http", "disk-lost", Gated).across(APART, Clean),
+    cell("http", "suspend-primary", Gated).across(THREE, Jitter),
+    cell("http", "flap+kill-primary", Gated).across(LOPSIDED, Jitter),
+    cell("large+schema+vacuum", "partition-primary", Gated),
+    cell("http", "rolling", Gated).across(APART, Clean),
+    cell("exclusive+mapped+journals", "handoff", Gated),
+];
+
 /// The moves of a platform. The first fourteen runs are each move once.
 #[rustfmt::skip]
 const PLATFORM: [Cell; 25] = [
@@ -237,8 +263,11 @@ const SLICE: [(&str, &str); 29] = [
     ("append+bank", "shatter"),
 ];
 
-/// The only run of the slice that spans regions. It runs first, so that `make test` includes it.
+/// The run of the slice with `quorum` across regions. It runs early, so that `make test` includes it.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
+
+/// The runs of the slice with `gated`. They run before all others.
+const SLICE_GATED: [Cell; 2] = [GATED[0], GATED[1]];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Passthrough {
@@ -280,7 +309,19 @@ fn cells() -> Vec<Cell> {
     let new = everyday.into_iter().filter(|cell| !cells.contains(cell));
     let new: Vec<Cell> = new.collect();
     cells.extend(new);
+    cells.extend(gated_cells().filter(|cell| cell.distance.is_none()));
     cells
+}
+
+/// Returns [`GATED`], and then the proxy under each other fault and pair of faults.
+fn gated_cells() -> impl Iterator<Item = Cell> + Clone {
+    let names = FAULTS.iter().map(|f| f.name).chain(COMBINED);
+    // An older version refuses `gated`.
+    let names = names.filter(|name| *name != "versions");
+    let each = names.map(|name| cell("http", name, Gated));
+    GATED
+        .into_iter()
+        .chain(each.filter(|it| !GATED.contains(it)))
 }
 
 fn small_cells() -> impl Iterator<Item = Cell> + Clone {
@@ -508,6 +549,12 @@ pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
+/// Runs so many for `durability: gated`. Returns whether all was well.
+pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = gated_cells().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, false)
+}
+
 /// Runs so many with the moves of a platform. Returns whether all was well.
 pub(crate) fn platform(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = PLATFORM.into_iter().cycle().take(runs);
@@ -524,8 +571,11 @@ pub(crate) fn small(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
 /// caused its failure. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
-    let cells = [SLICE_FAR].into_iter().chain(cells).take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, true)
+    let cells = [SLICE_FAR].into_iter().chain(cells).chain(SLICE_GATED);
+    let mut cells: Vec<(u64, Cell)> = (0..).zip(cells).collect();
+    cells.rotate_right(SLICE_GATED.len());
+    cells.truncate(runs);
+    run_all(base, cells, jobs, true)
 }
 
 /// Runs the given cells of the test matrix, `jobs` of them in parallel. Returns whether all was
@@ -589,7 +639,7 @@ mod tests {
     #[test]
     fn every_cell_can_be_planned() {
         let own_lists = REGIONS.into_iter().chain(PLATFORM).chain(small_cells());
-        for cell in cells().into_iter().chain(own_lists) {
+        for cell in cells().into_iter().chain(own_lists).chain(GATED) {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
-use crate::http::{Sessions, Setup};
+use crate::http::{Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::platform::ARCHIVE;
@@ -69,7 +69,7 @@ pub(crate) struct Outcomes {
     pub(crate) anomalies: Vec<Anomaly>,
     /// The resources that small machines used.
     pub(crate) small: Option<Small>,
-    /// How much of the backup was checked, and which incidents were recorded: a line each.
+    /// A line each for the backup, the recorded incidents, and the rows that the proxy showed.
     pub(crate) proofs: Vec<String>,
     /// Where the logs are, if they were kept.
     pub(crate) kept: Option<PathBuf>,
@@ -267,6 +267,7 @@ impl Plan {
                         .iter()
                         .map(|it| format!("incidents: {it}")),
                 )
+                .chain(checker::shown_and_lost(&evidence))
                 .collect(),
             small: evidence.faults.small,
             kept: None,
@@ -303,6 +304,9 @@ impl Plan {
             cluster.start_clients(index)?;
         }
         let sessions = self.workload.is_http().then(|| self.sessions(cluster));
+        // With `quorum`, a node that has restarted may show a commit in doubt.
+        let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
+        let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
         cluster.sleep(WARM_UP)?;
         let mut dice = Dice::new(self.seed);
         let mut windows = nemesis::run(
@@ -322,7 +326,8 @@ impl Plan {
         let asked = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         let services = Service::everywhere(asked.iter().map(Service::of), self.nodes);
         // Where a history may have lost, fewer are there.
-        let is_kept = self.durability == Durability::Quorum || faults.iter().all(|f| f.is_gentle);
+        let is_kept = self.durability.keeps_acknowledged(sessions.is_some())
+            || faults.iter().all(|f| f.is_gentle);
         let rows = Acknowledged::by(healed, asked.iter().filter(|_| is_kept).map(Into::into));
         let _ = cluster.wait("answers to clients", resume, |c| {
             let Ok(events) = c.events.lock() else {
@@ -335,6 +340,7 @@ impl Plan {
             services.is_subset(&answered)
         });
         cluster.note("clients stop");
+        let watched = watchers.map(Watchers::stop);
         if let Some(sessions) = sessions {
             sessions.stop();
         }
@@ -346,7 +352,7 @@ impl Plan {
         crate::interrupt::check()?;
         let small = read_small(cluster, faults, first_roles)?;
         let mut evidence = self.read_evidence(cluster, faults, windows, healed)?;
-        evidence.faults.small = small;
+        (evidence.faults.small, evidence.watched) = (small, watched);
         Ok(evidence)
     }
 
@@ -389,6 +395,7 @@ impl Plan {
         let events = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         Ok(Evidence {
             operations: history::operations(&events).map_err(anyhow::Error::msg)?,
+            watched: None,
             finals,
             kept_apart,
             copies,
@@ -505,15 +512,18 @@ impl Plan {
 
     /// Clients of the proxy.
     fn sessions(&self, cluster: &Cluster) -> Sessions {
-        let setup = Setup {
+        Sessions::start(&self.setup(cluster), &cluster.hub, cluster.delays.clone())
+    }
+
+    fn setup(&self, cluster: &Cluster) -> Setup {
+        Setup {
             addresses: cluster.machines.front.clone(),
             node_count: self.nodes,
             db: self.workload.names().concat(),
             seed: self.seed,
             pace_ms: self.pace_ms,
             events: cluster.events.clone(),
-        };
-        Sessions::start(&setup, &cluster.hub, cluster.delays.clone())
+        }
     }
 }
 

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Evidence, anomaly};
-use crate::durability::Durability;
 use crate::history::{Event, Level, Micros, Op, Operation, Outcome, Seen};
 
 /// What anomalies are named here.
@@ -128,7 +127,7 @@ fn silent(evidence: &Evidence) -> Vec<Anomaly> {
     let nodes = evidence.finals.values().map(Vec::len).max().unwrap_or(0);
     let asked = evidence.operations.iter().map(Service::of_operation);
     let mut left = Service::everywhere(asked, nodes);
-    let is_kept = evidence.durability == Durability::Quorum || !evidence.has_lost_history();
+    let is_kept = evidence.keeps_acknowledged() || !evidence.has_lost_history();
     let all = evidence.operations.iter().filter(|_| is_kept);
     let rows = Acknowledged::by(evidence.healed, all.map(Into::into));
     for operation in &evidence.operations {

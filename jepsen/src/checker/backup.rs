@@ -3,7 +3,7 @@
 //!
 //! | durability | diverged states in the backup |
 //! |---|---|
-//! | quorum, or roles are only handed over | none |
+//! | quorum, gated, or roles are only handed over | none |
 //! | async, bounded, or most volumes were restored | may exist, and are never restored by TXID |
 //!
 //! `litefs backup now` must succeed. It may need `--take-over` only after most volumes were
@@ -196,7 +196,8 @@ fn past(evidence: &Evidence, db: &str, restores: &Restores, last: &Content) -> V
         Err(error) => return vec![format!("the states cannot be listed: {error}")],
     };
     let may_diverge = evidence.faults.lost_majority.is_some()
-        || evidence.durability != Durability::Quorum && !evidence.faults.is_gentle;
+        || !matches!(evidence.durability, Durability::Quorum | Durability::Gated)
+            && !evidence.faults.is_gentle;
     let mut all = Vec::new();
     if let Some(pos) = left.first().filter(|_| !may_diverge) {
         all.push(format!("lists {pos}, and later goes back behind it"));

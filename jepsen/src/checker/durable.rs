@@ -2,8 +2,8 @@
 //!
 //! | durability | an acknowledged row is missing | accounted for by |
 //! |---|---|---|
-//! | quorum | never | nothing |
-//! | async | when its node's history lost | what a node keeps apart, or the loss of the disk of its node right after it |
+//! | quorum; gated through the proxy | never | nothing |
+//! | async; gated without the proxy | when its node's history lost | what a node keeps apart, or the loss of the disk of its node right after it |
 //! | bounded | so too, and then not many, and none much older than the last | the same |
 //!
 //! Where roles are only handed over, nothing is ever missing.
@@ -59,7 +59,7 @@ pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, O
     };
     let apart: Vec<_> = apart.map(|rows| (rows, survives(rows))).collect();
     let excuse = |operation: &Operation, id: i64| {
-        if evidence.durability == Durability::Quorum || evidence.faults.is_gentle {
+        if evidence.keeps_acknowledged() || evidence.faults.is_gentle {
             return None;
         }
         let has_it = |(rows, survives): &(&BTreeSet<i64>, Option<Micros>)| {

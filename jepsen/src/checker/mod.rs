@@ -24,6 +24,7 @@ mod refused;
 mod replaced;
 mod same;
 mod sessions;
+mod shown;
 mod small;
 mod turned;
 mod undone;
@@ -59,6 +60,7 @@ pub(crate) use replaced::SOON;
 pub use replaced::replaced;
 pub use same::same;
 pub use sessions::{BOUND, Broken, Guarantee, Tally, broken, sessions, tally};
+pub use shown::{Output, Shown, shown, shown_and_lost};
 pub use small::{Small, Usage, small};
 pub use turned::turned;
 pub use unique::unique;
@@ -120,6 +122,8 @@ pub struct Final {
 pub struct Evidence {
     /// What the clients did and saw.
     pub operations: Vec<Operation>,
+    /// The rows of errors, chunks and WebSocket messages, if the run had watchers.
+    pub watched: Option<Vec<Shown>>,
     /// By database: the state on each node.
     pub finals: BTreeMap<String, Vec<Final>>,
     /// By database: what the nodes keep apart of histories that lost, the rows of each.
@@ -187,6 +191,12 @@ impl Evidence {
         self.operations.iter().filter(move |o| o.db == db)
     }
 
+    /// Returns whether a failover keeps every write that the clients of this run were told of.
+    fn keeps_acknowledged(&self) -> bool {
+        let is_through_proxy = self.operations.first().is_some_and(|o| o.level.is_some());
+        self.durability.keeps_acknowledged(is_through_proxy)
+    }
+
     fn has_lost_history(&self) -> bool {
         !self.faults.lost_disks.is_empty() || self.kept_apart.values().any(|all| !all.is_empty())
     }
@@ -213,6 +223,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     }
     all.extend(recorded(evidence));
     all.extend(durable(evidence));
+    all.extend(shown(evidence));
     all.extend(same(evidence));
     all.extend(whole(evidence));
     all.extend(snapshots(evidence));
@@ -220,7 +231,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     all.extend(fenced(evidence));
     all.extend(replaced(evidence));
     all.extend(alive(evidence));
-    if evidence.durability != Durability::Quorum && evidence.has_lost_history() {
+    if !evidence.keeps_acknowledged() && evidence.has_lost_history() {
         // What was seen of it does not count any more: docs/develop/consistency.md.
         return all;
     }

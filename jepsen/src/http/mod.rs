@@ -7,10 +7,12 @@
 
 mod program;
 mod sessions;
+mod watchers;
 mod wire;
 
 pub(crate) use program::{Args, run};
 pub(crate) use sessions::{Sessions, Setup};
+pub(crate) use watchers::Watchers;
 
 /// Where the program listens, in its node's own network.
 pub(crate) const PROGRAM_PORT: u16 = 3000;

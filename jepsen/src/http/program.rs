@@ -1,5 +1,11 @@
-//! The program: `GET /` says the version, how many rows there are and which came last; `POST /ID` writes a row and says the version
-//! that this made.
+//! The program behind each proxy.
+//!
+//! | request | response |
+//! |---|---|
+//! | `GET /` | the version, the number of rows, and the newest row |
+//! | `POST /ID` | writes a row, and says the version that this made |
+//! | `GET /error`, `POST /conflict` | an error that names the newest row. The POST reads it in a write transaction |
+//! | `GET /stream`, `GET /socket` | each new row for two seconds, in chunks or in WebSocket messages |
 //!
 //! It has no code for litefs. Where a write fails, the answer's first word is the outcome, as SQLite's error tells it.
 
@@ -7,17 +13,21 @@ use std::io::{BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
 use super::PROGRAM_PORT;
-use super::wire::Message;
+use super::wire::{Message, frame};
 use crate::dice::Dice;
 use crate::history::Step;
 use crate::workload::{self, Database, Workloads, turns};
 
 const BUSY: Duration = Duration::from_secs(2);
+/// How long a stream lasts, and how often it looks for a new row.
+const STREAM: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(10);
+const FAILED: &str = "500 Internal Server Error";
 
 /// What it is told.
 #[derive(Debug, Clone, clap::Args)]
@@ -60,14 +70,18 @@ impl Program {
         let mut reader = None;
         while let Some(request) = Message::read(&mut from)? {
             let mut words = request.first.split(' ');
-            let answer = match (words.next(), words.next()) {
-                (Some("GET"), _) => self.read(&mut reader),
-                (Some("POST"), Some(path)) => self.write(path),
-                _ => Err("fail no such request".into()),
+            let (status, answer) = match (words.next(), words.next()) {
+                (Some("GET"), Some("/stream")) => return self.send_chunks(stream),
+                (Some("GET"), Some("/socket")) => return self.send_messages(stream),
+                (Some("GET"), Some("/error")) => (FAILED, self.newest_row("BEGIN")),
+                (Some("GET"), _) => ("200 OK", self.read(&mut reader)),
+                (Some("POST"), Some("/conflict")) => ("409 Conflict", self.conflict()),
+                (Some("POST"), Some(path)) => ("200 OK", self.write(path)),
+                _ => (FAILED, Err("fail no such request".into())),
             };
             let (status, body) = match answer {
-                Ok(answer) => ("200 OK", answer),
-                Err(error) => ("500 Internal Server Error", error),
+                Ok(answer) => (status, answer),
+                Err(error) => (FAILED, error),
             };
             let mut to = stream;
             write!(
@@ -81,6 +95,46 @@ impl Program {
 
     fn open(&self) -> rusqlite::Result<Connection> {
         workload::open(&self.args.dir, self.database, BUSY, true)
+    }
+
+    /// Names the newest row, in a transaction that starts with `begin` and changes nothing.
+    fn newest_row(&self, begin: &str) -> Result<String, String> {
+        let look = |db: Connection| db.execute_batch(begin).and_then(|()| newest_row(&db));
+        (self.open().and_then(look)).map_err(|error| format!("fail {}", workload::show(&error)))
+    }
+
+    fn conflict(&self) -> Result<String, String> {
+        let _turn = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        self.newest_row("BEGIN IMMEDIATE")
+    }
+
+    fn send_chunks(&self, mut to: &TcpStream) -> std::io::Result<()> {
+        to.write_all(
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n",
+        )?;
+        self.watch(|row| to.write_all(format!("{:x}\r\n{row}\r\n", row.len()).as_bytes()))?;
+        to.write_all(b"0\r\n\r\n")
+    }
+
+    fn send_messages(&self, mut to: &TcpStream) -> std::io::Result<()> {
+        let head = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket";
+        to.write_all(format!("{head}\r\n\r\n").as_bytes())?;
+        self.watch(|row| to.write_all(&frame(row)))
+    }
+
+    /// Sends the newest row whenever it changes, until the time of a stream is over.
+    fn watch(&self, mut send: impl FnMut(&str) -> std::io::Result<()>) -> std::io::Result<()> {
+        let db = self.open().map_err(std::io::Error::other)?;
+        let (began, mut sent) = (Instant::now(), String::new());
+        while began.elapsed() < STREAM {
+            let row = newest_row(&db).map_err(std::io::Error::other)?;
+            if row != sent {
+                send(&row)?;
+                sent = row;
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(())
     }
 
     fn read(&self, connection: &mut Option<Connection>) -> Result<String, String> {
@@ -109,7 +163,7 @@ impl Program {
         let Some(Ok(id)) = path.strip_prefix('/').map(str::parse::<i64>) else {
             return Err("fail no such row".into());
         };
-        let asked = std::time::Instant::now();
+        let asked = Instant::now();
         let mut connection = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         // On slow disks the queue would outgrow the clients' patience, and none would succeed.
         if asked.elapsed() > BUSY {
@@ -140,6 +194,11 @@ impl Program {
             }
         }
     }
+}
+
+fn newest_row(db: &Connection) -> rusqlite::Result<String> {
+    let id: i64 = db.query_row("SELECT id FROM latest", [], |row| row.get(0))?;
+    Ok(format!("row {id}\n"))
 }
 
 fn version(steps: &[Step]) -> i64 {

@@ -72,6 +72,20 @@ enum Lost {
     Sent(io::Error),
 }
 
+impl Setup {
+    /// Connects to the proxy of a node.
+    pub(super) fn connect(&self, node: usize) -> io::Result<BufReader<TcpStream>> {
+        let front = self.addresses.lock();
+        let address = front.map(|all| format!("{}:{PROXY_PORT}", all[node]));
+        let address = address.map_err(|_| io::Error::other("the suite has panicked"))?;
+        let address: SocketAddr = address.parse().map_err(io::Error::other)?;
+        let stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_nodelay(true)?;
+        Ok(BufReader::new(stream))
+    }
+}
+
 impl Sessions {
     /// Begins, in the network that all nodes are on.
     pub(crate) fn start(setup: &Setup, net: &Namespace, delays: Arc<Delays>) -> Sessions {
@@ -176,7 +190,7 @@ impl Client {
     fn ask(&mut self, op: Op) -> Result<Message, Lost> {
         let mut connection = match self.open.remove(&self.node) {
             Some(connection) => connection,
-            None => self.connect().map_err(Lost::Unsent)?,
+            None => self.setup.connect(self.node).map_err(Lost::Unsent)?,
         };
         let head = match op {
             Op::Write(id) => format!("POST /{id}"),
@@ -211,17 +225,6 @@ impl Client {
             self.open.insert(self.node, connection);
         }
         Ok(answer)
-    }
-
-    fn connect(&self) -> io::Result<BufReader<TcpStream>> {
-        let front = self.setup.addresses.lock();
-        let address = front.map(|all| format!("{}:{PROXY_PORT}", all[self.node]));
-        let address = address.map_err(|_| io::Error::other("the suite has panicked"))?;
-        let address: SocketAddr = address.parse().map_err(io::Error::other)?;
-        let stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_nodelay(true)?;
-        Ok(BufReader::new(stream))
     }
 
     /// Does what browsers do with cookies, and what docs/develop/proxy.md says of the header.

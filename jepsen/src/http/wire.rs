@@ -15,6 +15,26 @@ pub(super) struct Message {
 impl Message {
     /// Reads one, or nothing if the connection ended before it.
     pub(super) fn read(from: &mut impl BufRead) -> io::Result<Option<Message>> {
+        let Some(mut message) = Message::read_head(from)? else {
+            return Ok(None);
+        };
+        let mut body = Vec::new();
+        if message.is_chunked() {
+            while let Some(chunk) = read_chunk(from)? {
+                body.extend(chunk);
+            }
+        } else {
+            let len = message
+                .header("content-length")
+                .and_then(|len| len.parse().ok());
+            body = read_bytes(from, len.unwrap_or(0))?;
+        }
+        message.body = String::from_utf8_lossy(&body).into_owned();
+        Ok(Some(message))
+    }
+
+    /// Reads one without its body.
+    pub(super) fn read_head(from: &mut impl BufRead) -> io::Result<Option<Message>> {
         let mut message = Message::default();
         if from.read_line(&mut message.first)? == 0 {
             return Ok(None);
@@ -32,26 +52,11 @@ impl Message {
                 .headers
                 .push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
-        let mut body = Vec::new();
-        if message.header("transfer-encoding") == Some("chunked") {
-            loop {
-                let mut line = String::new();
-                from.read_line(&mut line)?;
-                let len = u64::from_str_radix(line.trim(), 16).map_err(io::Error::other)?;
-                from.take(len).read_to_end(&mut body)?;
-                from.read_line(&mut line)?;
-                if len == 0 {
-                    break;
-                }
-            }
-        } else {
-            let len = message
-                .header("content-length")
-                .and_then(|len| len.parse().ok());
-            from.take(len.unwrap_or(0)).read_to_end(&mut body)?;
-        }
-        message.body = String::from_utf8_lossy(&body).into_owned();
         Ok(Some(message))
+    }
+
+    pub(super) fn is_chunked(&self) -> bool {
+        self.header("transfer-encoding") == Some("chunked")
     }
 
     /// The first header of a name.
@@ -64,6 +69,38 @@ impl Message {
     pub(super) fn status(&self) -> u16 {
         let word = self.first.split(' ').nth(1);
         word.and_then(|status| status.parse().ok()).unwrap_or(0)
+    }
+}
+
+/// Reads the next chunk of a body, or nothing at its end.
+pub(super) fn read_chunk(from: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
+    let mut line = String::new();
+    from.read_line(&mut line)?;
+    let len = u64::from_str_radix(line.trim(), 16).map_err(io::Error::other)?;
+    let chunk = read_bytes(from, len)?;
+    from.read_line(&mut line)?;
+    Ok((len > 0).then_some(chunk))
+}
+
+/// Returns a server's WebSocket frame for a text of at most 125 bytes.
+pub(super) fn frame(text: &str) -> Vec<u8> {
+    let len = u8::try_from(text.len()).expect("a short text");
+    [&[0x81, len], text.as_bytes()].concat()
+}
+
+/// Reads the text of such a frame.
+pub(super) fn read_frame(from: &mut impl BufRead) -> io::Result<String> {
+    let mut head = [0; 2];
+    from.read_exact(&mut head)?;
+    Ok(String::from_utf8_lossy(&read_bytes(from, head[1].into())?).into_owned())
+}
+
+/// Fails if the connection ends early. A number that is cut short would name another row.
+fn read_bytes(from: &mut impl BufRead, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match from.take(len).read_to_end(&mut bytes)? as u64 == len {
+        true => Ok(bytes),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }
 
@@ -89,5 +126,10 @@ mod tests {
     #[test]
     fn one_that_is_cut_is_an_error() {
         assert!(Message::read(&mut "GET / HTTP/1.1\r\nA: b\r\n".as_bytes()).is_err());
+        let cut = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n17";
+        assert!(Message::read(&mut cut.as_bytes()).is_err());
+        let frame = frame("row 17");
+        assert_eq!(read_frame(&mut &frame[..]).unwrap(), "row 17");
+        assert!(read_frame(&mut &frame[..7]).is_err());
     }
 }
