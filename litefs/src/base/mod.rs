@@ -16,6 +16,7 @@ pub mod lag;
 pub(crate) mod memory;
 pub mod mounts;
 pub(crate) mod mutants;
+pub(crate) mod mutation;
 pub mod observations;
 pub(crate) mod parallel;
 mod permissions;

@@ -32,7 +32,7 @@ mod recovery;
 pub(crate) mod roles;
 mod roster;
 #[cfg(test)]
-mod sim;
+pub(crate) mod sim;
 pub(crate) mod standbys;
 mod takeover;
 pub(crate) mod tasks;

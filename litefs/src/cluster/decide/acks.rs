@@ -11,8 +11,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use ltx::{Pos, Txid};
 
-use super::mutation::mutated;
 use crate::base::DbName;
+use crate::base::mutation::mutated;
 
 /// The acknowledgements of one epoch.
 #[derive(Debug, Default)]
@@ -97,6 +97,7 @@ impl Acks {
         is_majority: impl Fn(&BTreeSet<u64>) -> bool,
     ) -> Option<Pos> {
         let here = self.here(epoch, db).filter(|pos| is_ours(*pos))?;
+        let counts = |end: &Pos| (end.txid <= here.txid).then_some(primary);
         let others = self
             .of(epoch)?
             .durable
@@ -105,12 +106,12 @@ impl Acks {
             .flat_map(HashMap::values);
         let mut ends: Vec<Pos> = others
             .copied()
-            .filter(|pos| pos.txid < here.txid && is_ours(*pos))
+            .filter(|pos| (pos.txid < here.txid || mutated!(PrimaryNotNeeded)) && is_ours(*pos))
             .chain([here])
             .collect();
         ends.sort_unstable_by_key(|pos| std::cmp::Reverse(pos.txid));
         ends.into_iter()
-            .find(|end| is_majority(&self.holders(epoch, db, end.txid, &is_ours, Some(primary))))
+            .find(|end| is_majority(&self.holders(epoch, db, end.txid, &is_ours, counts(end))))
     }
 
     /// Returns the nodes that have a transaction of the primary's history. `here` is the primary,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ltx::{Pos, Txid};
 
-use super::mutation::mutated;
+use crate::base::mutation::mutated;
 
 /// The tracked commits of one database in one epoch, oldest first. Times count from a fixed moment.
 #[derive(Debug, Default)]

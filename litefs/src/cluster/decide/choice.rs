@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::Pos;
 
-use super::mutation::mutated;
 use crate::base::DbName;
+use crate::base::mutation::mutated;
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

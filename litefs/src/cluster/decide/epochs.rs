@@ -1,7 +1,7 @@
 //! Decides what a node may accept, start and continue in each epoch.
 
-use super::mutation::mutated;
 use crate::base::mutants::{self, Mutant};
+use crate::base::mutation::mutated;
 
 /// Returns whether something a primary of epoch `sent` sent may be taken where `seen` is the
 /// highest epoch known.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ltx::{Checksum, Pos};
 
 use super::choice::Report;
-use super::mutation::mutated;
 use crate::base::DbName;
+use crate::base::mutation::mutated;
 
 /// Returns whether these nodes are a majority of each set. There are two sets while voters change.
 pub(crate) fn is_quorum(sets: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {

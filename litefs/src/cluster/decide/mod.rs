@@ -15,7 +15,6 @@ pub(crate) mod epochs;
 pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod members;
-mod mutation;
 pub(crate) mod placement;
 pub(crate) mod seats;
 pub(crate) mod successor;

@@ -22,11 +22,11 @@ use ltx::Pos;
 
 use super::choice::{Report, Round, Wanted};
 use super::members::is_quorum;
-use super::mutation::mutated;
 use super::timing::{FENCE_PATIENCE, RETRY, RETRY_BEHIND, STRAGGLERS, TAKEOVER_PATIENCE};
 use super::witness::{Floor, TooFarBehind};
 use crate::base::DbName;
 use crate::base::mutants::{self, Mutant};
+use crate::base::mutation::mutated;
 
 /// The positions that the winner fetches from one node.
 pub(crate) type Positions = BTreeMap<DbName, Pos>;

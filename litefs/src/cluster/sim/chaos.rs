@@ -2,6 +2,7 @@
 //! heal.
 
 mod drills;
+mod gated;
 mod platform;
 mod volumes;
 
@@ -9,6 +10,7 @@ use std::collections::BTreeSet;
 
 use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
+use super::gates::FIRST_GATED_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
@@ -58,6 +60,8 @@ struct Chaos {
 /// Starts the cluster of a seed.
 fn start(seed: u64, keeps_log: bool) -> Chaos {
     let mut world = World::new(seed, keeps_log);
+    world.is_gated = seed >= FIRST_GATED_SEED;
+    let seed = seed % FIRST_GATED_SEED;
     let dbs: Vec<DbName> = ["a", "b", "c", "d", "e"]
         .iter()
         .map(|name| name.parse().expect("a name"))
@@ -136,7 +140,10 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
     chaos.world.net.has_many_leases = seed % 6 == 3;
     // A drill needs the times of one place, and voters that stay.
-    if seed % 3 == 2 && seed < FIRST_PLATFORM_SEED {
+    if seed % 3 == 0 && (FIRST_GATED_SEED..FIRST_GATED_SEED + FIRST_PLATFORM_SEED).contains(&seed) {
+        chaos.gated_drill(seed / 3);
+        chaos.make_peace();
+    } else if seed % 3 == 2 && seed % FIRST_GATED_SEED < FIRST_PLATFORM_SEED {
         chaos.drill(seed / 3);
         chaos.make_peace();
     } else if seed % 3 == 2 && chaos.has_volume_moves {
@@ -169,6 +176,7 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
 
 fn some_durability(world: &mut World) -> Durability {
     match world.random(0..6) {
+        _ if world.is_gated => Durability::Gated,
         0 => Durability::Async,
         1 => Durability::Bounded {
             ms: world.random(20..500),
@@ -235,6 +243,9 @@ impl Chaos {
                     _ => MS,
                 };
                 self.world.write(id, &db, lasts);
+                if self.world.is_gated && self.world.one_in(2) {
+                    self.world.request(id, &db);
+                }
             }
         }
     }
@@ -556,7 +567,7 @@ impl Chaos {
             }
         }
         // No program writes from here on.
-        while !self.is_caught_up() {
+        while !self.is_caught_up() || self.world.waiting_gate().is_some() {
             let next = self.world.now + 50 * MS;
             self.world.run_until(next);
             if self.world.failure.is_some() || self.world.now > end + patience {

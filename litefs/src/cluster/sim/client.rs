@@ -69,6 +69,12 @@ pub(crate) enum News {
     Hurries {
         epoch: u64,
     },
+    /// A response that shows this transaction has left a node.
+    Released {
+        node: Id,
+        db: DbName,
+        tx: u64,
+    },
     /// Another history took the place of one.
     Replaced {
         node: Id,
@@ -124,6 +130,11 @@ impl Client {
     pub(crate) fn replaced(&mut self, node: Id, db: &DbName, before: Vec<Tx>) {
         let db = db.clone();
         self.news.push(News::Replaced { node, db, before });
+    }
+
+    pub(crate) fn released(&mut self, node: Id, db: &DbName, tx: u64) {
+        let db = db.clone();
+        self.news.push(News::Released { node, db, tx });
     }
 
     fn commit(&mut self, committed: Committed) {
@@ -226,13 +237,13 @@ impl World {
         }
         let raft = &self.nodes[&id].raft;
         let bound = match raft.durability_of(db) {
-            Durability::Async if raft.knows_settings() => {
+            Durability::Async | Durability::Gated if raft.knows_settings() => {
                 // Since a moment ago.
                 self.returns(id, db, writer, Promise::Nobody);
                 return;
             }
             Durability::Bounded { ms, transactions } => Some((ms, transactions)),
-            Durability::Async | Durability::Quorum => None,
+            Durability::Async | Durability::Gated | Durability::Quorum => None,
         };
         let waiting = Waiting {
             node: id,

@@ -51,6 +51,9 @@ impl World {
 
     fn fence_step(&mut self, id: Id, mut answering: Answering) {
         let fence = answering.fence;
+        if matches!(answering.step, Step::Report | Step::ReportAndSync) {
+            self.show_queues(id);
+        }
         let sync_count = match answering.step {
             // The model has no database files and no loans.
             Step::FinishLogged | Step::EndBorrowing(_) => 0,

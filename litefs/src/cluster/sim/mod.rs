@@ -16,18 +16,22 @@
 //!
 //! [`distance`] puts the machines of some seeds into regions.
 //!
+//! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
+//!
 //! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
 
 pub(crate) mod chaos;
 pub(crate) mod client;
 mod distance;
 mod fence;
+mod gates;
 mod illness;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod mutants;
 pub(crate) mod plots;
 mod programs;
+mod proxy;
 pub(crate) mod raft;
 pub(crate) mod role;
 pub(crate) mod store;

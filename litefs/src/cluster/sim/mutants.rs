@@ -92,10 +92,26 @@ pub(crate) enum Mutant {
     IllPrimaryStays,
     /// The successor of an ill primary hurries, as after a handoff.
     UndrainedAsDrained,
+    /// A majority of replicas confirms a position that the primary has not synced.
+    PrimaryNotNeeded,
+    /// Recovery logs a former primary's commits under the newest epoch that the node has seen.
+    RecoveredInSeenEpoch,
+    /// A gate takes a position for its own if it has that TXID.
+    BelievesByTxid,
+    /// A gate believes a confirmed TXID if its log's end came from the primary of any epoch.
+    BelievesAcrossEpochs,
+    /// A mark is that of the old history while a snapshot replaces it.
+    MarksWhileFrozen,
+    /// A gate takes a snapshot of another history for the next range of its own.
+    ReplacementUnnoticed,
+    /// A snapshot leaves the history number as it is.
+    NumberSurvivesSnapshot,
+    /// The proxy takes the mark without a capture.
+    MarkWithoutCapture,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 39] = [
+pub(crate) const ALL: [Mutant; 47] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -135,6 +151,14 @@ pub(crate) const ALL: [Mutant; 39] = [
     Mutant::RestoredVoterCounts,
     Mutant::IllPrimaryStays,
     Mutant::UndrainedAsDrained,
+    Mutant::PrimaryNotNeeded,
+    Mutant::RecoveredInSeenEpoch,
+    Mutant::BelievesByTxid,
+    Mutant::BelievesAcrossEpochs,
+    Mutant::MarksWhileFrozen,
+    Mutant::ReplacementUnnoticed,
+    Mutant::NumberSurvivesSnapshot,
+    Mutant::MarkWithoutCapture,
 ];
 
 thread_local! {

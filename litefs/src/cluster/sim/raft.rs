@@ -28,6 +28,7 @@ pub(crate) enum Durability {
         ms: u64,
         transactions: u64,
     },
+    Gated,
     Quorum,
 }
 
@@ -168,7 +169,10 @@ impl Raft {
 
     /// Whether commits of a database may wait for others, as far as is known here.
     pub(crate) fn waits(&self, db: &DbName) -> bool {
-        self.durability_of(db) != Durability::Async || !self.knows_settings
+        !matches!(
+            self.durability_of(db),
+            Durability::Async | Durability::Gated
+        ) || !self.knows_settings
     }
 }
 
@@ -486,9 +490,9 @@ impl World {
         true
     }
 
-    /// Proposes a database's durability.
+    /// Proposes a database's durability. A gated one stays gated.
     pub(crate) fn raft_set(&mut self, id: Id, db: &DbName, durability: Durability) {
-        if self.raft_lease(id).is_none() {
+        if self.raft_lease(id).is_none() || self.is_gated {
             return;
         }
         self.note(|| format!("{id} sets {db} to {durability:?}"));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ltx::{Checksum, Pos, Txid};
 
+use super::mutants::{Mutant, is_on};
 use super::world::Us;
 use crate::base::DbName;
 
@@ -65,6 +66,8 @@ pub(crate) struct Disk {
     pub(crate) dbs: BTreeMap<DbName, Copy>,
     pub(crate) seen: u64,
     pub(crate) accepted: u64,
+    /// The last epoch in which this node opened writes to gated databases.
+    pub(crate) led: Option<u64>,
     pub(crate) was_primary: bool,
     pub(crate) quarantine: Vec<u64>,
 }
@@ -143,6 +146,17 @@ impl Copy {
         self.synced = self.log.len();
     }
 
+    pub(crate) fn sync_up_to(&mut self, txid: Txid) {
+        let len = usize::try_from(txid.0).expect("a length");
+        self.synced = self.synced.max(len);
+    }
+
+    /// Returns the id of a transaction of the log.
+    pub(crate) fn id_at(&self, txid: Txid) -> Option<u64> {
+        let index = usize::try_from(txid.0.checked_sub(1)?).ok()?;
+        Some(self.log.get(index)?.id)
+    }
+
     pub(crate) fn has(&self, id: u64) -> bool {
         self.log.iter().any(|tx| tx.id == id)
     }
@@ -177,9 +191,10 @@ impl Disk {
 
     /// Opens what is there: the files are compared with the log, and what it lacks is captured.
     pub(crate) fn recover(&mut self) {
-        let seen = self.seen;
+        let led = self.led.filter(|_| !is_on(Mutant::RecoveredInSeenEpoch));
+        let epoch = led.unwrap_or(self.seen);
         for copy in self.dbs.values_mut() {
-            copy.capture(seen);
+            copy.capture(epoch);
         }
     }
 }

@@ -36,6 +36,8 @@ pub(crate) struct Conn {
     /// Where the client is, as far as was sent.
     peer: BTreeMap<DbName, Pos>,
     told_unknown: BTreeSet<DbName>,
+    /// The last `Confirmed` of each database.
+    confirmed: BTreeMap<DbName, Pos>,
     naks_seen: u64,
     naks_sent: u64,
     beat_at: Us,
@@ -104,6 +106,11 @@ pub(crate) enum Frame {
         epoch: u64,
         log: Vec<Tx>,
     },
+    Confirmed {
+        db: DbName,
+        epoch: u64,
+        pos: Pos,
+    },
     Unknown,
     Mark {
         naks: u64,
@@ -137,6 +144,7 @@ impl World {
             epoch: None,
             peer: BTreeMap::new(),
             told_unknown: BTreeSet::new(),
+            confirmed: BTreeMap::new(),
             naks_seen: 0,
             naks_sent: 0,
             beat_at: 0,
@@ -350,7 +358,8 @@ impl World {
                     let process = self.process(server);
                     process.commits.acks.acked(client, epoch, &db, durable);
                     let replicas = &mut process.commits.replicas;
-                    replicas.insert((client, db), (pos, durable));
+                    replicas.insert((client, db.clone()), (pos, durable));
+                    self.confirm(server, &db);
                 }
             }
             Frame::Nak { db, have } => {
@@ -396,6 +405,7 @@ impl World {
         let is_wanted = |db: &DbName| wanted.as_ref().is_none_or(|w| w.contains(db));
         let mut is_caught_up = true;
         for db in ours.into_iter().filter(is_wanted) {
+            self.send_confirmed(no, server, epoch, &db);
             is_caught_up &= self.lead(no, server, epoch, &db);
         }
         for db in theirs.into_iter().filter(is_wanted) {
@@ -422,11 +432,23 @@ impl World {
         self.after(server, MS..4 * MS, What::Pump { conn: no });
     }
 
+    /// Tells a replica what is confirmed. The frame may overtake the records that it is about.
+    fn send_confirmed(&mut self, no: u64, server: Id, epoch: u64, db: &DbName) {
+        if let Some(gate) = self.nodes[&server].process.gates.dbs.get(db)
+            && let Some(pos) = gate.known.told_in(epoch)
+            && let Some(conn) = self.conns.get_mut(&no).filter(|it| it.wanted.is_none())
+            && conn.confirmed.insert(db.clone(), pos) != Some(pos)
+        {
+            let db = db.clone();
+            self.push(no, false, Frame::Confirmed { db, epoch, pos });
+        }
+    }
+
     /// Sends what a client lacks of a database; says whether nothing.
     fn lead(&mut self, no: u64, server: Id, epoch: u64, db: &DbName) -> bool {
         let copy = &self.nodes[&server].disk.dbs[db];
         let end = copy.pos();
-        if copy.log.is_empty() {
+        if copy.log.is_empty() || !self.conns.contains_key(&no) {
             return true;
         }
         let after = self.conns[&no].peer.get(db).copied().unwrap_or(Pos::ZERO);
@@ -517,9 +539,10 @@ impl World {
                     process.stream.has_own = false;
                     process.stream.is_caught_up = false;
                 }
+                self.show_queues(id);
                 let dbs: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
                 for db in dbs {
-                    let is_quorum = self.nodes[&id].raft.waits(&db);
+                    let is_quorum = self.nodes[&id].raft.waits(&db) || self.is_gated;
                     if is_quorum && !is_on(Mutant::RestartNotAcked) {
                         self.sync_replica(id, no, &db);
                     }
@@ -536,6 +559,7 @@ impl World {
             } => self.take_records(id, no, db, epoch, after, &txs, label, sync),
             Frame::Pages { db, epoch, log } => self.take_pages(id, no, &db, epoch, log),
             Frame::Dropped { db, epoch, log } => self.take_drop(id, no, &db, epoch, log),
+            Frame::Confirmed { db, epoch, pos } => self.take_confirmed(id, &db, epoch, pos),
             Frame::Unknown if is_follower => self.process(id).stream.has_own = true,
             Frame::Unknown => {}
             Frame::Mark { naks } => {
@@ -620,8 +644,10 @@ impl World {
             copy.log.extend(&txs[skip.unwrap_or(0)..]);
             copy.label = copy.label.max(label);
             copy.hides_last = sync;
+            let is_fetch = self.conns[&no].wanted.is_some();
+            self.queue_records(id, &db, (!is_fetch).then_some(epoch));
         }
-        if sync {
+        if sync || self.is_gated {
             self.sync_replica(id, no, &db);
             self.moment(id, Moment::TookRecords);
         }
@@ -629,6 +655,7 @@ impl World {
     }
 
     fn take_pages(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
+        self.before_snapshot(id, db);
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
         let was_primary = disk.was_primary;
@@ -658,6 +685,7 @@ impl World {
             disk.quarantine.extend(before.iter().map(|tx| tx.id));
             self.count("histories kept apart");
         }
+        self.after_snapshot(id, db, &before);
         self.client.replaced(id, db, before);
         self.moment(id, Moment::TookPages);
         self.ack(id, no, db);
@@ -665,6 +693,7 @@ impl World {
 
     /// Models `Replica::apply_drop`, which resets the log and deletes the database.
     fn take_drop(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
+        self.before_snapshot(id, db);
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
         let was_primary = disk.was_primary;
@@ -691,6 +720,7 @@ impl World {
             disk.quarantine.extend(before.iter().map(|tx| tx.id));
             self.count("histories kept apart when a database is removed");
         }
+        self.after_snapshot(id, db, &before);
         self.client.replaced(id, db, before);
         self.ack(id, no, db);
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
+use super::gates::FIRST_GATED_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
 use super::world::{Counts, MS};
@@ -115,6 +116,21 @@ fn while_a_platform_restores_volumes_the_invariants_hold() {
 }
 
 #[test]
+fn with_gated_no_released_commit_is_lost() {
+    let counts = invariants_hold(FIRST_GATED_SEED, 90);
+    for reached in [
+        "responses released on a primary",
+        "responses released on a replica",
+        "responses refused for their history number",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+    for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
+        invariants_hold(FIRST_GATED_SEED + first, 10);
+    }
+}
+
+#[test]
 fn votes_that_move_without_a_barrier_are_found() {
     assert!(run_seeds(FIRST_PLATFORM_SEED, 300, &[Mutant::NoBarrier]).is_err());
 }
@@ -216,6 +232,40 @@ fn faults_that_are_asked_for_are_found() {
         .map(|name| named(name).expect("the name of a fault"))
         .collect();
     found(&all, 0, env("LITEFS_SIM_SEEDS").unwrap_or(2000));
+}
+
+/// Asserts that a mutant loses a released commit within so many gated seeds.
+fn found_with_gated(mutant: Mutant, within: u64) {
+    let Err(failure) = run_seeds(FIRST_GATED_SEED, within, &[mutant]) else {
+        panic!("{mutant:?} is not found by {within} gated seeds");
+    };
+    let (seed, what) = (failure.seed, &failure.what);
+    println!("{mutant:?}, seed {seed}: {what}");
+    assert!(what.contains("released"), "{}", explain(&failure));
+}
+
+macro_rules! gated_mutant_is_found {
+    ($($name:ident: $mutant:ident within $within:literal,)*) => {
+        $(
+            #[test]
+            fn $name() {
+                found_with_gated(Mutant::$mutant, $within);
+            }
+        )*
+    };
+}
+
+gated_mutant_is_found! {
+    with_gated_a_majority_without_the_primary_is_found: PrimaryNotNeeded within 200,
+    with_gated_a_primary_that_counts_itself_unsynced_is_found: OwnLogNotSynced within 200,
+    with_gated_an_acknowledgement_before_the_sync_is_found: AckBeforeSync within 200,
+    with_gated_commits_recovered_in_a_newer_epoch_are_found: RecoveredInSeenEpoch within 200,
+    with_gated_a_confirmation_of_another_history_is_found: BelievesByTxid within 200,
+    with_gated_a_confirmation_of_another_epoch_is_found: BelievesAcrossEpochs within 200,
+    with_gated_a_mark_during_a_snapshot_is_found: MarksWhileFrozen within 200,
+    with_gated_an_unnoticed_replacement_is_found: ReplacementUnnoticed within 200,
+    with_gated_a_number_that_survives_a_snapshot_is_found: NumberSurvivesSnapshot within 200,
+    with_gated_a_mark_without_a_capture_is_found: MarkWithoutCapture within 200,
 }
 
 macro_rules! mutant_is_found {

@@ -11,9 +11,11 @@ use rand::{RngExt, SeedableRng};
 use super::client::Client;
 use super::distance::{MESSAGE_LEN, Wires};
 use super::fence::{Answering, Fence};
+use super::gates::Gates;
 use super::invariants::{self, Invariant};
 use super::members::{Change, Seating};
 use super::plots::{Moment, Plot, Relief};
+use super::proxy::Request;
 use super::raft::Raft;
 use super::role::{Demotion, Handoff};
 use super::store::Disk;
@@ -53,6 +55,7 @@ pub(crate) struct Process {
     pub(crate) stream: Following,
     pub(crate) accept: Accepting,
     pub(crate) change: Option<Change>,
+    pub(crate) gates: Gates,
 }
 
 /// A primary's knowledge of which nodes have its commits.
@@ -211,6 +214,15 @@ pub(crate) enum What {
     Waits {
         no: u64,
     },
+    GateSync {
+        db: DbName,
+        epoch: u64,
+        end: Option<Pos>,
+    },
+    SnapshotEnds {
+        db: DbName,
+    },
+    Serve(Request),
 }
 
 /// Threads and tasks of a node: each may stand still while the others go on.
@@ -235,11 +247,16 @@ impl What {
             | What::Demoting { .. }
             | What::Work(_)
             | What::Reopen { .. } => Some(Thread::Roles),
-            What::Held { .. } | What::Waits { .. } | What::Capture { .. } => Some(Thread::Commits),
+            What::Held { .. }
+            | What::Waits { .. }
+            | What::Capture { .. }
+            | What::GateSync { .. } => Some(Thread::Commits),
             What::AcceptSynced { .. } | What::AcceptWritten { .. } => Some(Thread::Accept),
             What::Pump { .. } => Some(Thread::Sender),
-            What::Frame { .. } | What::Synced { .. } => Some(Thread::Receiver),
-            What::Broken { .. } | What::WriteEnds { .. } => None,
+            What::Frame { .. } | What::Synced { .. } | What::SnapshotEnds { .. } => {
+                Some(Thread::Receiver)
+            }
+            What::Broken { .. } | What::WriteEnds { .. } | What::Serve(_) => None,
         }
     }
 
@@ -276,6 +293,8 @@ pub(crate) struct World {
     pub(crate) long_writes_until: Us,
     /// Whether plots stop whole machines, and not only their processes.
     pub(crate) stops_machines: bool,
+    /// Whether all databases have `durability: gated`.
+    pub(crate) is_gated: bool,
     /// `None` unless the primary moves the votes by itself.
     seating: Option<Seating>,
     pub(crate) client: Client,
@@ -342,6 +361,7 @@ impl World {
             reliefs: BTreeMap::new(),
             long_writes_until: 0,
             stops_machines: false,
+            is_gated: false,
             seating: None,
             client: Client::default(),
             counts: Counts::new(),
@@ -476,6 +496,7 @@ impl World {
         node.disk.recover();
         node.raft.restart(clock, asked);
         node.raft_loop.is_changing_members = false;
+        self.start_gates(id);
         self.after(id, 1..20 * MS, What::Tick);
         self.after(id, 1..5 * MS, What::Guard);
         self.note(|| format!("start {id}"));
@@ -657,6 +678,7 @@ impl World {
             }
             self.trace = self.trace.rotate_left(5) ^ self.now ^ to << 32 ^ self.next_no;
             self.handle(to, what);
+            self.tend_gates(to);
             self.check();
             for (id, moment) in std::mem::take(&mut self.moments) {
                 self.strike(id, moment);
@@ -716,6 +738,9 @@ impl World {
             What::WriteEnds { db, writer } => self.write_ends(id, &db, writer),
             What::Held { db, writer } => self.hold(id, &db, writer),
             What::Waits { no } => self.wait_for_others(id, no),
+            What::GateSync { db, epoch, end } => self.sync_gated(id, &db, epoch, end),
+            What::SnapshotEnds { db } => _ = self.end_snapshot(id, &db),
+            What::Serve(request) => _ = self.serve(id, request),
         }
     }
 
@@ -725,6 +750,7 @@ impl World {
             Message::Takeover { attempt, event } => self.takeover_event(id, attempt, *event),
             Message::Accepted { epoch, node, run } => {
                 self.process(id).commits.acks.accepted(node, epoch);
+                self.confirm_all(id);
                 self.send(id, node, Message::AcceptedHeard { epoch, run });
             }
             Message::AcceptedHeard { epoch, run } => {

@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 use ltx::{Pos, Txid};
 
+use crate::base::mutation::mutated;
+
 /// The most positions that are kept. A majority that is further behind confirms nothing.
 const MAX_ENDS: usize = 1 << 14;
 
@@ -58,7 +60,7 @@ impl Confirmation {
 
     /// Returns the transaction that must be confirmed before a program's output may leave, if any.
     pub(crate) fn mark(&self) -> Option<Txid> {
-        match self.is_replacing {
+        match self.is_replacing && !mutated!(MarksWhileFrozen) {
             true => Some(Txid(u64::MAX)),
             false => (self.shown > self.confirmed).then_some(self.shown),
         }
@@ -67,7 +69,7 @@ impl Confirmation {
     /// Returns whether a range of this history ends at a position that is not before `confirmed`.
     pub(crate) fn has(&self, pos: Pos) -> bool {
         let found = self.ends.binary_search_by_key(&pos.txid, |end| end.txid);
-        found.is_ok_and(|index| self.ends[index] == pos)
+        found.is_ok_and(|index| self.ends[index] == pos || mutated!(BelievesByTxid))
     }
 
     /// Notes a range that continues this history. Programs do not see it yet.
@@ -91,7 +93,7 @@ impl Confirmation {
 
     /// Notes that the files are about to get a state that may lack commits of this history.
     pub(crate) fn will_replace(&mut self) {
-        self.is_replacing = true;
+        self.is_replacing = !mutated!(ReplacementUnnoticed);
     }
 
     /// Notes the position that the files have. Returns whether they have lost a commit that was
@@ -102,7 +104,7 @@ impl Confirmation {
         if !self.is_replacing && (pos.txid < self.confirmed || self.has(pos)) {
             return false;
         }
-        let is_lost = self.shown > self.confirmed;
+        let is_lost = self.shown > self.confirmed && !mutated!(NumberSurvivesSnapshot);
         *self = Confirmation {
             told: self.told,
             ..Confirmation::at(pos)
@@ -133,7 +135,7 @@ impl Confirmation {
         };
         let common = match self.joined {
             _ if self.has(told) => told.txid,
-            Some((of, end)) if of == epoch => told.txid.min(end),
+            Some((of, end)) if of == epoch || mutated!(BelievesAcrossEpochs) => told.txid.min(end),
             _ => return,
         };
         self.confirmed = self.confirmed.max(common);

@@ -7,6 +7,7 @@ mod no_commit_lost;
 mod no_silent_fork;
 mod nothing_vanishes;
 mod one_primary;
+mod released_stays;
 
 use super::world::World;
 
@@ -29,6 +30,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_primary::OnePrimary::default()),
         Box::new(no_commit_lost::NoCommitLost::default()),
+        Box::new(released_stays::ReleasedStays::default()),
         Box::new(handoff::Handoff::default()),
         Box::new(bounded::Bounded::default()),
         Box::new(no_silent_fork::NoSilentFork::default()),
