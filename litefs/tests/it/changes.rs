@@ -249,6 +249,33 @@ fn a_transaction_beyond_the_memory_of_the_feed_is_not_missed() {
 }
 
 #[test]
+fn with_gated_a_commit_is_announced_only_once_it_is_confirmed() {
+    let dir = testkit::fixture!();
+    let options = Options {
+        keys: "durability: gated\n".into(),
+        lease_keys: ", ttl: 4s".into(),
+        ..Options::default()
+    };
+    let cluster = Cluster::start(dir.path(), 3, &options);
+    let (primary, wait) = (cluster.primary(), "/v1/wait?confirmed=true");
+    let node = &cluster.nodes[primary];
+    let db = create(node, DB, "wal");
+    cluster.wait_until_level(DB);
+    let listen = |node| Listener::new(node, "");
+    let mut listeners: Vec<_> = cluster.nodes.iter().map(listen).collect();
+    let paused = Paused::new(&cluster, &cluster.others(primary));
+    db.execute_batch("INSERT INTO t VALUES (1, 'returns')")
+        .unwrap();
+    let waited = node.ask("GET", &format!("{wait}&timeout=300ms")).unwrap();
+    assert!(waited.starts_with("HTTP/1.1 504"), "{waited}");
+    assert_eq!(listen(node).id, listeners[primary].id);
+    drop(paused);
+    for listener in &mut listeners {
+        assert_eq!(listener.next(), json!(["insert t 1"]));
+    }
+}
+
+#[test]
 fn with_quorum_a_commit_is_announced_only_once_it_is_confirmed() {
     for mode in ["wal", "delete"] {
         let dir = testkit::fixture!();
