@@ -9,6 +9,7 @@ use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
 
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher, may_become_database};
 use crate::base::chain;
+use crate::base::complaint::is_news;
 use crate::base::files::is_database;
 use crate::db::{COARSE_TICK, Db, DbError, Scanned};
 use crate::store::Store;
@@ -44,7 +45,7 @@ impl Watcher {
         let begin = computed();
         match self.capture_new(&db, &look) {
             Err(error) => {
-                tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");
+                complain(&db, &error);
                 self.ask(look, BUSY_WAIT.1);
             }
             Ok(_) if db.is_in_trouble() => {
@@ -170,7 +171,7 @@ impl Watcher {
                 self.ask(look.clone(), wait);
             }
             Err(error) => {
-                tracing::error!(db = %db.name(), error = chain(&error), "cannot capture, will try again");
+                complain(&db, &error);
                 self.ask(look.clone(), BUSY_WAIT.1);
             }
         }
@@ -235,6 +236,14 @@ impl Watcher {
             self.ask(Look::Wal(path.to_owned()), Duration::ZERO);
             self.look_at(path);
         }
+    }
+}
+
+/// Logs a failed capture, unless it only repeats the last one.
+fn complain(db: &Db, error: &DbError) {
+    let error = chain(error);
+    if is_news(format_args!("capture {}", db.name()), &error) {
+        tracing::error!(db = %db.name(), error, "cannot capture, will try again");
     }
 }
 

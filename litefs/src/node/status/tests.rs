@@ -39,7 +39,6 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         is_changing: false,
         databases: databases.iter().map(standing).collect(),
         unheld: Vec::new(),
-        history: None,
         local: Vec::new(),
         replaced: Vec::new(),
         damaged: Default::default(),
