@@ -6,7 +6,7 @@ lease:
   type: raft
   advertise-url: "http://${HOSTNAME}:20202"
   peers: ["http://node1:20202", "http://node2:20202", "http://node3:20202"]
-durability: quorum
+durability: gated
 proxy:
   addr: ":8080"
   target: "localhost:3000"
