@@ -437,8 +437,8 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "one more for each 10 MB",
-        "cluster/quorum.rs",
-        "SLOWEST: f64 = 10e6;",
+        "base/timeouts.rs",
+        "Duration::from_micros(len / 10)",
     ),
     (
         "waits five seconds for a majority",

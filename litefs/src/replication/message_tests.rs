@@ -37,7 +37,7 @@ fn one_of_each() -> Vec<Message> {
             filter_count: 2,
             takes_permissions: false,
             takes_packed: false,
-            takes_gates: true,
+            takes_gates: false,
             has_gated: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),

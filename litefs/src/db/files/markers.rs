@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(seen(dir.path()), 0);
         for (index, (marker, _)) in FILES.into_iter().enumerate() {
             std::fs::write(dir.path().join(marker.file_name()), "").unwrap();
-            assert_eq!(seen(dir.path()), u16::MAX >> (7 - index));
+            assert_eq!(seen(dir.path()), u16::MAX >> (15 - index));
         }
     }
 }

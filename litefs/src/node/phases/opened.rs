@@ -85,11 +85,10 @@ impl Opened {
             trust => trust,
         };
         let started = std::time::Instant::now();
-        let store = {
-            let node = node.clone();
-            let opened = tokio::task::spawn_blocking(move || Store::open(node, trust)).await?;
-            Arc::new(opened.context("open databases")?)
-        };
+        // A former primary has accepted its own epoch last. It may have seen a later one since.
+        let own_epoch =
+            Some(data_dir.accepted_epoch()).filter(|_| opens_as_primary && role.is_elected());
+        let store = open_store(&node, trust, own_epoch.filter(|epoch| *epoch > 0)).await?;
         if let Some(backup) = backup {
             store.backup.get_or_init(|| Arc::new(backup));
         }
@@ -244,4 +243,21 @@ fn make_context(
         },
         ..plain
     }))
+}
+
+/// Opens and recovers the databases. Commits that the last run did not capture are logged in
+/// `own_epoch`: in a later epoch they could win a takeover against confirmed ones (INV-TAKEOVER-2).
+async fn open_store(
+    node: &Arc<NodeContext>,
+    trust: Trust,
+    own_epoch: Option<u64>,
+) -> anyhow::Result<Arc<Store>> {
+    let seen = node.role.epoch.load(Ordering::Acquire);
+    node.role
+        .epoch
+        .store(own_epoch.unwrap_or(seen), Ordering::Release);
+    let opening = node.clone();
+    let opened = tokio::task::spawn_blocking(move || Store::open(opening, trust)).await?;
+    node.role.epoch.store(seen, Ordering::Release);
+    Ok(Arc::new(opened.context("open databases")?))
 }
