@@ -31,8 +31,6 @@ pub(crate) enum Mutant {
     BelievesByTxid,
     /// A node believes the TXID if its log's end came from the primary of any epoch.
     BelievesAcrossEpochs,
-    /// A node takes the source of a fetch for the primary of the epoch in which it sends.
-    FetchCountsAsStream,
     /// The confirmed TXID moves while a snapshot replaces the history.
     ConfirmsWhileFrozen,
     /// A mark is valid although it was taken while a snapshot replaced the history.

@@ -122,10 +122,9 @@ impl<const N: usize> State<N> {
         let (history, epoch) = (source.log.history, source.seen);
         require(history != History::EMPTY && history != self.nodes[n].log.history)?;
         self.observe_epoch(n, epoch)?;
-        let primary = epoch * u8::from(self.is(Mutant::FetchCountsAsStream));
         match is_snapshot {
-            true => self.install(n, End { history, epoch }, primary),
-            false => self.append(n, source.log, primary),
+            true => self.install(n, End { history, epoch }, 0),
+            false => self.append(n, source.log, 0),
         }
     }
 

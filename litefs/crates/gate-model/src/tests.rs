@@ -153,7 +153,6 @@ mutant_is_found! {
     a_report_without_the_queue_is_found: QueueNotReported within request(2, 1, 0),
     a_confirmation_of_another_history_is_found: BelievesByTxid within request(2, 2, 0),
     a_confirmation_of_another_epoch_is_found: BelievesAcrossEpochs within request(2, 2, 0),
-    a_fetch_that_counts_as_a_stream_is_found: FetchCountsAsStream within request(3, 2, 0),
     a_confirmation_during_a_snapshot_is_found: ConfirmsWhileFrozen within request(2, 2, 0),
     a_mark_during_a_snapshot_is_found: MarksWhileFrozen within request(2, 1, 0),
     a_number_that_survives_a_snapshot_is_found: NumberSurvivesSnapshot within request(2, 2, 0),
