@@ -139,9 +139,25 @@ impl World {
 
     /// Tells the gates what this node has logged of its own, and has the primary sync it.
     pub(crate) fn tend_gates(&mut self, id: Id) {
+        if !self.is_gated || self.are_gates_tended(id) {
+            return;
+        }
         for db in self.gated_names(id) {
             self.tend_gate(id, &db);
         }
+    }
+
+    /// Returns whether `tend_gates` has nothing to do, as after most events.
+    fn are_gates_tended(&self, id: Id) -> bool {
+        let (process, dbs) = (&self.nodes[&id].process, &self.nodes[&id].disk.dbs);
+        let mut gates = process.gates.dbs.iter().zip(dbs.values());
+        process.gates.dbs.len() == dbs.len()
+            && gates.all(|((db, gate), copy)| {
+                let is_counted =
+                    || process.commits.acks.here(process.epoch, db) == Some(copy.pos());
+                gate.logged == copy.pos().txid
+                    && (!process.is_primary || gate.is_syncing || is_counted())
+            })
     }
 
     pub(crate) fn tend_gate(&mut self, id: Id, db: &DbName) -> Option<()> {
