@@ -124,6 +124,11 @@ pub(crate) fn run(args: &Args) -> ! {
         });
         threads.push((process, thread));
     }
+    for database in args.workload.databases() {
+        if database.workload.is_followed() && args.program == 0 {
+            crate::feed::follow(args.dir.clone(), database);
+        }
+    }
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     stop.store(true, Ordering::Release);
     let deadline = Instant::now() + LAST_WORDS;

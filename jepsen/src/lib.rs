@@ -22,6 +22,7 @@ mod cluster;
 mod dice;
 mod distance;
 mod durability;
+mod feed;
 mod group;
 mod http;
 mod incidents;

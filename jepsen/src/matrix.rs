@@ -18,7 +18,7 @@ const FIRST: &str = "set+bank";
 /// The others, which meet each fault for `quorum`; those of a line at the same time, each with databases of its own.
 const OTHERS: [&str; 6] = [
     "register+append+long-fork",
-    "counter+unique-ids+attached",
+    "counter+unique-ids+attached+feed",
     "large+schema+vacuum",
     "http",
     "exclusive+mapped+journals",
@@ -241,7 +241,7 @@ const SLICE: [(&str, &str); 29] = [
     ("counter+unique-ids+long-fork", "pause-primary"),
     ("attached+schema", "kill-primary"),
     ("vacuum+large", "handoff"),
-    ("append+bank", "kill-all"),
+    ("append+bank+feed", "kill-all"),
     ("lockless", "handoff"),
     ("set+bank", "replaced"),
     ("http", "suspend-primary"),

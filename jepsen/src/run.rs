@@ -245,6 +245,7 @@ impl Plan {
         if self.keep || !anomalies.is_empty() {
             cluster.existing().for_each(Node::keep_data);
         }
+        let (agreed_count, _) = crate::feed::findings(&cluster);
         let excuses: Vec<bool> = evidence
             .finals
             .keys()
@@ -268,6 +269,9 @@ impl Plan {
                         .map(|it| format!("incidents: {it}")),
                 )
                 .chain(checker::shown_and_lost(&evidence))
+                .chain(
+                    (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),
+                )
                 .collect(),
             small: evidence.faults.small,
             kept: None,
@@ -386,6 +390,16 @@ impl Plan {
             None => None,
         };
         let mut troubles = cluster.troubles.clone();
+        let (agreed_count, misses) = crate::feed::findings(cluster);
+        troubles.extend(misses);
+        let is_followed = self
+            .workload
+            .databases()
+            .iter()
+            .any(|db| db.workload.is_followed());
+        if is_followed && agreed_count == 0 {
+            troubles.push("no copy was compared with the feed's table".to_owned());
+        }
         for node in cluster.ever() {
             let logs = node.logs();
             let panics = logs.lines().filter(|line| line.contains("panicked at"));

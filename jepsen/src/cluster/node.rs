@@ -152,6 +152,12 @@ impl Node {
         String::from_utf8_lossy(&text).into_owned()
     }
 
+    /// Returns what all its clients have written to their standard error.
+    pub(crate) fn client_logs(&self) -> String {
+        let read = |n| fs::read_to_string(self.dir.join(format!("client.{n}"))).unwrap_or_default();
+        (1..=self.client_starts).map(read).collect()
+    }
+
     /// Counts the start of a client. Returns its number, and the path of its log.
     pub(super) fn next_client(&mut self) -> (u64, PathBuf) {
         self.client_starts += 1;

@@ -8,6 +8,7 @@ mod attached;
 mod bank;
 mod counter;
 mod exclusive;
+mod feed;
 mod http;
 mod journals;
 mod large;
@@ -99,6 +100,10 @@ pub(crate) trait Workload: Sync {
     fn has_twin(&self) -> bool {
         false
     }
+    /// A program on each node follows the feed of changes of its databases.
+    fn is_followed(&self) -> bool {
+        false
+    }
     /// Clients come through the proxy, not the mount.
     fn is_http(&self) -> bool {
         false
@@ -112,7 +117,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 16] = [
+pub(crate) const ALL: [&dyn Workload; 17] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -128,6 +133,7 @@ pub(crate) const ALL: [&dyn Workload; 16] = [
     &lockless::Lockless,
     &mapped::Mapped,
     &journals::Journals,
+    &feed::Feed,
     &http::Http,
 ];
 
