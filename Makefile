@@ -1,4 +1,4 @@
-# make demo          an example app in three regions on this machine (litefs dev)
+# make demo          a shared board in six regions on this machine (litefs dev)
 # make test          everything that CI runs
 # make test-long     the same, with the tests that take a minute or more
 # make lint          rustfmt, clippy, ruff, mypy, shellcheck, biome, tsc and scripts/shape
@@ -20,6 +20,7 @@
 # make dist          the binary, a deb, an rpm and a container image in target/dist (docs/start/install.md)
 # make check-deploy  runs those under systemd and in containers, and checks the files of `litefs init`
 # make check-dashboard  the dashboard in Chromium; to measure it: make check-dashboard SCALE='50 1000'
+# make check-board   the example board in two Chromiums, and how long an edit takes
 # make check-backup  backups and restores under faults, with real stores and Litestream
 # make check-monitoring  the alert rules and the dashboard of examples/monitoring, in a real Prometheus
 # make check-traces  the traces of a cluster, read with OpenTelemetry's Protobuf definitions
@@ -79,13 +80,17 @@ PLAYWRIGHT := target/tools/browser/installed
 $(PLAYWRIGHT): scripts/dashboard/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install -r $^ && touch $@
 
-.PHONY: check-dashboard
-test check-dashboard: PACKAGES += chromium iproute2
+.PHONY: check-dashboard check-board
+test check-dashboard check-board: PACKAGES += chromium iproute2
 test lint: PACKAGES += $(if $(shell command -v npm),,npm)
 test: $(WEB_LINTERS) $(PLAYWRIGHT)
 check-dashboard: setup $(PLAYWRIGHT)
 	cargo build -p litefs
 	@target/tools/browser/bin/python scripts/check-dashboard target/debug/litefs $(if $(SCALE),--scale $(SCALE))
+
+check-board: setup $(PLAYWRIGHT) $(APPS)/python
+	cargo build --release -p litefs
+	@target/tools/browser/bin/python scripts/check-board target/release/litefs
 
 test lint: PACKAGES += shellcheck
 lint: $(LINTERS) $(WEB_LINTERS)
@@ -117,7 +122,7 @@ audit:
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
 	cargo deny check --hide-inclusion-graph $(AUDIT)
 
-demo: setup
+demo: setup $(APPS)/python
 	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
 	cargo build --profile demo -p litefs
 	@scripts/demo

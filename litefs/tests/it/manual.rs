@@ -80,6 +80,9 @@ fn the_quick_start_works_as_it_stands_in_the_manual() {
 #[test]
 fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
     let dir = testkit::fixture!();
+    if !top().join("target/tools/apps/python/bin/python").exists() {
+        testkit::skip!("no target/tools/apps/python: see what `make tools` says");
+    }
     let script = r#"LITEFS=$(command -v litefs) TMPDIR=$PWD "$TOP/scripts/demo""#;
     if let Some(output) = run("sh", script, dir.path(), &["sqlite3", "python3"]) {
         for begin in ["Killed ", "Handed over to ", "Cut "] {

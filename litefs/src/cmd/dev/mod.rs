@@ -52,7 +52,8 @@ fn say(line: impl std::fmt::Display) {
 /// primary, cut a region off, slow it down, or hand the role over.
 ///
 /// The program finds its port in $PORT and its database in $DATABASE_PATH. $LITEFS_DIR is the mount,
-/// and $LITEFS_REGION the region. In CMD, {port}, {db}, {dir} and {region} stand for the same.
+/// $LITEFS_REGION the region, and $LITEFS_URL the node's API. In CMD, {port}, {db}, {dir}, {region}
+/// and {url} stand for the same.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The regions, nine at most: ams, arn, bom, cdg, dfw, fra, gru, iad, jnb, lhr, nrt, ord, sin,

@@ -129,13 +129,18 @@ impl Plan {
     }
 
     /// Returns the variables of a region's program, each with its placeholder.
-    pub(super) fn variables(&self, site: Site<'_>) -> [(&'static str, &'static str, String); 4] {
+    pub(super) fn variables(&self, site: Site<'_>) -> [(&'static str, &'static str, String); 5] {
         let db = site.mount.join(self.db.as_str());
         [
             ("PORT", "{port}", site.ports.program.to_string()),
             ("DATABASE_PATH", "{db}", db.display().to_string()),
             ("LITEFS_DIR", "{dir}", site.mount.display().to_string()),
             ("LITEFS_REGION", "{region}", site.region.to_string()),
+            (
+                "LITEFS_URL",
+                "{url}",
+                format!("http://127.0.0.1:{}", site.ports.api),
+            ),
         ]
     }
 
