@@ -288,7 +288,12 @@ fn run_seed(seed: u64) -> (usize, usize) {
         for (name, change) in tables.iter().filter(|(name, _)| name.starts_with('t')) {
             match change {
                 TableChange::Rows(rows) if commits.len() == 1 => {
-                    let want = differences(&before[name], &copy[name]);
+                    let mut want = differences(&before[name], &copy[name]);
+                    // After ADD COLUMN, a write of the same values makes a row's record longer.
+                    let is_altered = |id| before[name].get(id).is_some_and(|row| row.len() > 3);
+                    for (id, _) in rows.iter().filter(|(id, _)| is_altered(*id)) {
+                        want.entry(*id).or_insert(Op::Update);
+                    }
                     assert_eq!(*rows, want, "seed {seed}, transaction {no}, table {name}");
                     named_count += rows.len();
                 }
