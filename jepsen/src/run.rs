@@ -356,7 +356,7 @@ impl Plan {
         crate::interrupt::check()?;
         let small = read_small(cluster, faults, first_roles)?;
         let mut evidence = self.read_evidence(cluster, faults, windows, healed)?;
-        (evidence.faults.small, evidence.watched) = (small, watched);
+        (evidence.faults.small, evidence.watched.rows) = (small, watched);
         Ok(evidence)
     }
 
@@ -409,7 +409,13 @@ impl Plan {
         let events = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         Ok(Evidence {
             operations: history::operations(&events).map_err(anyhow::Error::msg)?,
-            watched: None,
+            watched: crate::checker::Watched {
+                rows: None,
+                claims: (cluster.roles.lock().ok())
+                    .filter(|_| faults[0].is_platform)
+                    .map(|said| said.claims.clone())
+                    .unwrap_or_default(),
+            },
             finals,
             kept_apart,
             copies,
@@ -440,10 +446,6 @@ impl Plan {
                 vanished: cluster.replaced.vanished.clone(),
             },
             healed,
-            claims: (cluster.roles.lock().ok())
-                .filter(|_| faults[0].is_platform)
-                .map(|said| said.claims.clone())
-                .unwrap_or_default(),
             troubles,
         })
     }

@@ -122,8 +122,8 @@ pub struct Final {
 pub struct Evidence {
     /// What the clients did and saw.
     pub operations: Vec<Operation>,
-    /// The rows of errors, chunks and WebSocket messages, if the run had watchers.
-    pub watched: Option<Vec<Shown>>,
+    /// What the suite watched beside the clients.
+    pub watched: Watched,
     /// By database: the state on each node.
     pub finals: BTreeMap<String, Vec<Final>>,
     /// By database: what the nodes keep apart of histories that lost, the rows of each.
@@ -142,10 +142,17 @@ pub struct Evidence {
     pub replaced: Replaced,
     /// When the last fault was taken back.
     pub healed: Micros,
-    /// When machines said that they were the primary, in a run with the moves of a platform.
-    pub claims: Vec<Claim>,
     /// What the suite itself saw: a node that ended, a log with a panic.
     pub troubles: Vec<String>,
+}
+
+/// What the suite watched beside the clients.
+#[derive(Debug, Default)]
+pub struct Watched {
+    /// The rows of errors, chunks and WebSocket messages, if the run had watchers.
+    pub rows: Option<Vec<Shown>>,
+    /// When machines said that they were the primary, in a run with the moves of a platform.
+    pub claims: Vec<Claim>,
 }
 
 /// A database that was replaced as a file.

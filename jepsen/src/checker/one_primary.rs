@@ -25,8 +25,8 @@ pub struct Claim {
 #[must_use]
 pub fn one_primary(evidence: &Evidence) -> Vec<Anomaly> {
     let mut texts = Vec::new();
-    for (index, a) in evidence.claims.iter().enumerate() {
-        for b in &evidence.claims[..index] {
+    for (index, a) in evidence.watched.claims.iter().enumerate() {
+        for b in &evidence.watched.claims[..index] {
             let both = a.end.min(b.end).saturating_sub(a.begin.max(b.begin));
             if both > 0 {
                 texts.push(format!(
@@ -60,7 +60,10 @@ mod tests {
             end,
         };
         Evidence {
-            claims: claims.iter().map(claim).collect(),
+            watched: crate::checker::Watched {
+                rows: None,
+                claims: claims.iter().map(claim).collect(),
+            },
             ..Evidence::default()
         }
     }

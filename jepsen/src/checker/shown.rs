@@ -83,7 +83,10 @@ struct Rows {
 
 /// Returns the database behind the proxy, and its rows by output. A run without watchers has none.
 fn rows(evidence: &Evidence) -> Option<(&str, BTreeMap<Output, Rows>)> {
-    let (watched, db) = (evidence.watched.as_ref()?, evidence.finals.keys().next()?);
+    let (watched, db) = (
+        evidence.watched.rows.as_ref()?,
+        evidence.finals.keys().next()?,
+    );
     let held = durable::held(evidence, db);
     let mut rows = BTreeMap::from(Output::ALL.map(|output| (output, Rows::default())));
     let responses = evidence.of(db).filter_map(shown_by);
@@ -164,7 +167,7 @@ mod tests {
             }
         }
         (run.operations.iter_mut()).for_each(|it| it.level = Some(Level::Eventual));
-        (run.watched, run.durability) = (Some(watched), Durability::Gated);
+        (run.watched.rows, run.durability) = (Some(watched), Durability::Gated);
         run
     }
 
@@ -201,7 +204,7 @@ mod tests {
     #[test]
     fn an_output_that_showed_nothing_is_no_proof() {
         let mut run = run(Output::Read, &[&[1, 2]]);
-        (run.watched.as_mut().unwrap()).retain(|it| it.output != Output::Chunk);
+        (run.watched.rows.as_mut().unwrap()).retain(|it| it.output != Output::Chunk);
         assert_eq!(
             shown(&run),
             [anomaly(PROOF, "a.db", "no chunks showed a row")]

@@ -60,7 +60,7 @@ struct Chaos {
 /// Starts the cluster of a seed.
 fn start(seed: u64, keeps_log: bool) -> Chaos {
     let mut world = World::new(seed, keeps_log);
-    world.is_gated = seed >= FIRST_GATED_SEED;
+    world.setting.is_gated = seed >= FIRST_GATED_SEED;
     let seed = seed % FIRST_GATED_SEED;
     let dbs: Vec<DbName> = ["a", "b", "c", "d", "e"]
         .iter()
@@ -88,7 +88,7 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
     // Slow disks leave time for fewer epochs and commits, so most seeds go without them.
     let has_everyday_faults = seed % 3 == 1;
     world.client.has_returning_values = has_everyday_faults;
-    world.stops_machines = has_everyday_faults && world.one_in(2);
+    world.setting.stops_machines = has_everyday_faults && world.one_in(2);
     Chaos {
         world,
         dbs,
@@ -176,7 +176,7 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
 
 fn some_durability(world: &mut World) -> Durability {
     match world.random(0..6) {
-        _ if world.is_gated => Durability::Gated,
+        _ if world.setting.is_gated => Durability::Gated,
         0 => Durability::Async,
         1 => Durability::Bounded {
             ms: world.random(20..500),
@@ -243,7 +243,7 @@ impl Chaos {
                     _ => MS,
                 };
                 self.world.write(id, &db, lasts);
-                if self.world.is_gated && self.world.one_in(2) {
+                if self.world.setting.is_gated && self.world.one_in(2) {
                     self.world.request(id, &db);
                 }
             }

@@ -72,24 +72,24 @@ impl Gate {
 impl World {
     /// Switches the gates on when a process starts. Readers see the whole log.
     pub(crate) fn start_gates(&mut self, id: Id) {
-        if self.is_gated {
+        if self.setting.is_gated {
             let node = self.node(id);
             let dbs = node.disk.dbs.iter();
             let gates = dbs.map(|(db, copy)| (db.clone(), Gate::at(copy.pos())));
-            node.process.gates.dbs = gates.collect();
+            node.process.commits.gates.dbs = gates.collect();
         }
     }
 
     /// Returns the gate and the copy of a database, if it is gated and here.
     pub(crate) fn gate(&mut self, id: Id, db: &DbName) -> Option<(&mut Gate, &mut Copy)> {
-        let node = self.nodes.get_mut(&id).filter(|_| self.is_gated)?;
+        let node = self.nodes.get_mut(&id).filter(|_| self.setting.is_gated)?;
         let copy = node.disk.dbs.get_mut(db)?;
-        let gate = node.process.gates.dbs.entry(db.clone());
+        let gate = node.process.commits.gates.dbs.entry(db.clone());
         Some((gate.or_insert_with(|| Gate::at(Pos::ZERO)), copy))
     }
 
     fn gated_names(&self, id: Id) -> Vec<DbName> {
-        match self.is_gated {
+        match self.setting.is_gated {
             true => self.nodes[&id].disk.dbs.keys().cloned().collect(),
             false => Vec::new(),
         }
@@ -100,7 +100,7 @@ impl World {
         let (gate, _) = self.gate(id, db)?;
         gate.shown = pos.txid;
         if gate.known.shows(pos) {
-            self.process(id).gates.history += 1;
+            self.process(id).commits.gates.history += 1;
             self.count("history numbers that change");
             self.note(|| format!("{id} gives up commits of {db} that it has shown"));
         }
@@ -139,7 +139,7 @@ impl World {
 
     /// Tells the gates what this node has logged of its own, and has the primary sync it.
     pub(crate) fn tend_gates(&mut self, id: Id) {
-        if !self.is_gated || self.are_gates_tended(id) {
+        if !self.setting.is_gated || self.are_gates_tended(id) {
             return;
         }
         for db in self.gated_names(id) {
@@ -150,8 +150,8 @@ impl World {
     /// Returns whether `tend_gates` has nothing to do, as after most events.
     fn are_gates_tended(&self, id: Id) -> bool {
         let (process, dbs) = (&self.nodes[&id].process, &self.nodes[&id].disk.dbs);
-        let mut gates = process.gates.dbs.iter().zip(dbs.values());
-        process.gates.dbs.len() == dbs.len()
+        let mut gates = process.commits.gates.dbs.iter().zip(dbs.values());
+        process.commits.gates.dbs.len() == dbs.len()
             && gates.all(|((db, gate), copy)| {
                 let is_counted =
                     || process.commits.acks.here(process.epoch, db) == Some(copy.pos());
@@ -208,7 +208,10 @@ impl World {
     pub(crate) fn confirm(&mut self, id: Id, db: &DbName) -> Option<()> {
         let node = self.node(id);
         let (process, raft) = (&mut node.process, &node.raft);
-        let (epoch, known) = (process.epoch, &mut process.gates.dbs.get_mut(db)?.known);
+        let (epoch, known) = (
+            process.epoch,
+            &mut process.commits.gates.dbs.get_mut(db)?.known,
+        );
         let (sets, coming) = (raft.sets(), process.change.as_ref().map(|it| &it.goal));
         let pos = process.commits.acks.newest_on_majority(
             epoch,
@@ -247,7 +250,7 @@ impl World {
         primary: Option<u64>,
     ) -> Option<()> {
         self.end_snapshot(id, db);
-        let is_full = self.is_gated && self.one_in(30);
+        let is_full = self.setting.is_gated && self.one_in(30);
         let (gate, copy) = self.gate(id, db)?;
         let end = copy.pos();
         for txid in gate.logged.0 + 1..=end.txid.0 {
@@ -287,7 +290,7 @@ impl World {
         let up = || self.nodes.values().filter(|node| node.is_up);
         let primary = up().find(|node| node.process.is_primary)?;
         up().find_map(|node| {
-            let mut gates = node.process.gates.dbs.iter();
+            let mut gates = node.process.commits.gates.dbs.iter();
             let (db, _) = gates.find(|(db, gate)| {
                 (primary.disk.dbs.get(*db))
                     .is_some_and(|it| !it.log.is_empty() && !gate.is_clear(it))

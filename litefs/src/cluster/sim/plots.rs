@@ -520,7 +520,7 @@ impl World {
                 self.kill(id, *is_power_cut);
                 self.relief(back, Relief::Start(id));
             }
-            Strike::Pause(time) if self.stops_machines => {
+            Strike::Pause(time) if self.setting.stops_machines => {
                 let is_shown = self.one_in(4);
                 self.stop_machine(id, is_shown);
                 self.relief(time, Relief::Resume(id));

@@ -35,7 +35,7 @@ impl World {
         if node.is_up && !node.is_paused {
             let request = Request {
                 db: db.clone(),
-                history: node.process.gates.history,
+                history: node.process.commits.gates.history,
                 stage: Stage::Noted,
                 until: self.now + PATIENCE,
             };
@@ -50,7 +50,7 @@ impl World {
             self.capture(id, db);
             self.tend_gate(id, db);
         }
-        let is_same = self.nodes[&id].process.gates.history == request.history;
+        let is_same = self.nodes[&id].process.commits.gates.history == request.history;
         let (gate, copy) = self.gate(id, db)?;
         let stage = match request.stage {
             Stage::Noted => Stage::Read(gate.newest_visible(copy)?),

@@ -492,7 +492,7 @@ impl World {
 
     /// Proposes a database's durability. A gated one stays gated.
     pub(crate) fn raft_set(&mut self, id: Id, db: &DbName, durability: Durability) {
-        if self.raft_lease(id).is_none() || self.is_gated {
+        if self.raft_lease(id).is_none() || self.setting.is_gated {
             return;
         }
         self.note(|| format!("{id} sets {db} to {durability:?}"));

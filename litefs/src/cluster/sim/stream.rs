@@ -434,7 +434,7 @@ impl World {
 
     /// Tells a replica what is confirmed. The frame may overtake the records that it is about.
     fn send_confirmed(&mut self, no: u64, server: Id, epoch: u64, db: &DbName) {
-        if let Some(gate) = self.nodes[&server].process.gates.dbs.get(db)
+        if let Some(gate) = self.nodes[&server].process.commits.gates.dbs.get(db)
             && let Some(pos) = gate.known.told_in(epoch)
             && let Some(conn) = self.conns.get_mut(&no).filter(|it| it.wanted.is_none())
             && conn.confirmed.insert(db.clone(), pos) != Some(pos)
@@ -542,7 +542,7 @@ impl World {
                 self.show_queues(id);
                 let dbs: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
                 for db in dbs {
-                    let is_quorum = self.nodes[&id].raft.waits(&db) || self.is_gated;
+                    let is_quorum = self.nodes[&id].raft.waits(&db) || self.setting.is_gated;
                     if is_quorum && !is_on(Mutant::RestartNotAcked) {
                         self.sync_replica(id, no, &db);
                     }
@@ -647,7 +647,7 @@ impl World {
             let is_fetch = self.conns[&no].wanted.is_some();
             self.queue_records(id, &db, (!is_fetch).then_some(epoch));
         }
-        if sync || self.is_gated {
+        if sync || self.setting.is_gated {
             self.sync_replica(id, no, &db);
             self.moment(id, Moment::TookRecords);
         }

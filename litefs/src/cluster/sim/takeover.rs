@@ -259,7 +259,7 @@ impl World {
         let process = self.process(id);
         process.epoch = epoch;
         process.is_primary = true;
-        self.node(id).disk.led = self.is_gated.then_some(epoch);
+        self.node(id).disk.led = self.setting.is_gated.then_some(epoch);
         self.show_queues(id);
         self.promote_all(id);
         self.client.opened(id, epoch, &self.nodes[&id].disk);

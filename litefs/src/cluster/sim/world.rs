@@ -55,13 +55,13 @@ pub(crate) struct Process {
     pub(crate) stream: Following,
     pub(crate) accept: Accepting,
     pub(crate) change: Option<Change>,
-    pub(crate) gates: Gates,
 }
 
-/// A primary's knowledge of which nodes have its commits.
+/// A node's knowledge of which nodes have its commits.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
     pub(crate) acks: Acks,
+    pub(crate) gates: Gates,
     /// An epoch, and its backlogs of databases with a bound.
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) doubtful: Vec<(DbName, Pos)>,
@@ -276,6 +276,15 @@ struct Event {
 /// How often a state was reached that is hard to reach.
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
 
+/// The choices that hold for a whole run.
+#[derive(Debug, Default)]
+pub(crate) struct Setting {
+    /// Whether plots stop whole machines, and not only their processes.
+    pub(crate) stops_machines: bool,
+    /// Whether all databases have `durability: gated`.
+    pub(crate) is_gated: bool,
+}
+
 /// Everything there is.
 pub(crate) struct World {
     pub(crate) now: Us,
@@ -291,10 +300,7 @@ pub(crate) struct World {
     pub(crate) reliefs: BTreeMap<(Us, u64), Relief>,
     /// Until when programs take their time in write transactions.
     pub(crate) long_writes_until: Us,
-    /// Whether plots stop whole machines, and not only their processes.
-    pub(crate) stops_machines: bool,
-    /// Whether all databases have `durability: gated`.
-    pub(crate) is_gated: bool,
+    pub(crate) setting: Setting,
     /// `None` unless the primary moves the votes by itself.
     seating: Option<Seating>,
     pub(crate) client: Client,
@@ -360,8 +366,7 @@ impl World {
             moments: Vec::new(),
             reliefs: BTreeMap::new(),
             long_writes_until: 0,
-            stops_machines: false,
-            is_gated: false,
+            setting: Setting::default(),
             seating: None,
             client: Client::default(),
             counts: Counts::new(),
