@@ -307,10 +307,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 5 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 6 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 4 }
+            Outcome::Unknown { version: 5 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown.len()), ("", 2));
 

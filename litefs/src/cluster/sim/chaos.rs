@@ -140,7 +140,9 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
     chaos.world.net.has_many_leases = seed % 6 == 3;
     // A drill needs the times of one place, and voters that stay.
-    if seed % 3 == 0 && (FIRST_GATED_SEED..FIRST_GATED_SEED + FIRST_PLATFORM_SEED).contains(&seed) {
+    if seed.is_multiple_of(3)
+        && (FIRST_GATED_SEED..FIRST_GATED_SEED + FIRST_PLATFORM_SEED).contains(&seed)
+    {
         chaos.gated_drill(seed / 3);
         chaos.make_peace();
     } else if seed % 3 == 2 && seed % FIRST_GATED_SEED < FIRST_PLATFORM_SEED {
