@@ -106,12 +106,13 @@ impl StoreSink {
         }
         let (node, store) = (&self.ports.node, &self.ports.store);
         let db = store.get_or_create(name).map_err(|e| sink_error(name, e))?;
-        let is_gated = match self.sender {
-            Sender::Primary => node.gates().told.lock().contains(name),
-            Sender::Fenced => node.is_gated(name),
+        let told = match self.sender {
+            Sender::Primary => node.gates().told.lock().get(name).copied(),
+            Sender::Fenced => node.is_gated(name).then_some((0, Pos::ZERO)),
         };
-        if is_gated {
+        if let Some((epoch, confirmed)) = told {
             db.status().switch_gate_on();
+            db.gate().tell(epoch, confirmed);
             db.gate().keep_on().map_err(|e| sink_error(name, e))?;
         }
         Ok(db)
@@ -187,7 +188,7 @@ impl Sink for StoreSink {
         let _epoch = self.ports.epochs.check(sender_epoch)?;
         let told = &self.ports.node.gates().told;
         match is_on {
-            true => told.lock().insert(name.clone()),
+            true => told.lock().insert(name.clone(), (0, Pos::ZERO)),
             false => told.lock().remove(name),
         };
         if !is_on
@@ -206,8 +207,9 @@ impl Sink for StoreSink {
 
     fn confirmed(&self, name: &DbName, sender_epoch: u64, pos: Pos) -> Result<Applied, SinkError> {
         let _epoch = self.ports.epochs.check(sender_epoch)?;
+        let told = &self.ports.node.gates().told;
+        told.lock().insert(name.clone(), (sender_epoch, pos));
         let db = self.db(name)?;
-        db.gate().tell(sender_epoch, pos);
         (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }

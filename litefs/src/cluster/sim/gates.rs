@@ -233,10 +233,12 @@ impl World {
 
     /// Handles `Confirmed`.
     pub(crate) fn take_confirmed(&mut self, id: Id, db: &DbName, epoch: u64, pos: Pos) {
-        if epochs::may_take(epoch, self.nodes[&id].disk.seen)
-            && let Some((gate, _)) = self.gate(id, db)
-        {
-            gate.known.tell(epoch, pos);
+        if epochs::may_take(epoch, self.nodes[&id].disk.seen) {
+            // The database may not be here yet, and the primary does not say this again.
+            let gate = self.process(id).commits.gates.dbs.entry(db.clone());
+            gate.or_insert_with(|| Gate::at(Pos::ZERO))
+                .known
+                .tell(epoch, pos);
             self.show_confirmed(id, db);
         }
     }

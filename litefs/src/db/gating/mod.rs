@@ -17,7 +17,7 @@
 
 pub(crate) mod confirmation;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -36,9 +36,10 @@ pub struct Gates {
     /// The gates whose programs see more than is confirmed, by address. Order: after `Gate::state`.
     pub(super) ahead: Mutex<HashMap<usize, Weak<dyn Marked>>>,
     pub(super) history: watch::Sender<u64>,
-    /// The databases that the followed primary has called gated. It says so once, and an empty or
-    /// removed database may leave the store in between. A leaf lock.
-    pub told: Mutex<HashSet<DbName>>,
+    /// The databases that the followed primary has called gated, with its epoch and their confirmed
+    /// position. It says so once, and an empty or removed database may leave the store in between.
+    /// A leaf lock.
+    pub told: Mutex<HashMap<DbName, (u64, ltx::Pos)>>,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
     /// The bytes that the queues of a replica may still take.
