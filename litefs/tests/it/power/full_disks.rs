@@ -96,7 +96,7 @@ fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
     let log = primary.log();
     let told = log
         .lines()
-        .find(|line| line.contains("No space left"))
+        .find(|line| line.contains("No space left") && !line.contains("incidents"))
         .unwrap_or_else(|| panic!("the log says nothing of it: {log}"));
     assert!(told.contains(image.at.to_str().unwrap()), "{told}");
     assert!(told.contains("free space"), "{told}");
