@@ -1,4 +1,4 @@
-//! What a COMMIT waits for, as `litefs.yml` writes it: `async`, `gated`, `quorum`, or `bounded:500ms,100`.
+//! The durability, as `litefs.yml` writes it: `async`, `gated`, `quorum`, or `bounded:500ms,100`.
 
 use std::fmt;
 use std::str::FromStr;

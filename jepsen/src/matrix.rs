@@ -263,7 +263,8 @@ const SLICE: [(&str, &str); 29] = [
     ("append+bank", "shatter"),
 ];
 
-/// The run of the slice with `quorum` across regions. It runs early, so that `make test` includes it.
+/// The run of the slice with `quorum` across regions. It runs early, so that `make test` includes
+/// it.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
 /// The runs of the slice with `gated`. They run before all others.

@@ -122,7 +122,7 @@ pub struct Final {
 pub struct Evidence {
     /// What the clients did and saw.
     pub operations: Vec<Operation>,
-    /// What the suite watched beside the clients.
+    /// The suite's own observations, apart from those of the clients.
     pub watched: Watched,
     /// By database: the state on each node.
     pub finals: BTreeMap<String, Vec<Final>>,
@@ -146,7 +146,7 @@ pub struct Evidence {
     pub troubles: Vec<String>,
 }
 
-/// What the suite watched beside the clients.
+/// The suite's own observations, apart from those of the clients.
 #[derive(Debug, Default)]
 pub struct Watched {
     /// The rows of errors, chunks and WebSocket messages, if the run had watchers.

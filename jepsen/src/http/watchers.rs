@@ -1,6 +1,7 @@
 //! Clients of the proxy that learn of rows from errors, chunks and WebSocket messages.
 //!
-//! Each node has one watcher for each of the three. They write no row, and note what they are shown.
+//! Each node has one watcher for each of the three. They write no row, and note what they are
+//! shown.
 
 use std::io::{self, BufReader, Write as _};
 use std::net::TcpStream;

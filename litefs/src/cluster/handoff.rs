@@ -263,8 +263,9 @@ impl Election {
                 let is_confirmed = !db.gate().is_ahead();
                 if is_confirmed
                     && applied.is_some_and(|applied| {
-                        // The node shows the last commit once `Decided` arrives. This does not wait a
-                        // round trip to hear so: without `Decided`, the node asks a majority itself.
+                        // The node shows the last commit once `Decided` arrives. This does not wait
+                        // a round trip to hear so: without `Decided`, the node asks a majority
+                        // itself.
                         has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
                     })
                 {

@@ -36,8 +36,8 @@ pub(super) struct Args {
     /// Wait for a consistency level instead of a position: strong, or bounded=DURATION.
     #[arg(long, value_name = "LEVEL", conflicts_with = "pos")]
     consistency: Option<Consistency>,
-    /// Wait until no failover can lose what programs on this node have written or read, in all gated
-    /// databases. Prints the history number.
+    /// Wait until no failover can lose what programs on this node have written or read, in all
+    /// gated databases. Prints the history number.
     #[arg(long, conflicts_with_all = ["pos", "consistency"])]
     confirmed: bool,
     /// With --confirmed: fail if the node has lost commits since it had this history number.

@@ -259,7 +259,8 @@ impl NodeContext {
         &self.hooks.gates
     }
 
-    /// Returns whether the cluster's settings make a database gated, as far as this node knows them.
+    /// Returns whether the cluster's settings make a database gated, as far as this node knows
+    /// them.
     #[must_use]
     pub fn is_gated(&self, db: &DbName) -> bool {
         self.hooks.gate.get().is_some_and(|gate| gate.is_gated(db))

@@ -207,7 +207,8 @@ impl Gate {
         Ok(())
     }
 
-    /// Writes the confirmed position into the marker, so that a restart needs no primary to know it.
+    /// Writes the confirmed position into the marker, so that a restart needs no primary to know
+    /// it.
     ///
     /// # Errors
     /// The disk fails.

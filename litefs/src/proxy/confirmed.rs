@@ -32,7 +32,8 @@ pub fn confirmed_path(history: Option<u64>, timeout: Duration) -> String {
     path_with_queries("/v1/wait", &query)
 }
 
-/// Takes a mark and waits for it (INV-GATE-3). Without `history`, only a loss during the call counts.
+/// Takes a mark and waits for it (INV-GATE-3). Without `history`, only a loss during the call
+/// counts.
 pub(super) async fn wait(
     node: &dyn ProxyNode,
     history: Option<u64>,

@@ -147,7 +147,8 @@ pub trait ProxyNode: Send + Sync + 'static {
         false
     }
 
-    /// Returns how much longer than usual a mark may take now, because a snapshot may be on its way.
+    /// Returns how much longer than usual a mark may take now, because a snapshot may be on its
+    /// way.
     fn snapshot_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }

@@ -314,8 +314,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Adds an item. A confirmation goes before the last records, and replaces one that waits there.
-    /// Between them it would split their batch, and each batch costs a sync.
+    /// Adds an item. A confirmation goes before the last records, and replaces one that waits
+    /// there. Between them it would split their batch, and each batch costs a sync.
     fn add(&mut self, item: Item, next_seq: impl FnOnce() -> u64) {
         let is_record = |item: &Item| matches!(item.what, What::LtxRange { .. });
         let is_confirmation = |item: &Item| matches!(item.what, What::Confirmed(..));

@@ -20,7 +20,8 @@ pub(crate) struct Node {
     pub(crate) log: End,
     /// The part of the log that survives a power cut.
     pub(crate) synced: End,
-    /// What programs see. It is ahead of the log until a capture, and behind it by the queue.
+    /// The state that programs see. It is ahead of the log until a capture, and behind it by the
+    /// queue.
     pub(crate) files: History,
     /// The epoch in which programs got the right to write, while any of them can still commit.
     pub(crate) writes_of: u8,
@@ -68,7 +69,7 @@ pub(crate) struct State<const N: usize> {
     pub(crate) newest_epoch: u8,
     pub(crate) commit_count: u8,
     pub(crate) restart_count: u8,
-    /// What a client has learnt from a response, although no primary had confirmed it.
+    /// The commits that a response has shown, although no primary had confirmed them.
     pub(crate) released: History,
     pub(crate) mutant: Option<Mutant>,
 }

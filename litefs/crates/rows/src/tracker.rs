@@ -180,8 +180,8 @@ impl Schema {
     }
 }
 
-/// Returns whether a table may hold the content of a virtual table: its name is the virtual table's,
-/// an underscore, and more (<https://sqlite.org/vtab.html>, "The xShadowName Method").
+/// Returns whether a table may hold the content of a virtual table: its name is the virtual
+/// table's, an underscore, and more (<https://sqlite.org/vtab.html>, "The xShadowName Method").
 fn is_shadow(table: &str, virtual_name: &str) -> bool {
     (table.split_at_checked(virtual_name.len())).is_some_and(|(head, rest)| {
         head.eq_ignore_ascii_case(virtual_name) && rest.starts_with('_')

@@ -93,8 +93,8 @@ impl StoreSink {
         StoreSink::of(self.ports.clone(), self.paused.clone(), Sender::Fenced)
     }
 
-    /// Returns a database that the primary sends, behind its gate if it has one. The caller holds the
-    /// guard from `Epochs::check`.
+    /// Returns a database that the primary sends, behind its gate if it has one. The caller holds
+    /// the guard from `Epochs::check`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
         if self.ports.store.has_broken() && self.ports.store.why_broken(name.as_str()).is_some() {
             let opened = self.ports.store.open_broken(name);

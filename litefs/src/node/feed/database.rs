@@ -117,7 +117,8 @@ impl Feed {
             old: &writes.old,
             after: &mut self.tap.pages(),
         };
-        // This reads a new schema, and maps new tables. If it fails, the tracker names more than has changed.
+        // This reads a new schema, and maps new tables. If it fails, the tracker names more than
+        // has changed.
         let _ = tracker.prepare(&mut before, SLICE_PAGE_COUNT / 16);
         let changes = tracker.follow(&mut before, &writes.commits);
         self.cache.forget(writes.old.keys());

@@ -24,7 +24,7 @@ impl Reading {
     }
 }
 
-/// What the last write of the claim has shown. Both fields are times of the boot.
+/// The result of the last write of the claim. Both fields are times of the boot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     pub(super) wall_origin_ms: i64,

@@ -2,8 +2,8 @@
 //!
 //! A commit has the time of a wall clock, which may have jumped since. So the writer looks at each
 //! database just after its commits, and notes the wall clock's origin for their TXIDs. That works
-//! while the store is down. Where two times are possible the later one counts, because an early time
-//! would put a later commit into a restore.
+//! while the store is down. Where two times are possible the later one counts, because an early
+//! time would put a later commit into a restore.
 
 use ltx::Txid;
 
@@ -38,7 +38,7 @@ enum Kind {
     Forgotten,
 }
 
-/// What the writer has seen of one database's commits, oldest first.
+/// The writer's observations of one database's commits, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Dating {
     spans: Vec<Span>,

@@ -1,5 +1,6 @@
 //! With `gated`, each commit that a released response showed is in the history of every later
-//! primary. The exemptions are those of `no_commit_lost`. Once all is well, no response has to wait.
+//! primary. The exemptions are those of `no_commit_lost`. Once all is well, no response has to
+//! wait.
 
 use std::collections::BTreeMap;
 
