@@ -29,7 +29,7 @@ pub use self::event::Event;
 use self::listener::Listener;
 use super::error::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};
-use crate::base::DbName;
+use crate::base::{DbName, clock};
 
 /// The path of the route.
 pub const PATH: &str = "/v1/changes";
@@ -90,6 +90,7 @@ async fn changes(
         node.subscribe(&db)?,
         tables.map(str::to_owned).collect(),
         since,
+        clock::wall_ms(),
     );
     let batches = stream::unfold(listener, |mut listener| async {
         Some((stream::iter(listener.next().await?), listener))

@@ -26,7 +26,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAMES")]
     tables: Option<String>,
     /// Resume after this position.
-    #[arg(long, value_name = "POS")]
+    #[arg(long, value_name = "POS", value_parser = position)]
     since: Option<ltx::Pos>,
     /// Print each event as one line of JSON.
     #[arg(long)]
@@ -46,6 +46,11 @@ struct Row {
     table: String,
     rowid: i64,
     op: String,
+}
+
+fn position(text: &str) -> Result<ltx::Pos, &'static str> {
+    let remedy = "give the position of the last event, such as 000000000000002a/8f3c61b2a07d94e5";
+    text.trim().parse().map_err(|_| remedy)
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {

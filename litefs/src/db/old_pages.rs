@@ -58,6 +58,14 @@ impl<'a> OldPages<'a> {
         }
     }
 
+    /// Leaves out a journal of more than `len` bytes. To find a page in it, all of it is read.
+    pub(super) fn with_journal_up_to(mut self, len: u64) -> OldPages<'a> {
+        if std::fs::metadata(&self.files.paths.journal).is_ok_and(|it| it.len() > len) {
+            self.journal = Some(None);
+        }
+        self
+    }
+
     /// Makes the delta of a range that is about to be logged, if the cluster has a far node.
     pub(super) fn keep_delta(mut self, meta: &RangeMeta, ltx: &[u8]) {
         let DbFiles { name, node, .. } = self.files;

@@ -13,6 +13,9 @@ use super::tap::{Tap, TapRoom, TappedRange};
 use super::{Db, Inner};
 use crate::base::files::read_padded;
 
+/// The longest journal that is searched for a page. A commit waits for that search.
+const MAX_JOURNAL_LEN: u64 = 256 << 10;
+
 /// Makes a database record its ranges, until this is dropped. A database has one at a time.
 #[derive(Debug)]
 pub struct TapReader {
@@ -107,7 +110,7 @@ impl Pages for TappedPages<'_> {
             Some(_) => WalFrames::Captured(&db.programs),
             None => WalFrames::Written(&frame_of),
         };
-        let is_read = OldPages::new(&db.files, &inner, frames).read(pgno, &mut page);
-        is_read.then(|| page.into())
+        let mut old = OldPages::new(&db.files, &inner, frames).with_journal_up_to(MAX_JOURNAL_LEN);
+        old.read(pgno, &mut page).then(|| page.into())
     }
 }

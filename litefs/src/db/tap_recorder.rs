@@ -12,6 +12,7 @@ use fuse::Current;
 use ltx::{PageSize, Pgno, Pos};
 use rows::{Commit, Page};
 use sqlite_format::header::DbHeader;
+use sqlite_format::page_sum;
 use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalFrameHeader, frame_offset};
 
 use super::history::merged::Merged;
@@ -177,15 +178,24 @@ impl<'a> Recorder<'a> {
                 commits.push(Commit { pages, page_count });
             }
         }
-        let is_written = |pgno| commits.iter().any(|commit| commit.pages.contains_key(pgno));
-        writes
-            .commits
-            .first()?
-            .pages
-            .keys()
-            .all(is_written)
-            .then_some(commits)
+        ends_with(&commits, writes.commits.first()?).then_some(commits)
     }
+}
+
+/// Returns whether `commits` leave each page of a range as the range has it. A commit that waits
+/// for a majority is logged before its last write, so the WAL may still have an old page there.
+fn ends_with(commits: &[Commit], range: &Commit) -> bool {
+    range.pages.iter().all(|(pgno, want)| {
+        let last = commits.iter().rev().find_map(|it| it.pages.get(pgno));
+        let (Some(Some(page)), Some(want)) = (last, want) else {
+            return false;
+        };
+        page == want || {
+            let mut page = page.to_vec();
+            page_sum::put(&mut page); // frames lack the checksums that pages of the file may have
+            *page == **want
+        }
+    })
 }
 
 /// Returns whether a range in a rollback mode is known to be one commit. Without a journal file,
@@ -198,4 +208,25 @@ fn is_one_commit(writes: &Writes) -> bool {
         || Some(counter(&writes.commits.first()?.pages)?.wrapping_sub(counter(&writes.old)?));
     // `locking_mode=EXCLUSIVE` leaves the counter alone, and admits no other reader.
     !writes.old.contains_key(&1) || distance().is_some_and(|distance| distance <= 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_with_an_old_frame_do_not_end_with_the_range() {
+        let commit = |pages: &[(u32, u8)]| Commit {
+            pages: (pages.iter())
+                .map(|(pgno, byte)| (*pgno, Some(Page::from([*byte; 512]))))
+                .collect(),
+            page_count: 3,
+        };
+        let range = commit(&[(2, 1), (3, 2)]);
+        for (last, want) in [(2, true), (9, false)] {
+            let commits = [commit(&[(2, 1), (3, 1)]), commit(&[(3, last)])];
+            assert_eq!(ends_with(&commits, &range), want);
+        }
+        assert!(!ends_with(&[commit(&[(2, 1)])], &range));
+    }
 }

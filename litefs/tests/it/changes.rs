@@ -218,7 +218,8 @@ fn a_listener_resumes_on_another_node_and_hears_only_of_its_tables() {
         assert_eq!(first.next(), other.next());
         first.id.clone()
     };
-    let id = step("CREATE TABLE u(v)");
+    step("CREATE TABLE u(v)");
+    let id = step("INSERT INTO u VALUES (0)");
     step("INSERT INTO u VALUES (1)");
     step("INSERT INTO t VALUES (7, 'a')");
     assert_eq!(

@@ -7,6 +7,8 @@ use crate::{Error, Pages};
 pub(crate) const ROOT: u32 = 1;
 /// The first four columns of an entry must lie within this many bytes. The fifth is its SQL.
 const MAX_ENTRY_LEN: usize = 4096;
+/// The most memory that the entries of all tables take. Damaged pages may repeat one without end.
+const MAX_TABLES_LEN: usize = 2 << 20;
 
 /// A table of the user.
 pub(crate) struct Entry {
@@ -22,7 +24,7 @@ pub(crate) fn tables(
     page_count: u32,
 ) -> Result<Vec<Entry>, Error> {
     let (mut tables, mut todo) = (Vec::new(), vec![ROOT]);
-    let mut seen_count = 1;
+    let (mut seen_count, mut tables_len) = (1, 0);
     while let Some(pgno) = todo.pop() {
         let node = header.node(pages, pgno)?;
         seen_count += node.children.len();
@@ -34,7 +36,11 @@ pub(crate) fn tables(
             let record = beginning(pages, header, cell)?;
             let (kind, entry) = parse(&record, header).ok_or(Error::Malformed(pgno))?;
             if kind == "table" && !entry.name.starts_with("sqlite_") {
+                tables_len += size_of::<Entry>() + entry.name.len();
                 tables.push(entry);
+            }
+            if tables_len > MAX_TABLES_LEN {
+                return Err(Error::TooMuch);
             }
         }
     }

@@ -382,3 +382,16 @@ fn an_encrypted_database_names_everything() {
     };
     assert_eq!(tracker.follow(&mut image, &[commit]), Changes::Everything);
 }
+
+#[test]
+fn a_schema_with_megabytes_of_names_names_everything() {
+    let name = "n".repeat(1900);
+    let tables = (0..1200).map(|no| format!("create table {name}{no}(v);"));
+    let tables: String = tables.collect();
+    let mut subject = Subject::new(&format!("begin; create table t(v); {tables} commit"));
+    let (mut old, page_count) = (subject.image.clone(), subject.run("").page_count);
+    let mut tracker = Tracker::new(page_count);
+    assert_eq!(tracker.prepare(&mut old, 10), Err(crate::Error::TooMuch));
+    let commit = subject.run("insert into t values(1)");
+    assert_eq!(tracker.follow(&mut old, &[commit]), Changes::Everything);
+}

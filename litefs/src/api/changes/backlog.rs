@@ -22,7 +22,7 @@ pub(super) struct Events {
     pub(super) kept: VecDeque<Event>,
     /// How many earlier events are gone.
     pub(super) dropped_count: usize,
-    len: usize,
+    pub(super) len: usize,
 }
 
 /// A listener's hold on a [`Backlog`].

@@ -20,7 +20,7 @@ pub struct Event {
     pub(super) pos: Pos,
     /// The `position` and `time` members, and all that comes before them.
     head: String,
-    timestamp_ms: i64,
+    pub(super) timestamp_ms: i64,
     /// `None` stands for everything.
     tables: Option<Vec<Table>>,
     /// The event is the net effect of commits that readers of other nodes may have seen one by one.
@@ -70,7 +70,7 @@ impl Event {
     pub fn new(pos: Pos, timestamp_ms: i64, changes: Changes, is_merged: bool) -> Event {
         let mut room_len = MAX_ROWS_LEN;
         let table = |(name, change): (String, TableChange)| {
-            let quoted = serde_json::Value::from(name.as_str()).to_string();
+            let quoted = quote(&name);
             let rows = render(&quoted, &change, room_len);
             room_len -= rows.as_ref().map_or(0, Bytes::len);
             Table { name, quoted, rows }
@@ -95,6 +95,23 @@ impl Event {
         Event::new(self.pos, self.timestamp_ms, Changes::Everything, false)
     }
 
+    pub(super) fn is_everything(&self) -> bool {
+        self.tables.is_none()
+    }
+
+    /// Returns about how many bytes a listener of the tables `wanted` gets.
+    pub(super) fn text_len(&self, wanted: &[String]) -> usize {
+        let len = |it: &Table| self.head.len() + it.rows.as_ref().map_or(0, Bytes::len);
+        self.tables_among(wanted).map(len).sum()
+    }
+
+    fn tables_among(&self, wanted: &[String]) -> impl Iterator<Item = &Table> {
+        // SQLite ignores the case of ASCII letters in names.
+        (self.tables.iter().flatten()).filter(|table| {
+            wanted.is_empty() || wanted.iter().any(|it| it.eq_ignore_ascii_case(&table.name))
+        })
+    }
+
     /// Returns about how much memory the event takes.
     pub(super) fn len(&self) -> usize {
         let len = |it: &Table| {
@@ -107,13 +124,10 @@ impl Event {
     /// nothing if none of them has changed. Without `names_rows`, tables are named as a whole.
     pub(super) fn write(&self, wanted: &[String], names_rows: bool, out: &mut Text) {
         let (mut rows, mut whole) = (Vec::new(), Vec::new());
-        for table in self.tables.iter().flatten() {
-            // SQLite ignores the case of ASCII letters in names.
-            if wanted.is_empty() || wanted.iter().any(|it| it.eq_ignore_ascii_case(&table.name)) {
-                match table.rows.as_ref().filter(|_| names_rows) {
-                    Some(named) => rows.extend((!named.is_empty()).then_some(named)),
-                    None => whole.push(table.quoted.as_str()),
-                }
+        for table in self.tables_among(wanted) {
+            match table.rows.as_ref().filter(|_| names_rows) {
+                Some(named) => rows.extend((!named.is_empty()).then_some(named)),
+                None => whole.push(table.quoted.as_str()),
             }
         }
         if self.tables.is_some() && rows.is_empty() && whole.is_empty() {
@@ -132,6 +146,15 @@ impl Event {
             None => "],\"everything\":true}\n\n",
         });
     }
+}
+
+/// Returns a JSON string. JSON allows three of Unicode's line ends in it, and some readers of
+/// lines split there, such as Python's `splitlines`.
+fn quote(name: &str) -> String {
+    (serde_json::Value::from(name).to_string())
+        .replace('\u{85}', r"\u0085")
+        .replace('\u{2028}', r"\u2028")
+        .replace('\u{2029}', r"\u2029")
 }
 
 /// Renders the rows of a table, unless they take more than `room_len` bytes.

@@ -1,7 +1,7 @@
 //! The place of one listener among the events of a feed.
 //!
 //! INV-FEED-5: a listener gets every event after its position. If the backlog does not have that
-//! position, or has dropped an event before it was sent, the listener gets "everything" instead.
+//! position, or the listener is too far behind, it gets "everything" instead.
 
 use std::time::Duration;
 
@@ -17,26 +17,30 @@ use super::event::Text;
 pub(super) const CATCH_UP: Duration = Duration::from_secs(2);
 /// The longest silence. Proxies close idle connections.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
+/// How far the primary's clock may be ahead of this node's, in milliseconds.
+const SKEW_MS: i64 = 2000;
 /// Events are gathered into one write up to about this many bytes.
 const BATCH_LEN: usize = 16 << 10;
+/// The listeners of a feed may be behind by equal shares of this many bytes. More would take the
+/// processor from replication, and each stalled listener would keep a large event in memory.
+const MAX_BEHIND_LEN: usize = 8 << 20;
 
 pub(super) struct Listener {
     subscription: Subscription,
     tables: Vec<String>,
     place: Place,
     heartbeat_at: Instant,
+    /// A listener that resumes may have read any commit up to this time, on a node that was ahead.
+    /// `None` once its events have passed that time.
+    read_until_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy)]
 enum Place {
     /// The listener has this position, or none, and waits for it until the deadline.
     Sought(Option<Pos>, Instant),
-    /// Indexes count all events of the feed. The listener missed those before `live_index`.
-    Found {
-        next_index: usize,
-        live_index: usize,
-        pos: Pos,
-    },
+    /// The index counts all events of the feed.
+    Found { next_index: usize, pos: Pos },
 }
 
 impl Listener {
@@ -44,12 +48,14 @@ impl Listener {
         subscription: Subscription,
         tables: Vec<String>,
         since: Option<Pos>,
+        now_ms: i64,
     ) -> Listener {
         Listener {
             subscription,
             tables,
             place: Place::Sought(since, Instant::now() + CATCH_UP),
             heartbeat_at: Instant::now() + HEARTBEAT,
+            read_until_ms: since.map(|_| now_ms + SKEW_MS),
         }
     }
 
@@ -85,35 +91,45 @@ impl Listener {
         }
     }
 
+    /// Returns whether the listener's next events are kept, and fit into its share.
+    fn keeps_up(&self, events: &Events) -> bool {
+        let Place::Found { next_index, .. } = self.place else {
+            return false;
+        };
+        let Some(first) = next_index.checked_sub(events.dropped_count) else {
+            return false;
+        };
+        let share_len = MAX_BEHIND_LEN / self.subscription.backlog.listener_count();
+        let mut lens = (events.kept.range(first..)).map(|event| event.text_len(&self.tables));
+        events.len <= share_len || lens.try_fold(share_len, usize::checked_sub).is_some()
+    }
+
     fn read(&mut self, events: &Events, now: Instant, out: &mut Text) {
         let Some(newest) = events.kept.back() else {
             return;
         };
         let end_index = events.dropped_count + events.kept.len();
-        let found = |next_index, pos| Place::Found {
-            next_index,
-            live_index: end_index,
-            pos,
-        };
+        let found = |next_index, pos| Place::Found { next_index, pos };
         if let Place::Sought(Some(since), deadline) = self.place {
-            match events.kept.iter().rposition(|event| event.pos == since) {
+            // A node that gives up commits returns to an earlier position, and says "everything"
+            // there. The listener may have read those commits, so it never skips such an event.
+            match events.kept.iter().position(|event| event.pos == since) {
                 Some(at) => {
-                    self.place = found(events.dropped_count + at + 1, since);
+                    let is_skipped = !events.kept[at].is_everything();
+                    self.place = found(events.dropped_count + at + usize::from(is_skipped), since);
                     self.write_heartbeat(out);
                 }
                 None if since.txid > newest.pos.txid && now < deadline => return,
                 None => {}
             }
         }
+        let keeps_up = self.keeps_up(events);
         match &mut self.place {
-            Place::Found {
-                next_index,
-                live_index,
-                pos,
-            } if *next_index >= events.dropped_count => {
+            Place::Found { next_index, pos } if keeps_up => {
                 for event in events.kept.range(*next_index - events.dropped_count..) {
                     // On another node the listener may have read a state within a merged event.
-                    let names_rows = !event.is_merged || *next_index >= *live_index;
+                    let names_rows = !event.is_merged || self.read_until_ms.is_none();
+                    self.read_until_ms.take_if(|ms| event.timestamp_ms > *ms);
                     event.write(&self.tables, names_rows, out);
                     (*next_index, *pos) = (*next_index + 1, event.pos);
                     if out.len >= BATCH_LEN {
@@ -123,7 +139,7 @@ impl Listener {
             }
             place => {
                 newest.as_everything().write(&[], false, out);
-                *place = found(end_index, newest.pos);
+                (*place, self.read_until_ms) = (found(end_index, newest.pos), None);
             }
         }
     }

@@ -15,11 +15,12 @@ fn at(txid: u64) -> Pos {
     }
 }
 
-/// Adds an event that inserts the row `txid`.
+/// Adds an event that inserts the row `txid`. A second passes with each thousand.
 fn push(backlog: &Backlog, txid: u64, table: &str, is_merged: bool) {
+    let time_ms = (txid / 1000 * 1000).cast_signed();
     let rows = TableChange::Rows([(txid.cast_signed(), Op::Insert)].into());
     let changes = Changes::Tables([(table.to_owned(), rows)].into());
-    backlog.push(Event::new(at(txid), 0, changes, is_merged), ROOM_LEN);
+    backlog.push(Event::new(at(txid), time_ms, changes, is_merged), ROOM_LEN);
     backlog.wake_listeners();
 }
 
@@ -60,7 +61,7 @@ async fn a_listener_resumes_only_at_a_position_of_the_backlog() {
         (Some(forked), json!(["everything"])),
         (None, json!(["everything"])),
     ] {
-        let mut listener = Listener::new(backlog.subscribe(), Vec::new(), since);
+        let mut listener = Listener::new(backlog.subscribe(), Vec::new(), since, 0);
         assert_eq!(next(&mut listener).await, want, "{since:?}");
     }
 }
@@ -68,7 +69,7 @@ async fn a_listener_resumes_only_at_a_position_of_the_backlog() {
 #[tokio::test(start_paused = true)]
 async fn a_listener_that_is_ahead_waits_for_the_node_for_a_while() {
     let (backlog, began) = (backlog_up_to(1), Instant::now());
-    let listen = |txid| Listener::new(backlog.subscribe(), Vec::new(), Some(at(txid)));
+    let listen = |txid| Listener::new(backlog.subscribe(), Vec::new(), Some(at(txid)), 0);
     let (mut near, mut far) = (listen(2), listen(9));
     let commits = async { (2..=3).for_each(|txid| push(&backlog, txid, "t", false)) };
     assert_eq!(tokio::join!(biased; next(&mut near), commits).0, json!([3]));
@@ -79,7 +80,7 @@ async fn a_listener_that_is_ahead_waits_for_the_node_for_a_while() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_listener_is_told_to_read_everything() {
     let backlog = backlog_up_to(1);
-    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)));
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
     assert_eq!(next(&mut listener).await, json!([]));
     (2..100).for_each(|txid| push(&backlog, txid, "t", false));
     assert_eq!(next(&mut listener).await, json!(["everything"]));
@@ -93,16 +94,66 @@ async fn a_slow_listener_is_told_to_read_everything() {
 async fn a_missed_event_of_several_commits_names_whole_tables() {
     let backlog = backlog_up_to(1);
     push(&backlog, 5, "t", true);
-    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)));
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
     assert_eq!(next(&mut listener).await, json!([["t"]]));
-    push(&backlog, 9, "t", true);
-    assert_eq!(next(&mut listener).await, json!([9]));
+    // This node may lag behind the one that the listener has read on.
+    for txid in [9, 3000, 3001] {
+        push(&backlog, txid, "t", true);
+    }
+    assert_eq!(next(&mut listener).await, json!([["t"], ["t"], 3001]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_resumes_hears_that_the_node_went_back_to_its_position() {
+    // The node has restarted, or its feed has seen the commit that it gave up.
+    for last in [0, 6] {
+        let backlog = backlog_up_to(last);
+        backlog.push(Event::new(at(5), 0, Changes::Everything, false), ROOM_LEN);
+        let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(5)), 0);
+        let events = next(&mut listener).await;
+        assert_eq!(events.as_array().unwrap().last().unwrap(), "everything");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_listeners_get_everything_in_place_of_many_rows() {
+    let backlog = backlog_up_to(1);
+    let listen = |table: &str| Listener::new(backlog.subscribe(), vec![table.into()], None, 0);
+    let (mut large, mut small) = (listen("t"), listen("u"));
+    next(&mut large).await;
+    next(&mut small).await;
+    let push_rows = |txid, table: &str, count| {
+        let rows = TableChange::Rows((0..count).map(|id| (id, Op::Insert)).collect());
+        let changes = Changes::Tables([(table.to_owned(), rows)].into());
+        backlog.push(Event::new(at(txid), 0, changes, false), 1 << 20);
+    };
+    push_rows(2, "t", 1000);
+    assert_eq!(next(&mut large).await, json!([0]));
+    let _others: Vec<_> = (0..1000).map(|_| backlog.subscribe()).collect();
+    push_rows(3, "t", 1000);
+    push_rows(4, "u", 10);
+    assert_eq!(next(&mut large).await, json!(["everything"]));
+    assert_eq!(next(&mut small).await, json!([0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_has_no_line_end_of_unicode() {
+    let (backlog, name) = (backlog_up_to(1), "a\u{85}\u{2028}\u{2029}");
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
+    push(&backlog, 2, name, true);
+    let text = text(&mut listener).await;
+    assert!(text.contains(r#"["a\u0085\u2028\u2029"]"#), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn other_tables_only_move_the_position_of_the_heartbeat() {
     let (backlog, began) = (backlog_up_to(1), Instant::now());
-    let mut listener = Listener::new(backlog.subscribe(), vec!["A\n\"b".to_owned()], Some(at(1)));
+    let mut listener = Listener::new(
+        backlog.subscribe(),
+        vec!["A\n\"b".to_owned()],
+        Some(at(1)),
+        0,
+    );
     push(&backlog, 2, "a\n\"B", false);
     let want = r#":
 id: 0000000000000001/8000000000000000

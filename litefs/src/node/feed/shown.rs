@@ -17,8 +17,9 @@ pub(super) fn announced_txid(node: &NodeContext, db: &Db) -> Txid {
         true if node.is_primary() => confirmed(node, db).unwrap_or(Txid::ZERO),
         true => last.prev(),
     };
-    // Only a commit that waits for another node is logged before programs see it.
-    let is_seen = !waits && !db.is_borrowed() || db.is_last_seen();
+    // Only a commit that waits for another node is logged before programs see it. It may
+    // have begun before the durability changed, so `waits` does not tell.
+    let is_seen = !db.is_writable() && !db.is_borrowed() || db.is_last_seen();
     // With `gated`, every node may show commits that are not confirmed.
     let confirmed = confirmed.min(db.gate().confirmed().unwrap_or(last));
     confirmed.min(if is_seen { last } else { last.prev() })
