@@ -7,6 +7,7 @@ usage: changes.py [--mib MIB ...] [--listeners N] [--seconds S] LITEFS [DIR]
 import argparse
 import contextlib
 import multiprocessing
+import os
 import selectors
 import socket
 import sqlite3
@@ -22,6 +23,7 @@ DB = "a.db"
 CHANGES = f"/v1/changes?db={DB}"
 ROWS_PER_MIB = 4000
 SAMPLE_COUNT = 300
+CORES = sorted(os.sched_getaffinity(0))
 
 
 def listen(node: Node, path: str) -> socket.socket:
@@ -64,19 +66,29 @@ def start_and_delay(db: sqlite3.Connection, replica: Node, mib: int) -> str:
         # `/events` reports a position as soon as the replica has applied it.
         with listen(replica, "/events") as applied, applied.makefile("rb") as positions:
             next(line for line in positions if b'"init"' in line)
-            delays, totals = [], []
-            for no in range(SAMPLE_COUNT):
+            commits = (line for line in positions if b'"tx"' in line)
+            # Each commit is timed on one stream only. A wait for the other would hide a delay.
+            times: list[list[float]] = [[], []]
+            for no in range(2 * SAMPLE_COUNT):
+                timed, other = (events, commits) if no % 2 else (commits, events)
                 update(db, no, mib)
                 committed = time.perf_counter()
-                next(line for line in positions if b'"tx"' in line)
-                shown = time.perf_counter()
-                next(events)
-                delays.append((time.perf_counter() - shown) * 1000)
-                totals.append((time.perf_counter() - committed) * 1000)
-    return f"{start} | {statistics.median(delays):.2f} ms | {statistics.median(totals):.2f} ms"
+                next(timed)
+                times[no % 2].append((time.perf_counter() - committed) * 1000)
+                next(other)
+    to_apply, to_event = map(statistics.median, times)
+    return f"{start} | {to_apply:.2f} ms | {to_event:.2f} ms"
+
+
+def pin(pid: int, half: int) -> None:
+    """Gives a process one half of the cores, so that primary and replica are as on two machines."""
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(int(task.name), CORES[half::2] or CORES)
 
 
 def drain(streams: list[socket.socket]) -> None:
+    pin(os.getpid(), 1)
     selector = selectors.DefaultSelector()
     for stream in streams:
         selector.register(stream, selectors.EVENT_READ, stream)
@@ -128,6 +140,9 @@ def main() -> None:
     args = parser.parse_args()
     with scratch(args.dir) as top, Cluster(args.litefs, top) as cluster:
         primary, replica = cluster.primary, cluster.add_replica()
+        pin(os.getpid(), 0)
+        pin(primary.process.child.pid, 0)
+        pin(replica.process.child.pid, 1)
         path = primary.mount / DB
         with contextlib.closing(sqlite3.connect(path, isolation_level=None, timeout=60)) as db:
             db.executescript(
@@ -140,9 +155,10 @@ def main() -> None:
                 replica.catch_up(primary, DB)
                 wait("the last feed to end", lambda: not has_feed(replica), 0.5)
 
-            rounds: dict[int, list[list[float]]] = {0: [], args.listeners: []}
+            rounds: dict[int, list[list[float]]] = {0: [], 1: [], args.listeners: []}
             for count in list(rounds) * args.rounds:
-                settle(1)
+                if count == 0:
+                    settle(1)
                 with listeners(replica, count):
                     rounds[count].append(rates(db, primary, replica, args.seconds))
             print(
@@ -152,7 +168,7 @@ def main() -> None:
                 medians = (f"{statistics.median(it):.0f}" for it in zip(*results, strict=True))
                 print(f"| {count} | {' | '.join(medians)} |", flush=True)
             print(
-                "\n| MiB | start | its CPU time | its memory | apply to event | commit to event |"
+                "\n| MiB | start | its CPU time | its memory | commit to apply | commit to event |"
             )
             for mib in sorted(args.mib):
                 settle(mib)
