@@ -4,7 +4,39 @@ use bytes::Bytes;
 use ltx::{Checksum, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
 
 use super::DbError;
-use super::log::{Record, RecordMeta};
+use super::log::{Log, Record, RecordMeta};
+
+/// Returns a position at the same TXID that no history has.
+pub(super) fn with_wrong_checksum(pos: Pos) -> Pos {
+    Pos {
+        post_apply_checksum: Checksum::new(!pos.post_apply_checksum.get()),
+        ..pos
+    }
+}
+
+/// When the commit was made that ends at a position. It tells twins apart (`db::replica::twin`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// The position after the commit.
+    pub pos: Pos,
+    /// The epoch of the commit, or a later one.
+    pub epoch: u64,
+    /// The primary's clock at the commit, in milliseconds since 1970.
+    pub timestamp_ms: i64,
+}
+
+impl Origin {
+    /// Returns `None` if the log has no record of its own for that commit.
+    #[must_use]
+    pub fn in_log(log: &Log, pos: Pos) -> Option<Origin> {
+        let meta = log.meta_ending_at(pos.txid)?;
+        (meta.pos() == pos && meta.epoch > 0).then_some(Origin {
+            pos,
+            epoch: meta.epoch,
+            timestamp_ms: meta.timestamp_ms,
+        })
+    }
+}
 
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.
 /// If a single transaction is larger than this, its frames are scanned in pieces (see

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::gate::Gate;
-use super::range::Applied;
+use super::range::{Applied, with_wrong_checksum};
 use super::tap::Tap;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
@@ -36,6 +36,8 @@ pub struct Status {
     pub(super) published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
     pub(super) durable: Mutex<Pos>,
+    /// The position at which the database was found to be a twin (`db::replica::twin`).
+    pub(super) twin: Mutex<Option<Pos>>,
     pub(super) cut_off: Mutex<CutOff>,
     pub(super) activity: Activity,
     pub(super) gate: Arc<Gate>,
@@ -91,6 +93,7 @@ impl Status {
             untouched: Mutex::default(),
             published: Mutex::default(),
             durable: Mutex::new(Pos::ZERO),
+            twin: Mutex::default(),
             cut_off: Mutex::default(),
             activity: Activity::default(),
             tap: Mutex::default(),
@@ -169,12 +172,18 @@ impl Status {
             arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);
-        self.gate.shows(now.pos);
+        if !self.is_twin_at(now.pos) {
+            self.gate.shows(now.pos);
+        }
         self.wake();
         self.touch();
         self.files.node.hub.publish(&self.files.name);
         self.tap().inspect(|tap| tap.wake_reader());
         self.report(&before, &now);
+    }
+
+    pub(super) fn is_twin_at(&self, pos: Pos) -> bool {
+        *self.twin.lock() == Some(pos)
     }
 
     pub(super) fn tap(&self) -> Option<Arc<Tap>> {
@@ -272,9 +281,16 @@ impl Status {
 
     /// Returns the visible and the durable position.
     pub fn applied(&self) -> Applied {
-        Applied {
-            pos: self.pos(),
-            durable: *self.durable.lock(),
+        let pos = self.pos();
+        match self.is_twin_at(pos) {
+            true => Applied {
+                pos: with_wrong_checksum(pos),
+                durable: Pos::ZERO,
+            },
+            false => Applied {
+                pos,
+                durable: *self.durable.lock(),
+            },
         }
     }
 }

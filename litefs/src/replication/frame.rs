@@ -92,11 +92,13 @@ pub enum Kind {
     PackedPages = 48,
     /// Whether a database is gated, and its confirmed position.
     Confirmed = 49,
+    /// When the commit was made that the replica is at.
+    Origin = 50,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 27] = [
+    pub const ALL: [Kind; 28] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -124,6 +126,7 @@ impl Kind {
         Kind::Permissions,
         Kind::PackedPages,
         Kind::Confirmed,
+        Kind::Origin,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

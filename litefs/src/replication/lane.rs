@@ -24,7 +24,7 @@ use super::message::{Message, PackedPages};
 use super::receive::ReceiveError;
 use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
 use crate::base::{DbName, Permissions, chain};
-use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
+use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 
 /// Bytes of records handed to `apply` as one.
 const MAX_BATCH_LEN: u64 = 8 << 20;
@@ -49,6 +49,7 @@ pub(super) struct Item {
 #[derive(Debug)]
 pub(super) enum What {
     Opened,
+    Origin(Origin),
     LtxRange {
         sender_epoch: u64,
         wants: Wants,
@@ -488,6 +489,12 @@ impl Lane {
             Job::Skip | Job::Single(What::Unfinished | What::SnapshotEnd(_)) => {}
             Job::Single(What::LtxRange { .. }) => unreachable!("ranges are gathered into batches"),
             Job::Single(What::Opened) => work.applied = sink.applied(&self.db),
+            Job::Single(What::Origin(theirs)) => {
+                if sink.is_twin(&self.db, *theirs) {
+                    work.applied = sink.applied(&self.db);
+                    self.nak(work, work.applied.pos);
+                }
+            }
             Job::Apply(batch) => {
                 let batch = Batch {
                     records: batch.records.clone(),

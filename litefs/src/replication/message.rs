@@ -14,7 +14,7 @@ use wincode::{SchemaRead, SchemaWrite};
 use super::Milestone;
 use super::frame::{Frame, FrameError, Kind, WireBuf};
 use crate::base::{DbName, DbPattern, Permissions};
-use crate::db::range::{Applied, MAX_MILESTONES, RangeMeta, SnapshotStart, Wants};
+use crate::db::range::{Applied, MAX_MILESTONES, Origin, RangeMeta, SnapshotStart, Wants};
 
 pub use bulk::{PackedPages, PagePacker};
 use bulk::{RECORD_HEAD_LEN, decode_bulk, put_pages, put_record_head, record_flags};
@@ -36,6 +36,7 @@ const FLAG_TAKES_PERMISSIONS: u8 = 1;
 const FLAG_TAKES_PACKED: u8 = 2;
 const FLAG_TAKES_GATES: u8 = 4;
 const FLAG_HAS_GATED: u8 = 8;
+const FLAG_TAKES_ORIGINS: u8 = 16;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +64,8 @@ pub struct Hello {
     pub takes_gates: bool,
     /// Whether it has a gated database. This is a flag of the frame.
     pub has_gated: bool,
+    /// Whether it knows [`Message::Origin`]. This is a flag of the frame.
+    pub takes_origins: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -257,6 +260,8 @@ pub enum Message {
         /// The newest position that a majority has, which may be zero; `None` unless it is gated.
         pos: Option<Pos>,
     },
+    /// The sender's commit at the position in `Hello`. It comes right before `Open`.
+    Origin(Origin),
 }
 
 type WirePos = (u64, u64);
@@ -298,6 +303,7 @@ impl Message {
                             | (u8::from(h.takes_packed) * FLAG_TAKES_PACKED)
                             | (u8::from(h.takes_gates) * FLAG_TAKES_GATES)
                             | (u8::from(h.has_gated) * FLAG_HAS_GATED)
+                            | (u8::from(h.takes_origins) * FLAG_TAKES_ORIGINS)
                     }
                     _ => 0,
                 };
@@ -338,6 +344,7 @@ impl Message {
             Message::Permissions { .. } => Kind::Permissions,
             Message::PackedPages(_) => Kind::PackedPages,
             Message::Confirmed { .. } => Kind::Confirmed,
+            Message::Origin(_) => Kind::Origin,
         }
     }
 
@@ -444,6 +451,7 @@ impl Message {
                 permissions: p,
             } => body(&(*sender_epoch, p.mode, p.owner, p.directory_owner)),
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
+            Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -544,6 +552,11 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         },
         Kind::Bye => Message::Bye { why: f.read()? },
         Kind::History => decode_history(f)?,
+        Kind::Origin => Message::Origin(Origin {
+            pos: pos_in(f.read()?)?,
+            epoch: f.read()?,
+            timestamp_ms: f.read()?,
+        }),
         Kind::Confirmed => Message::Confirmed {
             sender_epoch: f.read()?,
             pos: f.read::<Option<WirePos>>()?.map(pos_in).transpose()?,
@@ -589,6 +602,7 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
         takes_packed: flags & FLAG_TAKES_PACKED != 0,
         takes_gates: flags & FLAG_TAKES_GATES != 0,
         has_gated: flags & FLAG_HAS_GATED != 0,
+        takes_origins: flags & FLAG_TAKES_ORIGINS != 0,
     })
 }
 

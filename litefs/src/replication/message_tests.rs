@@ -39,6 +39,7 @@ fn one_of_each() -> Vec<Message> {
             takes_packed: false,
             takes_gates: false,
             has_gated: false,
+            takes_origins: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),
@@ -161,6 +162,11 @@ fn one_of_each() -> Vec<Message> {
             sender_epoch: 4,
             pos: Some(Pos::ZERO),
         },
+        Message::Origin(Origin {
+            pos: pos(4, 1),
+            epoch: 3,
+            timestamp_ms: 5,
+        }),
     ]
 }
 

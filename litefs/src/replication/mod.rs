@@ -27,7 +27,7 @@ use ltx::{Pgno, Pos};
 
 use crate::base::{Changes, DatabaseFilter, DbName, Permissions};
 use crate::db::packed::Packing;
-use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
+use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 
 mod answers;
 pub mod conn;
@@ -166,6 +166,11 @@ pub trait Source: Send + Sync + 'static {
     /// Returns the position of a gated database that is confirmed in an epoch, which may be zero.
     /// Returns `None` for other databases.
     fn confirmed(&self, _db: &DbName, _epoch: u64) -> Option<Pos> {
+        None
+    }
+
+    /// Returns when the commit was made that ends at a position, if that is known.
+    fn origin(&self, _db: &DbName, _pos: Pos) -> Option<Origin> {
         None
     }
 
@@ -359,6 +364,12 @@ pub trait Sink: Send + Sync + 'static {
     /// As [`Sink::apply`].
     fn confirmed(&self, db: &DbName, _sender_epoch: u64, _pos: Pos) -> Result<Applied, SinkError> {
         Ok(self.applied(db))
+    }
+
+    /// Returns whether the database has another commit than the primary at the same position.
+    /// [`Sink::applied`] then gives a position that only a snapshot can follow.
+    fn is_twin(&self, _db: &DbName, _theirs: Origin) -> bool {
+        false
     }
 
     /// Takes the mode and the owner of a database, which may not exist here yet.

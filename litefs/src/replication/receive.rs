@@ -29,7 +29,7 @@ use super::message::{ENTRIES_PER_FRAME, Hello, Message, RecordStart, Welcome};
 use super::{PrimaryInfo, Sink, SinkError};
 use crate::base::complaint::Complaint;
 use crate::base::{DatabaseFilter, DbName, chain};
-use crate::db::range::LtxRange;
+use crate::db::range::{LtxRange, Origin};
 
 /// Reserved for a record before its bytes arrive.
 const FIRST_RESERVE: usize = 1 << 20;
@@ -353,6 +353,7 @@ impl Receiver {
             takes_permissions: true,
             takes_packed: true,
             takes_gates: true,
+            takes_origins: true,
             has_gated: self.sink.has_gated(),
         });
         let mut wire = WireBuf::default();
@@ -499,6 +500,7 @@ impl Inbound {
         mut self,
         reader: &mut FrameReader<R>,
     ) -> Result<(), ReceiveError> {
+        let mut origin = None;
         loop {
             let (stream, message) = read_message(reader).await?;
             match message {
@@ -511,7 +513,8 @@ impl Inbound {
                     nak_count,
                 } => self.heartbeat(now_ms, is_caught_up, nak_count),
                 Message::Bye { why } => return Err(ReceiveError::Closed(why)),
-                Message::Open { db } => self.open(stream, &db)?,
+                Message::Origin(next) => origin = Some(next),
+                Message::Open { db } => self.open(stream, &db, origin.take())?,
                 Message::Confirmed { sender_epoch, pos } => {
                     self.confirmed(stream, sender_epoch, pos)?
                 }
@@ -527,7 +530,12 @@ impl Inbound {
         self.receiver.sink.heartbeat(now_ms, is_reached);
     }
 
-    fn open(&mut self, stream: u16, db: &DbName) -> Result<(), ReceiveError> {
+    fn open(
+        &mut self,
+        stream: u16,
+        db: &DbName,
+        origin: Option<Origin>,
+    ) -> Result<(), ReceiveError> {
         if usize::from(stream) != self.streams.len() + 1 {
             return Err(ReceiveError::Protocol(format!(
                 "{db}: stream id {stream} after {}",
@@ -556,6 +564,10 @@ impl Inbound {
             partial: None,
             is_gated: None,
         });
+        // The check comes first, because a twin must not acknowledge its position (INV-LOST-5).
+        if let Some(origin) = origin {
+            self.push(stream, 0, 0, What::Origin(origin))?;
+        }
         self.push(stream, 0, 0, What::Opened)
     }
 
@@ -572,7 +584,10 @@ impl Inbound {
         cost: u64,
         what: What,
     ) -> Result<(), ReceiveError> {
-        let is_opening = matches!(what, What::Opened | What::Permissions(..) | What::Gated(..));
+        let is_opening = matches!(
+            what,
+            What::Opened | What::Origin(_) | What::Permissions(..) | What::Gated(..)
+        );
         let max_workers = match is_opening && self.streams.len() > FEW_STREAMS {
             true => OPENING_WORKERS,
             false => usize::MAX,

@@ -208,6 +208,7 @@ impl Sender {
                 .takes_permissions
                 .then(SentPermissions::default),
             takes_packed: greeting.hello.takes_packed,
+            takes_origins: greeting.hello.takes_origins,
             gates: SentGates::new(&greeting.hello),
             confirmations: self.source.confirmations(),
             distance: Distance::new(socket, self.config.far_from),
@@ -416,6 +417,7 @@ struct Writer {
     /// `None` for a replica that does not know these frames.
     permissions: Option<SentPermissions>,
     takes_packed: bool,
+    takes_origins: bool,
     gates: SentGates,
     confirmations: Option<Changes>,
     distance: Distance,
@@ -785,6 +787,11 @@ impl Writer {
                     let mut names = self.names.lock();
                     debug_assert_eq!(names.len() + 1, usize::from(stream));
                     names.push(db.clone());
+                    drop(names);
+                    let pos = self.takes_origins.then(|| self.session.peer(stream));
+                    if let Some(origin) = pos.and_then(|pos| self.sender.source.origin(db, pos)) {
+                        Message::Origin(origin).encode(stream, &mut self.wire);
+                    }
                     message.encode(stream, &mut self.wire);
                 }
                 Message::Pages(batch) => {

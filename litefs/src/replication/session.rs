@@ -407,6 +407,10 @@ impl SendSession {
         if !took_place && !self.at(stream).is_settled {
             return;
         }
+        // The record comes first, because the replica's own commit may be a twin of it.
+        if took_place && self.at(stream).peer.txid < unconfirmed.txid {
+            return;
+        }
         let decided = Message::Decided {
             generation: self.at(stream).generation,
             sender_epoch: self.epoch,
@@ -429,6 +433,11 @@ impl SendSession {
             self.touch(stream);
         }
         self.at(stream).is_gated = pos.is_some();
+    }
+
+    /// Returns where the replica will be once it has applied all that was sent.
+    pub fn peer(&mut self, stream: u16) -> Pos {
+        self.at(stream).peer
     }
 
     /// Returns the stream id of a database, if it has one.

@@ -654,6 +654,7 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         takes_packed: false,
         takes_gates: false,
         has_gated: false,
+        takes_origins: false,
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

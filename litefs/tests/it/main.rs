@@ -64,6 +64,7 @@ mod stand_ins;
 mod story;
 mod survivors;
 mod tools;
+mod twins;
 mod unreplicated;
 mod upgrade;
 mod verdicts;

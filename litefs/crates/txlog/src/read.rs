@@ -161,6 +161,24 @@ impl Log {
         self.milestones_since(Txid::ZERO, upto, max)
     }
 
+    /// Returns the header of the record that ends at `txid`, unless it is compacted or the log
+    /// begins there.
+    #[must_use]
+    pub fn meta_ending_at(&self, txid: Txid) -> Option<RecordMeta> {
+        let part = {
+            let state = self.state.lock();
+            (txid > state.base()).then_some(())?;
+            if let Some(end) = state.end.filter(|end| end.max_txid == txid) {
+                return Some(end);
+            }
+            state.segments.iter().find_map(|segment| {
+                let at = (segment.entries).binary_search_by_key(&txid, |entry| entry.max_txid);
+                Some(segment.part(vec![segment.entries[at.ok()?]]))
+            })?
+        };
+        self.read_meta(&part, &part.entries[0]).ok()
+    }
+
     /// Like [`milestones`](Log::milestones), but ends with the first position that is not after
     /// `since`.
     #[must_use]

@@ -13,7 +13,7 @@ use crate::base::observations::span_ms;
 use crate::base::{DatabaseFilter, DbName, Permissions, chain};
 use crate::db::log::Error as LogError;
 use crate::db::packed::unpack_alone;
-use crate::db::range::{Applied, LtxRange, SnapshotStart};
+use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
@@ -212,6 +212,15 @@ impl Sink for StoreSink {
         let db = self.db(name)?;
         (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
+    }
+
+    fn is_twin(&self, name: &DbName, theirs: Origin) -> bool {
+        let db = self.ports.store.get(name.as_str());
+        let is_twin = db.is_some_and(|db| db.replica().check_origin(theirs));
+        if is_twin {
+            tracing::info!(db = %name, pos = %theirs.pos, "the primary has another commit at this position");
+        }
+        is_twin
     }
 
     fn take_new_damage(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::base::{Changes, DbName, Permissions, chain};
 use crate::cluster::decide::history::{self, Lead};
 use crate::db::log::ReadAfter;
 use crate::db::packed::Packing;
-use crate::db::range::{LtxRange, Wants};
+use crate::db::range::{LtxRange, Origin, Wants};
 use crate::db::{Db, DbError, NodeContext, OutgoingSnapshot};
 use crate::replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
 
@@ -214,6 +214,10 @@ impl Source for StoreSource {
             // A database leaves the store only once its removal is confirmed.
             None => Some(store.ended(name)?.pos).filter(|_| self.ports.node.is_gated(name)),
         }
+    }
+
+    fn origin(&self, name: &DbName, pos: Pos) -> Option<Origin> {
+        Origin::in_log(self.ports.store.get(name.as_str())?.log(), pos)
     }
 
     fn confirmations(&self) -> Option<Changes> {

@@ -12,7 +12,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
+use ltx::{PageSize, Pgno, Pos, page_checksum};
 
 use super::pages::InFile;
 use crate::db::log::RecordMeta;
@@ -113,8 +113,8 @@ impl Replica<'_> {
         is_behind && (self.installing()).is_some_and(|(target, _)| target == end.to_string())
     }
 
-    /// Returns the position to report to a new primary. A damaged or half-installed database
-    /// reports a wrong checksum, to get a snapshot.
+    /// Returns the position to report to a new primary. A damaged or half-installed database, or a
+    /// twin, reports a wrong checksum, to get a snapshot.
     #[must_use]
     pub fn pos_to_follow_from(&self) -> Pos {
         let pos = self.status.pos();
@@ -123,11 +123,8 @@ impl Replica<'_> {
             .state
             .try_lock_for(std::time::Duration::from_millis(100));
         let is_damaged = inner.is_some_and(|mut locked| locked.content().is_damaged());
-        match self.is_installing(pos) || is_damaged {
-            true => Pos {
-                post_apply_checksum: Checksum::new(!pos.post_apply_checksum.get()),
-                ..pos
-            },
+        match self.is_installing(pos) || is_damaged || self.status.is_twin_at(pos) {
+            true => crate::db::range::with_wrong_checksum(pos),
             false => pos,
         }
     }

@@ -33,6 +33,7 @@ pub(super) mod readers;
 mod rollback_mode;
 mod seal;
 mod shm;
+pub(super) mod twin;
 pub(super) mod unconfirmed;
 pub(super) mod wal_writer;
 

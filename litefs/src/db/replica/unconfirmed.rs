@@ -44,6 +44,12 @@ impl Unconfirmed {
         }
     }
 
+    /// Returns the checksum of a page that the commit wrote.
+    pub(super) fn sum_of(&self, pgno: Pgno) -> Option<Checksum> {
+        let at = self.sums.binary_search_by_key(&pgno, |(pgno, _)| *pgno);
+        Some(self.sums[at.ok()?].1)
+    }
+
     /// Returns a page that the commit wrote.
     pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<std::borrow::Cow<'_, [u8]>> {
         self.merged.page(pgno)
@@ -66,6 +72,9 @@ impl Replica<'_> {
         ) else {
             return Ok(());
         };
+        if self.is_twin_of_unconfirmed(inner, &records[0])? {
+            return self.discard_unconfirmed(inner, Some((sender_epoch, last)));
+        }
         if last == unconfirmed && hides_last {
             return Ok(()); // it is sent again
         }

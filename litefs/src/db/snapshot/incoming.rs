@@ -15,7 +15,7 @@ use crate::db::diverged::{Relation, lineage};
 use crate::db::diverged_entry::Reason;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Milestone, Older, RecordMeta};
-use crate::db::range::{LtxRange, RangeMeta, SnapshotStart};
+use crate::db::range::{LtxRange, RangeMeta, SnapshotStart, with_wrong_checksum};
 use crate::db::replica::install::Delta;
 use crate::db::replica::pages::InFile;
 use crate::db::replica::readers::Serving;
@@ -290,7 +290,14 @@ impl IncomingSnapshot {
         let mut inner = db.replica().lock_for_pages()?;
         db.replica().show_whole_queue(&mut inner)?;
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
-        let older = self.save_if_diverged(&inner, target)?;
+        // No page differs if a program has repeated the lost transaction.
+        let was_twin = db.status.is_twin_at(inner.pos);
+        let is_twin = was_twin && (target != inner.pos || self.taken_count() > 0);
+        if is_twin {
+            let same = self.history.iter_mut().filter(|it| it.pos == inner.pos);
+            same.for_each(|it| it.pos = with_wrong_checksum(it.pos));
+        }
+        let older = self.save_if_diverged(&inner, target, is_twin)?;
         let meta = RecordMeta {
             // Use the sender's epoch, not the old log's. A takeover compares epochs
             // (INV-TAKEOVER-2).
@@ -329,8 +336,8 @@ impl IncomingSnapshot {
         }
         db.replica().mark_installing(target, delta.as_ref())?;
         *db.status.durable.lock() = Pos::ZERO;
-        let is_continued =
-            inner.pos == self.start || self.history.iter().any(|known| known.pos == inner.pos);
+        let is_continued = inner.pos == self.start && !is_twin
+            || self.history.iter().any(|known| known.pos == inner.pos);
         db.status.gate.change(|known| match is_continued {
             true => known.will_show(target),
             false => known.will_replace(),
@@ -355,13 +362,21 @@ impl IncomingSnapshot {
             db.replica().put_in_place(&path)?;
             inner.trouble = None;
         }
+        if was_twin {
+            db.replica().end_twin(target, page_count, timestamp_ms);
+        }
         db.replica().copy_is_written(&mut inner, sums, &meta)?;
         Ok(target)
     }
 
     /// Saves the local history if it diverges from the snapshot's. Returns whether the old log may
     /// be removed.
-    fn save_if_diverged(&self, inner: &ReadOnly, target: Pos) -> Result<Older, DbError> {
+    fn save_if_diverged(
+        &self,
+        inner: &ReadOnly,
+        target: Pos,
+        is_twin: bool,
+    ) -> Result<Older, DbError> {
         let db = &self.db;
         let (diverged, winner) = (db.history.diverged(), (self.sender_epoch, target));
         let unconfirmed = inner.unconfirmed_pos();
@@ -378,11 +393,12 @@ impl IncomingSnapshot {
         if was_removed && db.log.base() == inner.pos.txid {
             return Ok(Older::Remove); // the log has only the position of the drop
         }
-        let relation = match inner.pos == self.start {
+        let relation = match inner.pos == self.start && !is_twin {
             true => Relation::Within,
             false => diverged.relation(inner, &self.history),
         };
         let has_diverged = match relation {
+            _ if is_twin => true,
             Relation::Within => false,
             Relation::Parted(_) => true,
             Relation::Unknown(fork) => {

@@ -1,0 +1,81 @@
+//! Two histories with the same position and other contents (`db::replica::twin`).
+
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
+
+const DB: &str = "a.db";
+
+fn count(node: &Node, table: &str) -> Option<i64> {
+    let sql = format!("SELECT count(*) FROM {table}");
+    node.open(DB).query_row(&sql, [], |row| row.get(0)).ok()
+}
+
+/// The first rows of two empty tables change the same bytes of two pages, and so give one checksum.
+/// `afterwards` runs on the next primary before the former one returns.
+fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
+    let (dir, ports) = (testkit::fixture!(), free_ports(3));
+    let node = |i| {
+        let options = Options {
+            keys: format!("durability: {durability}\n"),
+            lease_keys: ", ttl: 4s".into(),
+            ..Options::default()
+        };
+        Node::elector(dir.path(), i, &ports, options)
+    };
+    let mut nodes: Vec<Node> = (0..3).map(node).collect();
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    let mut cluster = Cluster { nodes };
+    cluster.wait_until_all_vote();
+    let old = cluster.primary();
+    let others = cluster.others(old);
+    let schema = format!(
+        "PRAGMA journal_mode = {mode}; CREATE TABLE lost(v); CREATE TABLE kept(v); CREATE TABLE t(v)"
+    );
+    cluster.nodes[old].open(DB).execute_batch(&schema).unwrap();
+    cluster.wait_until_level(DB);
+
+    let db = cluster.nodes[old].open(DB);
+    others.iter().for_each(|i| cluster.nodes[*i].kill());
+    let committed = db.execute_batch("INSERT INTO lost VALUES (1)");
+    assert_eq!(committed.is_ok(), durability != "quorum");
+    drop(db);
+    let lost_at = cluster.nodes[old].pos(DB);
+    cluster.nodes[old].kill();
+
+    others.iter().for_each(|i| cluster.nodes[*i].spawn());
+    let primary = || others.iter().find(|i| cluster.nodes[**i].is_primary());
+    wait_for("a primary", || primary().is_some());
+    let next = &cluster.nodes[*primary().unwrap()];
+    let db = next.open(DB);
+    db.execute_batch("INSERT INTO kept VALUES (1)").unwrap();
+    if committed.is_ok() {
+        wait_for("the same position", || next.pos(DB) == lost_at);
+    }
+    db.execute_batch(afterwards).unwrap();
+
+    cluster.nodes[old].spawn();
+    cluster.nodes[old].wait_until_ready();
+    let old = &cluster.nodes[old];
+    wait_for("the next primary's row", || count(old, "kept") == Some(1));
+    assert_eq!(count(old, "lost"), Some(0));
+    assert!(old.meta(DB).join("lost").exists());
+    db.execute_batch("INSERT INTO t VALUES (2)").unwrap();
+    cluster.assert_same(DB);
+}
+
+#[test]
+fn a_former_primary_at_the_position_of_the_next_one_takes_its_contents() {
+    fail_over_to_a_twin("gated", "wal", "");
+    fail_over_to_a_twin("async", "delete", "");
+}
+
+#[test]
+fn so_does_one_whose_position_the_next_primary_has_passed() {
+    fail_over_to_a_twin("async", "wal", "INSERT INTO t VALUES (1)");
+}
+
+#[test]
+fn so_does_one_whose_commit_had_no_majority() {
+    fail_over_to_a_twin("quorum", "wal", "");
+    fail_over_to_a_twin("quorum", "delete", "INSERT INTO t VALUES (1)");
+}
