@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use crate::checker::PROOF;
 use crate::checker::alive::GUARANTEE as ALIVE;
 use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
 use crate::durability::Durability::{self, Async, Gated, Quorum};
@@ -405,13 +406,14 @@ impl Ran {
         })
     }
 
-    /// Whether the machine alone may be why this failed: it did not come to its end, or was slower than it should be.
+    /// Returns whether a slow machine may be the only cause of a failure: the run did not end, was
+    /// too slow, or did too little to prove anything.
     fn is_about_time(&self) -> bool {
         match self {
             Ran::Skipped(_) => false,
             Ran::Ended(outcomes) => {
                 let all = &outcomes.anomalies;
-                !all.is_empty() && all.iter().all(|a| a.guarantee == ALIVE)
+                !all.is_empty() && all.iter().all(|a| [ALIVE, PROOF].contains(&a.guarantee))
             }
             Ran::Failed(_) => true,
         }
