@@ -1,7 +1,7 @@
 //! Nodes as processes, for the tests of whole nodes.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ltx::{Checksum, PageSize, Pgno, page_checksum};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use socket2::{Domain, Socket, Type};
 
 pub(crate) use testkit::cannot_mount;
 
@@ -353,15 +354,19 @@ impl Drop for Node {
     }
 }
 
-/// Returns ports that nobody listens at.
+/// Returns ports that nobody listens at. Each stays bound until the tests end, so that the kernel
+/// gives it to no other socket. A server with `SO_REUSEADDR` can still listen there (socket(7)).
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    listeners
-        .iter()
-        .map(|l| l.local_addr().unwrap().port())
-        .collect()
+    let reserve = |_| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.set_reuse_address(true).unwrap();
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        socket.bind(&any_port.into()).unwrap();
+        let port = socket.local_addr().unwrap().as_socket().unwrap().port();
+        std::mem::forget(socket);
+        port
+    };
+    (0..count).map(reserve).collect()
 }
 
 /// Nodes of one cluster.

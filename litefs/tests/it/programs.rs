@@ -23,7 +23,7 @@ fn children_of_a_program_end_with_the_node_however_it_stops() {
     let script = dir.path().join("server.py");
     let server = format!(
         "import os, socket, time\n\
-         s = socket.socket(); s.bind(('127.0.0.1', {port})); s.listen()\n\
+         s = socket.create_server(('127.0.0.1', {port}))\n\
          if os.fork() == 0:\n\
          \x20   os.setsid(); os.setuid(65534); time.sleep(1000)\n\
          open('{0}.new', 'w').write('x'); os.rename('{0}.new', '{0}')\n\
