@@ -208,6 +208,9 @@ pub struct Standing {
     pub pos: String,
     /// Epoch of its last transaction.
     pub epoch: u64,
+    /// When that transaction was committed, if the node knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_ms: Option<i64>,
 }
 
 /// Body of `POST /v1/cluster/join`.

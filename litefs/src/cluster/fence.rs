@@ -12,6 +12,7 @@ use super::decide::fence::Step;
 use super::election::Election;
 use crate::api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
 use crate::base::DbName;
+use crate::db::range::Origin;
 
 impl Election {
     /// Ends older epochs on this node, and reports its positions. Blocks.
@@ -70,13 +71,22 @@ impl Election {
                     // The log belongs to a snapshot that is not in the files.
                     false => end.epoch.min(accepted),
                 });
-            let standing = Standing { pos: pos?, epoch };
+            let committed_ms = Origin::in_log(db.log(), pos?).map(|it| it.timestamp_ms);
+            let standing = Standing {
+                pos: pos?,
+                epoch,
+                committed_ms,
+            };
             (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
         });
         let mut databases: BTreeMap<DbName, Standing> = databases.collect();
         for (name, ended) in self.ports.store.all_ended() {
             let (pos, epoch) = (ended.pos, ended.epoch);
-            databases.entry(name).or_insert(Standing { pos, epoch });
+            databases.entry(name).or_insert(Standing {
+                pos,
+                epoch,
+                committed_ms: None,
+            });
         }
         Report {
             node: self.node_id(),
@@ -99,6 +109,7 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
         let standing = Standing {
             pos: db.pos.parse()?,
             epoch: db.epoch,
+            committed_ms: db.committed_ms,
         };
         Ok((db.name.parse()?, standing))
     });
@@ -121,6 +132,7 @@ pub(crate) fn write_reply(report: &Report) -> FenceReply {
                 name: name.to_string(),
                 pos: standing.pos.to_string(),
                 epoch: standing.epoch,
+                committed_ms: standing.committed_ms,
             })
             .collect(),
         is_damaged: report.is_damaged,

@@ -173,6 +173,10 @@ impl Attempt<'_> {
             }
             Action::Fetch { node, wanted } => {
                 for (db, pos) in &wanted {
+                    // The choice wants a position that is here only if its commit is another one.
+                    if let Some(here) = election.ports.store.get(db.as_str()) {
+                        here.replica().note_twin(*pos);
+                    }
                     tracing::info!(%db, from = election.name_of(node), %pos, epoch, "fetching newer transactions from another node");
                 }
                 let url = self.url_of(node);
@@ -182,6 +186,9 @@ impl Attempt<'_> {
                 });
             }
             Action::Accept => {
+                for db in election.ports.store.all() {
+                    db.replica().note_chosen();
+                }
                 self.promotion = Some(self.election.roles.begin_promotion(epoch)?);
                 self.send(Event::Accepted);
             }
@@ -316,12 +323,19 @@ impl Election {
         let receiver = Receiver::new(sink, Arc::new(dial), config);
         let mut following = std::pin::pin!(receiver.follow(url));
         let mut ended = None;
+        let mut twins = wanted.clone();
+        twins.retain(|db, pos| self.ports.logged_pos(db) == *pos);
         loop {
             let state = ended
                 .take()
                 .unwrap_or_else(|| stream.borrow_and_update().clone());
             let has_lease = self.lease().is_some_and(|lease| lease.epoch == epoch);
-            let pos_of = |db: &DbName| self.ports.logged_pos(db);
+            // A twin's position does not show whether the other commit has arrived.
+            let is_caught_up = state == Stream::CaughtUp;
+            let pos_of = |db: &DbName| match twins.contains_key(db) && !is_caught_up {
+                true => Pos::ZERO,
+                false => self.ports.logged_pos(db),
+            };
             if let Some(result) = fetch_outcome(url, state, has_lease, &wanted, pos_of) {
                 return result;
             }

@@ -36,6 +36,16 @@ impl Origin {
             timestamp_ms: meta.timestamp_ms,
         })
     }
+
+    /// Returns whether the cluster's commit is not this one. Neither sign suffices alone: records
+    /// after a snapshot are logged with a later epoch, and a commit that is captured again after a
+    /// power cut gets a new time.
+    #[must_use]
+    pub fn is_twin_of(self, theirs: Origin) -> bool {
+        self.pos == theirs.pos
+            && self.epoch < theirs.epoch
+            && self.timestamp_ms != theirs.timestamp_ms
+    }
 }
 
 /// A range ends at the first commit past this many bytes of frames, so that records stay small.

@@ -348,7 +348,7 @@ impl Borrower {
 
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
         let deadline = Instant::now() + CATCH_UP;
-        while borrowed.db.logged_pos() != pos {
+        while borrowed.db.logged_pos() != pos || borrowed.db.replica().is_twin() {
             ensure!(
                 Instant::now() < deadline && !borrowed.ended.is_cancelled(),
                 "this node has not reached the primary's position {pos}"

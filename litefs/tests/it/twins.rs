@@ -1,5 +1,7 @@
 //! Two histories with the same position and other contents (`db::replica::twin`).
 
+use std::path::Path;
+
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 const DB: &str = "a.db";
@@ -10,16 +12,16 @@ fn count(node: &Node, table: &str) -> Option<i64> {
 }
 
 /// The first rows of two empty tables change the same bytes of two pages, and so give one checksum.
-/// `afterwards` runs on the next primary before the former one returns.
-fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
-    let (dir, ports) = (testkit::fixture!(), free_ports(3));
+/// Returns the cluster, the former primary, which is down, and the next one.
+fn make_twins(dir: &Path, durability: &str, mode: &str) -> (Cluster, usize, usize) {
+    let ports = free_ports(3);
     let node = |i| {
         let options = Options {
             keys: format!("durability: {durability}\n"),
             lease_keys: ", ttl: 4s".into(),
             ..Options::default()
         };
-        Node::elector(dir.path(), i, &ports, options)
+        Node::elector(dir, i, &ports, options)
     };
     let mut nodes: Vec<Node> = (0..3).map(node).collect();
     nodes.iter_mut().for_each(Node::spawn);
@@ -45,12 +47,22 @@ fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
     others.iter().for_each(|i| cluster.nodes[*i].spawn());
     let primary = || others.iter().find(|i| cluster.nodes[**i].is_primary());
     wait_for("a primary", || primary().is_some());
-    let next = &cluster.nodes[*primary().unwrap()];
-    let db = next.open(DB);
+    let next = *primary().unwrap();
+    let db = cluster.nodes[next].open(DB);
     db.execute_batch("INSERT INTO kept VALUES (1)").unwrap();
     if committed.is_ok() {
-        wait_for("the same position", || next.pos(DB) == lost_at);
+        wait_for("the same position", || {
+            cluster.nodes[next].pos(DB) == lost_at
+        });
     }
+    (cluster, old, next)
+}
+
+/// `afterwards` runs on the next primary before the former one returns.
+fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
+    let dir = testkit::fixture!();
+    let (mut cluster, old, next) = make_twins(dir.path(), durability, mode);
+    let db = cluster.nodes[next].open(DB);
     db.execute_batch(afterwards).unwrap();
 
     cluster.nodes[old].spawn();
@@ -78,4 +90,32 @@ fn so_does_one_whose_position_the_next_primary_has_passed() {
 fn so_does_one_whose_commit_had_no_majority() {
     fail_over_to_a_twin("quorum", "wal", "");
     fail_over_to_a_twin("quorum", "delete", "INSERT INTO t VALUES (1)");
+}
+
+#[test]
+fn so_does_one_that_takes_over_before_it_has_followed() {
+    for (durability, mode) in [("gated", "wal"), ("quorum", "delete")] {
+        let dir = testkit::fixture!();
+        let (mut cluster, old, next) = make_twins(dir.path(), durability, mode);
+        let third = &cluster.nodes[3 - old - next];
+        wait_for("the row on a replica", || count(third, "kept") == Some(1));
+        // The third node wins the election, and passes the lead on because it drains.
+        wait_for("the drain to begin", || {
+            let drained = third.ask("POST", "/v1/drain?idle=1ms&timeout=1s");
+            drained.is_some() && third.log().contains("drains before a stop")
+        });
+        cluster.nodes[next].kill();
+        cluster.nodes[old].spawn();
+
+        let old = &cluster.nodes[old];
+        wait_for("the former primary to take over", || old.is_primary());
+        wait_for("the next primary's row", || count(old, "kept") == Some(1));
+        assert_eq!(count(old, "lost"), Some(0));
+        assert!(old.meta(DB).join("lost").exists());
+        let log = old.log();
+        assert!(log.contains("fetching newer transactions"), "{log}");
+        old.open(DB)
+            .execute_batch("INSERT INTO t VALUES (2)")
+            .unwrap();
+    }
 }

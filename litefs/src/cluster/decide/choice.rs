@@ -19,6 +19,7 @@ use ltx::Pos;
 
 use crate::base::DbName;
 use crate::base::mutation::mutated;
+use crate::db::range::Origin;
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,9 +27,24 @@ pub(crate) struct Standing {
     pub(crate) pos: Pos,
     /// Epoch of its last transaction, or a later one which had it when it began.
     pub(crate) epoch: u64,
+    /// When its last transaction was committed, if the log has that record.
+    pub(crate) committed_ms: Option<i64>,
 }
 
 impl Standing {
+    /// Returns whether this copy has the contents of a winning one (INV-LOST-5).
+    fn is_same_as(&self, winner: &Standing) -> bool {
+        let origin = |it: &Standing| {
+            Some(Origin {
+                pos: it.pos,
+                epoch: it.epoch,
+                timestamp_ms: it.committed_ms?,
+            })
+        };
+        let origins = origin(self).zip(origin(winner));
+        self.pos == winner.pos && !origins.is_some_and(|(ours, theirs)| ours.is_twin_of(theirs))
+    }
+
     fn rank(&self) -> (u64, u64, u64) {
         let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
         // For two histories of equal length any order will do, if all nodes use the same.
@@ -121,7 +137,7 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     }
     best.into_iter()
         .filter(|(db, (standing, from))| {
-            *from != own.node && own.databases.get(*db).map(|s| s.pos) != Some(standing.pos)
+            *from != own.node && !(own.databases.get(*db)).is_some_and(|s| s.is_same_as(standing))
         })
         .map(|(db, (standing, from))| Wanted {
             db: db.clone(),
@@ -143,6 +159,7 @@ mod tests {
                 post_apply_checksum: Checksum::new(epoch << 32 | txid),
             },
             epoch,
+            committed_ms: None,
         }
     }
 
@@ -206,6 +223,21 @@ mod tests {
         let own = report(1, 5, &[("a", 5, 10)]);
         let stale = report(2, 4, &[("a", 4, 900), ("own", 4, 3)]);
         assert_eq!(fetched(&own, &[stale]), []);
+    }
+
+    #[test]
+    fn another_commit_at_the_same_position_is_fetched() {
+        let at = |node, epoch, committed_ms| {
+            let mut report = report(node, epoch, &[("a", 3, 10)]);
+            for standing in report.databases.values_mut() {
+                (standing.epoch, standing.committed_ms) = (epoch, committed_ms);
+            }
+            report
+        };
+        for (theirs, count) in [(Some(9), 1), (Some(5), 0), (None, 0)] {
+            let fetched = fetched(&at(1, 3, Some(5)), &[at(2, 4, theirs)]);
+            assert_eq!(fetched.len(), count, "{theirs:?}");
+        }
     }
 
     #[test]

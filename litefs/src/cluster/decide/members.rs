@@ -56,7 +56,14 @@ mod tests {
             databases: (databases.iter())
                 .map(|(name, txid)| {
                     let pos = at(*txid, Checksum::new(7));
-                    (name.parse().unwrap(), Standing { pos, epoch: 3 })
+                    (
+                        name.parse().unwrap(),
+                        Standing {
+                            pos,
+                            epoch: 3,
+                            committed_ms: None,
+                        },
+                    )
                 })
                 .collect(),
             ..Report::default()

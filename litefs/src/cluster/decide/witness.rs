@@ -102,6 +102,7 @@ mod tests {
                     Standing {
                         pos: pos(txid),
                         epoch,
+                        committed_ms: None,
                     },
                 )
             });

@@ -137,6 +137,7 @@ impl World {
             let standing = Standing {
                 pos: copy.pos(),
                 epoch: copy.label,
+                committed_ms: None,
             };
             (!copy.log.is_empty()).then(|| (db.clone(), standing))
         };

@@ -14,31 +14,38 @@ use crate::db::range::{LtxRange, Origin};
 use crate::db::tap::TappedRange;
 use crate::db::{DbError, ReadOnly, Replica};
 
-/// Returns whether the primary's commit is not the local one. Neither sign suffices alone: records
-/// after a snapshot are logged with a later epoch, and a commit that is captured again after a
-/// power cut gets a new time.
-fn is_other(ours: Origin, theirs: Origin) -> bool {
-    ours.pos == theirs.pos && ours.epoch < theirs.epoch && ours.timestamp_ms != theirs.timestamp_ms
-}
-
 impl Replica<'_> {
     /// Compares the last local commit with the primary's at that position. Returns whether the
     /// database is a twin.
     #[must_use]
     pub fn check_origin(&self, theirs: Origin) -> bool {
         let ours = Origin::in_log(self.log, theirs.pos);
-        if !ours.is_some_and(|ours| is_other(ours, theirs)) {
-            return false;
-        }
+        ours.is_some_and(|ours| ours.is_twin_of(theirs)) && self.note_twin(theirs.pos)
+    }
+
+    /// Notes that the cluster has another commit at a position. Returns whether programs here see
+    /// that position. An unconfirmed commit is compared by its pages when the other one arrives.
+    pub fn note_twin(&self, pos: Pos) -> bool {
         let inner = self.state.lock().into_role();
-        let is_twin = inner
-            .as_ref()
-            .is_some_and(|it| it.pos == theirs.pos && it.page_count > 0);
+        let is_twin = (inner.as_ref()).is_some_and(|it| it.pos == pos && it.page_count > 0);
         if is_twin {
-            *self.status.twin.lock() = Some(theirs.pos);
+            *self.status.twin.lock() = Some(pos);
             self.status.gate.change(|known| known.will_replace());
         }
         is_twin
+    }
+
+    /// Returns whether the database is a twin, and waits for its snapshot.
+    #[must_use]
+    pub fn is_twin(&self) -> bool {
+        self.status.is_twin_at(self.status.pos())
+    }
+
+    /// Notes that a takeover has chosen this copy. The other commit is the lost one then.
+    pub fn note_chosen(&self) {
+        if self.status.twin.lock().take().is_some() {
+            self.status.gate.shows(self.status.pos());
+        }
     }
 
     /// Notes that a snapshot has replaced a twin's pages. Its position may stay the same, so the
@@ -86,7 +93,7 @@ mod tests {
         for (epoch, timestamp_ms, want) in
             [(3, 9, true), (3, 5, false), (2, 9, false), (0, 9, false)]
         {
-            assert_eq!(is_other(origin(2, 5), origin(epoch, timestamp_ms)), want);
+            assert_eq!(origin(2, 5).is_twin_of(origin(epoch, timestamp_ms)), want);
         }
     }
 }

@@ -18,7 +18,16 @@ fn positions(txid: u64) -> Positions {
 }
 
 fn report(node: u64, txid: u64) -> Report {
-    let standing = |(db, pos)| (db, Standing { pos, epoch: 4 });
+    let standing = |(db, pos)| {
+        (
+            db,
+            Standing {
+                pos,
+                epoch: 4,
+                committed_ms: None,
+            },
+        )
+    };
     Report {
         node,
         accepted_epoch: 4,
