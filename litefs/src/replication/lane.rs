@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 use super::link::Link;
 use super::message::{Message, PackedPages};
-use super::receive::ReceiveError;
+use super::receive_error::ReceiveError;
 use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
 use crate::base::{DbName, Permissions, chain};
 use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};

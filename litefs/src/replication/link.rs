@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::Sink;
 use super::answers::Answers;
 use super::message::Message;
-use super::receive::ReceiveError;
+use super::receive_error::ReceiveError;
 use crate::db::range::Applied;
 
 /// Bytes of a database not yet done when a record or page batch begins; twice what our own sender

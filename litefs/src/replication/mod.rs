@@ -41,6 +41,7 @@ mod pace;
 mod parker;
 mod permissions;
 pub mod receive;
+mod receive_error;
 pub mod replicas;
 pub mod send;
 pub mod session;

@@ -10,7 +10,6 @@ mod inbound;
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +27,8 @@ use super::frame::{FrameError, FrameReader, WireBuf};
 use super::lane::{After, Lane};
 use super::link::{ConnShared, Link};
 use super::message::{ENTRIES_PER_FRAME, Hello, Message, Welcome};
-use super::{PrimaryInfo, Sink, SinkError};
+pub use super::receive_error::{DialError, ReceiveError};
+use super::{PrimaryInfo, Sink};
 use crate::base::complaint::Complaint;
 use crate::base::{DbName, chain};
 
@@ -44,47 +44,6 @@ pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Se
 pub trait Dial: Send + Sync + 'static {
     /// Connects to the node with this address.
     fn dial<'a>(&'a self, target: &'a str) -> Dialing<'a>;
-}
-
-/// Why no stream came about.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum DialError {
-    /// The address makes no sense.
-    #[error("primary address {target:?}: {why}")]
-    Address {
-        /// The address.
-        target: String,
-        /// The reason.
-        why: String,
-    },
-    /// Not reachable.
-    #[error("connect to {target}")]
-    Connect {
-        /// The address.
-        target: String,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
-    /// Reachable, but no stream.
-    #[error("{target} answered {status}: {body}{}", hint_for(body))]
-    Refused {
-        /// The address.
-        target: String,
-        /// HTTP status.
-        status: u16,
-        /// The body of the answer.
-        body: String,
-    },
-}
-
-/// Explains the answer that a primary of the original LiteFS gives to our replicas.
-fn hint_for(body: &str) -> &'static str {
-    match body.contains("Upgrade to HTTP/2 required") {
-        true => " (that node runs LiteFS 0.5, which this program cannot follow: upgrade it too)",
-        false => "",
-    }
 }
 
 /// Settings of the receiving side.
@@ -113,65 +72,6 @@ impl Default for ReceiveConfig {
             write_stall: Duration::from_secs(5),
             reconnect_delay: Duration::from_secs(1),
             max_workers: 64,
-        }
-    }
-}
-
-/// Why a stream from a primary ended.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ReceiveError {
-    /// It did not begin.
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    /// The bytes made no sense, or stopped.
-    #[error("primary's bytes")]
-    Frame(#[from] FrameError),
-    /// The connection broke.
-    #[error("write to the primary")]
-    Write(#[source] io::Error),
-    /// The primary turned us away.
-    #[error("refused by the primary: {0}")]
-    Refused(String),
-    /// The primary said goodbye.
-    #[error("closed by the primary: {0}")]
-    Closed(String),
-    /// The primary closed the connection.
-    #[error("the primary closed the connection")]
-    Eof,
-    /// This node needs pages again that it had.
-    #[error("a database on this node is damaged, and is fetched again")]
-    Damaged,
-    /// The primary belongs to another cluster.
-    #[error(
-        "primary {hostname:?} belongs to cluster {theirs}, this node to {ours}; \
-         to move it there, start it on an empty data directory"
-    )]
-    OtherCluster {
-        /// The primary.
-        hostname: String,
-        /// Its cluster.
-        theirs: String,
-        /// Ours.
-        ours: String,
-    },
-    /// We are the primary we dialled, or have its identity.
-    #[error("primary {0:?} has this node's own id: a copied data directory needs an id of its own")]
-    Itself(String),
-    /// Frames that do not belong together.
-    #[error("protocol: {0}")]
-    Protocol(String),
-    /// The store does not go on with this primary.
-    #[error(transparent)]
-    Sink(#[from] SinkError),
-}
-
-impl ReceiveError {
-    /// Adds the database to a protocol error.
-    pub(super) fn of(self, db: &DbName) -> ReceiveError {
-        match self {
-            ReceiveError::Protocol(why) => ReceiveError::Protocol(format!("{db}: {why}")),
-            other => other,
         }
     }
 }

@@ -8,18 +8,14 @@
 //! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
 //! `Decided`, so it is not woken for them right after it has sent everything.
 
-mod confirming;
-mod packing;
 mod writer;
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ltx::Pos;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -28,12 +24,9 @@ use super::Source;
 use super::conn::{Conn, write_all};
 use super::distance::Distance;
 use super::frame::{FrameError, FrameReader, Kind, WireBuf};
-use super::gates::SentGates;
-use super::message::{Hello, MAX_STREAMS, Message, PagePacker};
-use super::pace::Pace;
-use super::permissions::SentPermissions;
+use super::message::{Hello, MAX_STREAMS, Message};
 use super::replicas::{Registration, Replicas};
-use super::session::{Limits, OutOfStreams, SendSession};
+use super::session::{Limits, OutOfStreams};
 use crate::base::{DatabaseFilter, DbName};
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
@@ -187,48 +180,19 @@ impl Sender {
             }
         };
         *name = Some(greeting.hello.hostname.clone());
-        let names = Arc::new(Mutex::new(Vec::new()));
-        let registration = Arc::new(greeting.registration);
+        let node_id = greeting.hello.node_id;
         let (inbox_in, inbox) = mpsc::channel(INBOX_LEN);
-        let writer = Writer {
-            wire: WireBuf::default(),
-            packer: PagePacker::default(),
-            permissions: greeting
-                .hello
-                .takes_permissions
-                .then(SentPermissions::default),
-            takes_packed: greeting.hello.takes_packed,
-            takes_origins: greeting.hello.takes_origins,
-            gates: SentGates::new(&greeting.hello),
-            confirmations: self.source.confirmations(),
-            distance: Distance::new(socket, self.config.far_from),
-            snapshots: HashMap::new(),
-            names: Arc::clone(&names),
-            epoch: greeting.epoch,
-            // Subscribe first, list after: nothing falls between.
-            changes: self.source.changes(),
-            session: SendSession::new(
-                self.config.limits.clone(),
-                greeting.epoch,
-                greeting.filter,
-                greeting.positions,
-            )?,
-            sender: Arc::clone(&self),
-            write,
-            inbox,
-            acks: self.replicas.watch_acks(),
-            registration: Arc::clone(&registration),
-            pace: Pace::new(self.config.snapshot_rate),
-            runtime: Handle::current(),
-        };
-        let done = writer.spawn(greeting.hello.node_id)?;
         let inbound = Inbound {
             epoch: greeting.epoch,
             reader,
-            names,
-            registration,
+            names: Arc::default(),
+            registration: Arc::clone(&greeting.registration),
             inbox: inbox_in,
         };
+        let distance = Distance::new(socket, self.config.far_from);
+        let names = Arc::clone(&inbound.names);
+        let writer = Writer::new(Arc::clone(&self), greeting, write, distance, names, inbox)?;
+        let done = writer.spawn(node_id)?;
         tokio::pin!(done);
         tokio::select! {
             read = inbound.run() => {
@@ -283,7 +247,7 @@ impl Sender {
             epoch,
             positions,
             filter: DatabaseFilter::new(filter),
-            registration,
+            registration: Arc::new(registration),
         })
     }
 
@@ -331,7 +295,7 @@ struct Greeting {
     epoch: u64,
     positions: Vec<(DbName, Pos)>,
     filter: DatabaseFilter,
-    registration: Registration,
+    registration: Arc<Registration>,
 }
 
 async fn next<R: tokio::io::AsyncRead + Unpin>(

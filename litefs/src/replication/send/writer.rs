@@ -1,5 +1,8 @@
 //! The writing half of a stream: the thread that reads the log and sends.
 
+mod confirming;
+mod packing;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use super::{SendError, Sender, confirming, out_of_place};
+use super::{Greeting, SendError, Sender, out_of_place};
 use crate::base::complaint::is_news;
 use crate::base::{Changes, DbName, chain};
 use crate::replication::conn::write_all;
@@ -37,31 +40,71 @@ const INBOX_DELAY: Duration = Duration::from_millis(2);
 
 /// The writing half.
 pub(super) struct Writer {
-    pub(super) sender: Arc<Sender>,
-    pub(super) epoch: u64,
-    pub(super) session: SendSession,
-    pub(super) changes: Changes,
-    pub(super) snapshots: HashMap<u16, Box<dyn SnapshotReader>>,
-    pub(super) names: Arc<Mutex<Vec<DbName>>>,
-    pub(super) packer: PagePacker,
+    sender: Arc<Sender>,
+    epoch: u64,
+    session: SendSession,
+    changes: Changes,
+    snapshots: HashMap<u16, Box<dyn SnapshotReader>>,
+    names: Arc<Mutex<Vec<DbName>>>,
+    packer: PagePacker,
     /// `None` for a replica that does not know these frames.
-    pub(super) permissions: Option<SentPermissions>,
-    pub(super) takes_packed: bool,
-    pub(super) takes_origins: bool,
-    pub(super) gates: SentGates,
-    pub(super) confirmations: Option<Changes>,
-    pub(super) distance: Distance,
-    pub(super) wire: WireBuf,
-    pub(super) write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
-    pub(super) inbox: mpsc::Receiver<(u16, Message)>,
+    permissions: Option<SentPermissions>,
+    takes_packed: bool,
+    takes_origins: bool,
+    gates: SentGates,
+    confirmations: Option<Changes>,
+    distance: Distance,
+    wire: WireBuf,
+    write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
+    inbox: mpsc::Receiver<(u16, Message)>,
     /// Announces the acknowledgements of all replicas, which may complete a majority.
-    pub(super) acks: watch::Receiver<()>,
-    pub(super) registration: Arc<Registration>,
-    pub(super) pace: Pace,
-    pub(super) runtime: Handle,
+    acks: watch::Receiver<()>,
+    registration: Arc<Registration>,
+    pace: Pace,
+    runtime: Handle,
 }
 
 impl Writer {
+    /// The reading half finds the databases' names in `names`, and fills `inbox`.
+    pub(super) fn new(
+        sender: Arc<Sender>,
+        greeting: Greeting,
+        write: Box<dyn tokio::io::AsyncWrite + Send + Unpin>,
+        distance: Distance,
+        names: Arc<Mutex<Vec<DbName>>>,
+        inbox: mpsc::Receiver<(u16, Message)>,
+    ) -> Result<Writer, SendError> {
+        let hello = &greeting.hello;
+        Ok(Writer {
+            wire: WireBuf::default(),
+            packer: PagePacker::default(),
+            permissions: hello.takes_permissions.then(SentPermissions::default),
+            takes_packed: hello.takes_packed,
+            takes_origins: hello.takes_origins,
+            gates: SentGates::new(hello),
+            confirmations: sender.source.confirmations(),
+            distance,
+            snapshots: HashMap::new(),
+            names,
+            epoch: greeting.epoch,
+            // Subscribe first, list after: nothing falls between.
+            changes: sender.source.changes(),
+            session: SendSession::new(
+                sender.config.limits.clone(),
+                greeting.epoch,
+                greeting.filter,
+                greeting.positions,
+            )?,
+            write,
+            inbox,
+            acks: sender.replicas.watch_acks(),
+            registration: greeting.registration,
+            pace: Pace::new(sender.config.snapshot_rate),
+            runtime: Handle::current(),
+            sender,
+        })
+    }
+
     /// Runs on a thread of its own; the future gives its end.
     pub(super) fn spawn(
         self,

@@ -1,7 +1,8 @@
 //! Tells a replica which databases are gated, and what is confirmed.
 
-use super::{SendError, Writer};
+use super::Writer;
 use crate::base::{Changes, DbName};
+use crate::replication::send::SendError;
 
 /// Waits for the databases that have news. Returns `None` if the source has no gates.
 pub(super) async fn next(confirmations: &mut Option<Changes>) -> Option<Vec<DbName>> {

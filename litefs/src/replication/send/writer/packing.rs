@@ -7,11 +7,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use ltx::Pos;
 
-use super::{SendError, Writer};
+use super::Writer;
 use crate::base::DbName;
 use crate::db::packed::Packing;
 use crate::replication::Fetch;
 use crate::replication::message::Message;
+use crate::replication::send::SendError;
 
 /// The writing thread packs up to this many bytes itself. They never wait for another sender.
 const INLINE_LEN: usize = 512 << 10;
