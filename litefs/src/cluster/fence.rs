@@ -76,17 +76,14 @@ impl Election {
                 pos: pos?,
                 epoch,
                 committed_ms,
+                is_twin: db.replica().is_twin(),
             };
             (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
         });
         let mut databases: BTreeMap<DbName, Standing> = databases.collect();
         for (name, ended) in self.ports.store.all_ended() {
             let (pos, epoch) = (ended.pos, ended.epoch);
-            databases.entry(name).or_insert(Standing {
-                pos,
-                epoch,
-                committed_ms: None,
-            });
+            databases.entry(name).or_insert(Standing::new(pos, epoch));
         }
         Report {
             node: self.node_id(),
@@ -110,6 +107,7 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
             pos: db.pos.parse()?,
             epoch: db.epoch,
             committed_ms: db.committed_ms,
+            is_twin: false,
         };
         Ok((db.name.parse()?, standing))
     });

@@ -9,7 +9,7 @@ use super::decide::takeover::{Positions, Stream};
 use super::ports::{StoreSink, StoreSource};
 use crate::base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
 use crate::db::packed::Packing;
-use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
+use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 use crate::replication::{
     Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
     SnapshotWriter, Source, SourceError,
@@ -64,6 +64,10 @@ impl Source for FetchSource {
             hides_last,
             ..Wants::default()
         }
+    }
+
+    fn origin(&self, db: &DbName, pos: Pos) -> Option<Origin> {
+        self.0.origin(db, pos)
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {
@@ -160,6 +164,10 @@ impl Sink for FetchSink {
     }
 
     fn unknown_to_primary(&self, _db: &DbName) {}
+
+    fn is_twin(&self, db: &DbName, theirs: Origin) -> bool {
+        self.wanted.contains_key(db) && self.sink.is_twin(db, theirs)
+    }
 
     fn page_checksums(&self, db: &DbName) -> Result<Option<Vec<u64>>, SinkError> {
         self.sink.page_checksums(db)

@@ -174,7 +174,8 @@ impl Attempt<'_> {
             Action::Fetch { node, wanted } => {
                 for (db, pos) in &wanted {
                     // The choice wants a position that is here only if its commit is another one.
-                    if let Some(here) = election.ports.store.get(db.as_str()) {
+                    let here = election.ports.store.get(db.as_str());
+                    if let Some(here) = here.filter(|here| here.logged_pos() == *pos) {
                         here.replica().note_twin(*pos);
                     }
                     tracing::info!(%db, from = election.name_of(node), %pos, epoch, "fetching newer transactions from another node");
@@ -332,7 +333,12 @@ impl Election {
             let has_lease = self.lease().is_some_and(|lease| lease.epoch == epoch);
             // A twin's position does not show whether the other commit has arrived.
             let is_caught_up = state == Stream::CaughtUp;
-            let pos_of = |db: &DbName| match twins.contains_key(db) && !is_caught_up {
+            let is_twin = |db: &DbName| {
+                let here = self.ports.store.get(db.as_str());
+                twins.contains_key(db) && !is_caught_up
+                    || here.is_some_and(|here| here.replica().is_twin())
+            };
+            let pos_of = |db: &DbName| match is_twin(db) {
                 true => Pos::ZERO,
                 false => self.ports.logged_pos(db),
             };

@@ -94,10 +94,22 @@ fn so_does_one_whose_commit_had_no_majority() {
 
 #[test]
 fn so_does_one_that_takes_over_before_it_has_followed() {
-    for (durability, mode) in [("gated", "wal"), ("quorum", "delete")] {
+    for (durability, mode, later_rows) in [
+        ("gated", "wal", 0),
+        ("gated", "wal", 1),
+        ("quorum", "delete", 0),
+    ] {
         let dir = testkit::fixture!();
         let (mut cluster, old, next) = make_twins(dir.path(), durability, mode);
+        let before = count(&cluster.nodes[next], "t").unwrap();
+        for _ in 0..later_rows {
+            let db = cluster.nodes[next].open(DB);
+            db.execute_batch("INSERT INTO t VALUES (1)").unwrap();
+        }
         let third = &cluster.nodes[3 - old - next];
+        wait_for("the later rows", || {
+            count(third, "t") == Some(before + later_rows)
+        });
         wait_for("the row on a replica", || count(third, "kept") == Some(1));
         // The third node wins the election, and passes the lead on because it drains.
         wait_for("the drain to begin", || {

@@ -29,9 +29,20 @@ pub(crate) struct Standing {
     pub(crate) epoch: u64,
     /// When its last transaction was committed, if the log has that record.
     pub(crate) committed_ms: Option<i64>,
+    /// Whether a primary had another commit at this position. Only the winner's own report has it.
+    pub(crate) is_twin: bool,
 }
 
 impl Standing {
+    pub(crate) fn new(pos: Pos, epoch: u64) -> Standing {
+        Standing {
+            pos,
+            epoch,
+            committed_ms: None,
+            is_twin: false,
+        }
+    }
+
     /// Returns whether this copy has the contents of a winning one (INV-LOST-5).
     fn is_same_as(&self, winner: &Standing) -> bool {
         let origin = |it: &Standing| {
@@ -42,7 +53,9 @@ impl Standing {
             })
         };
         let origins = origin(self).zip(origin(winner));
-        self.pos == winner.pos && !origins.is_some_and(|(ours, theirs)| ours.is_twin_of(theirs))
+        let is_twin = origins.is_some_and(|(ours, theirs)| ours.is_twin_of(theirs))
+            || self.is_twin && self.epoch < winner.epoch;
+        self.pos == winner.pos && !is_twin
     }
 
     fn rank(&self) -> (u64, u64, u64) {
@@ -127,9 +140,10 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     for report in all().filter(has_say) {
         for (db, standing) in &report.databases {
             let entry = best.entry(db).or_insert((*standing, report.node));
-            // Ours first among equals: nothing to fetch.
-            let is_better = standing.rank() > entry.0.rank()
-                || standing.rank() == entry.0.rank() && report.node == own.node;
+            // Among equals ours is first, as it needs no fetch. Then one that can show a twin.
+            let order =
+                |it: &Standing, node| (it.rank(), node == own.node, it.committed_ms.is_some());
+            let is_better = order(standing, report.node) > order(&entry.0, entry.1);
             if is_better && !mutated!(FirstReport) {
                 *entry = (*standing, report.node);
             }
@@ -153,14 +167,11 @@ mod tests {
     use ltx::{Checksum, Txid};
 
     fn standing(epoch: u64, txid: u64) -> Standing {
-        Standing {
-            pos: Pos {
-                txid: Txid(txid),
-                post_apply_checksum: Checksum::new(epoch << 32 | txid),
-            },
-            epoch,
-            committed_ms: None,
-        }
+        let pos = Pos {
+            txid: Txid(txid),
+            post_apply_checksum: Checksum::new(epoch << 32 | txid),
+        };
+        Standing::new(pos, epoch)
     }
 
     fn report(node: u64, accepted_epoch: u64, databases: &[(&str, u64, u64)]) -> Report {
@@ -238,6 +249,11 @@ mod tests {
             let fetched = fetched(&at(1, 3, Some(5)), &[at(2, 4, theirs)]);
             assert_eq!(fetched.len(), count, "{theirs:?}");
         }
+        let mut own = at(1, 3, Some(5));
+        let others = [at(2, 4, None), at(3, 4, Some(9))];
+        assert_eq!(fetched(&own, &others), [("a".into(), 3, 10)]);
+        own.databases.values_mut().for_each(|it| it.is_twin = true);
+        assert_eq!(fetched(&own, &others[..1]), [("a".into(), 2, 10)]);
     }
 
     #[test]

@@ -56,14 +56,7 @@ mod tests {
             databases: (databases.iter())
                 .map(|(name, txid)| {
                     let pos = at(*txid, Checksum::new(7));
-                    (
-                        name.parse().unwrap(),
-                        Standing {
-                            pos,
-                            epoch: 3,
-                            committed_ms: None,
-                        },
-                    )
+                    (name.parse().unwrap(), Standing::new(pos, 3))
                 })
                 .collect(),
             ..Report::default()

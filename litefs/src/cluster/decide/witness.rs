@@ -96,16 +96,7 @@ mod tests {
             (4, Some(11), false),
             (6, Some(9), true),
         ] {
-            let copy = txid.map(|txid| {
-                (
-                    db.clone(),
-                    Standing {
-                        pos: pos(txid),
-                        epoch,
-                        committed_ms: None,
-                    },
-                )
-            });
+            let copy = txid.map(|txid| (db.clone(), Standing::new(pos(txid), epoch)));
             let winner = Report {
                 accepted_epoch: epoch,
                 databases: copy.into_iter().collect(),

@@ -134,11 +134,7 @@ impl World {
     pub(crate) fn report(&self, id: Id) -> Report {
         let disk = &self.nodes[&id].disk;
         let of = |(db, copy): (&DbName, &super::store::Copy)| {
-            let standing = Standing {
-                pos: copy.pos(),
-                epoch: copy.label,
-                committed_ms: None,
-            };
+            let standing = Standing::new(copy.pos(), copy.label);
             (!copy.log.is_empty()).then(|| (db.clone(), standing))
         };
         Report {

@@ -18,16 +18,7 @@ fn positions(txid: u64) -> Positions {
 }
 
 fn report(node: u64, txid: u64) -> Report {
-    let standing = |(db, pos)| {
-        (
-            db,
-            Standing {
-                pos,
-                epoch: 4,
-                committed_ms: None,
-            },
-        )
-    };
+    let standing = |(db, pos)| (db, Standing::new(pos, 4));
     Report {
         node,
         accepted_epoch: 4,
