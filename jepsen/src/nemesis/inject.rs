@@ -364,12 +364,12 @@ fn slow_disks(cluster: &Cluster, nodes: &[usize], dice: &mut Dice) -> Vec<Durati
 }
 
 fn handoffs(cluster: &mut Cluster, dice: &mut Dice) -> Result<(String, bool)> {
-    const MAX_REFUSALS: usize = 5;
+    const OVERTIME_US: u64 = 60_000_000;
     let all: Vec<usize> = (0..cluster.nodes.len()).collect();
     let (mut done, mut refused) = (0, Vec::new());
     let end = now() + 1_000_000 * dice.between(3, 8);
     // A primary refuses while its programs are in long transactions, and one try can fill the time.
-    while now() < end || done == 0 && refused.len() < MAX_REFUSALS {
+    while now() < end || done == 0 && refused.len() < 5 && now() < end + OVERTIME_US {
         let to = dice.one(&all).unwrap_or(0);
         // Who is the primary already is asked for nothing.
         if cluster.nodes[to].overview().is_some_and(|o| o.is_primary) {
