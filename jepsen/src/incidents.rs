@@ -42,6 +42,7 @@ pub(crate) fn read(cluster: &Cluster) -> Result<Option<Incidents>> {
         title: text(&it["title"]),
         began: moment(&it["beganMs"]),
         stopped: it["writesStoppedMs"].as_u64().map(Duration::from_millis),
+        commit_gap: it["commitGapMs"].as_u64().map(Duration::from_millis),
         lost: it["lost"]
             .as_array()
             .into_iter()

@@ -268,6 +268,7 @@ impl Plan {
                         .iter()
                         .map(|it| format!("incidents: {it}")),
                 )
+                .chain(checker::gaps_compared(&evidence))
                 .chain(checker::shown_and_lost(&evidence))
                 .chain(
                     (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),

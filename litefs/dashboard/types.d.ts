@@ -110,6 +110,7 @@ export interface Incident {
   endedMs: number | null;
   nodes: string[];
   writesStoppedMs: number | null;
+  commitGapMs: number | null;
   impact: string;
   lost: Lost[];
   advice: string;

@@ -54,7 +54,7 @@ pub use linearizable::{Verdict, linearizable, search, unknown};
 pub use long_fork::{GROUP, long_fork};
 pub use monotonic::monotonic;
 pub use one_primary::{Claim, one_primary};
-pub use recorded::{Incident, Incidents, recorded};
+pub use recorded::{Incident, Incidents, gaps_compared, recorded};
 pub use refused::refused;
 pub(crate) use replaced::SOON;
 pub use replaced::replaced;

@@ -47,6 +47,8 @@ pub struct Incident {
     pub began: Option<Micros>,
     /// For how long writes stopped.
     pub stopped: Option<Duration>,
+    /// How far apart the commits before and after it were.
+    pub commit_gap: Option<Duration>,
     /// The id and the count of each entry that it names, and whether the count is exact.
     pub lost: Vec<(String, Option<u64>, bool)>,
 }
@@ -119,6 +121,33 @@ pub fn recorded(evidence: &Evidence) -> Vec<Anomaly> {
         texts.extend(outages.filter_map(|it| contradiction(evidence, it)));
     }
     Vec::from_iter(texts.into_iter().map(|text| anomaly("recorded", "", text)))
+}
+
+/// Compares each outage's gap between commits with the longest pause of the acknowledged writes at
+/// that time, and describes the pair that differs most.
+#[must_use]
+pub fn gaps_compared(evidence: &Evidence) -> Option<String> {
+    let writes = (evidence.operations.iter())
+        .filter(|it| it.outcome == Outcome::Ok && matches!(it.op, Op::Write(_)));
+    let mut ends = Vec::from_iter(writes.filter_map(|it| it.end));
+    ends.sort_unstable();
+    let pair = |it: &Incident| {
+        let from = it.began?;
+        let until = from + Micros::try_from(it.stopped?.as_micros()).ok()?;
+        let pauses = ends
+            .windows(2)
+            .filter(|ends| ends[0] < until && ends[1] > from);
+        let longest = pauses.map(|ends| ends[1] - ends[0]).max()?;
+        Some((it.commit_gap?, Duration::from_micros(longest)))
+    };
+    let pairs = Vec::from_iter(evidence.incidents.as_ref()?.all.iter().filter_map(pair));
+    let (recorded, seen) = pairs.iter().max_by_key(|(a, b)| a.abs_diff(*b))?;
+    Some(format!(
+        "gaps: {} compared; the worst is recorded as {:.2} s, and clients saw {:.2} s",
+        pairs.len(),
+        recorded.as_secs_f64(),
+        seen.as_secs_f64()
+    ))
 }
 
 /// Finds a write that began and succeeded while the record says that writes had stopped.

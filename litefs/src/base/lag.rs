@@ -86,6 +86,17 @@ impl Lag {
         )
     }
 
+    /// Converts a time of the last primary's clock to one of [`clock::boot_ms`].
+    #[must_use]
+    pub fn boot_ms_of(&self, primary_ms: i64) -> i64 {
+        let times = self.times.lock();
+        let (ours, theirs) = match times.heard_at_ms.filter(|_| !times.has_led) {
+            Some(heard_at_ms) => (heard_at_ms, times.primary_ms),
+            None => (clock::boot_ms(), clock::wall_ms()),
+        };
+        ours.saturating_add(primary_ms.saturating_sub(theirs))
+    }
+
     /// Returns how long ago this node last had everything, in milliseconds.
     #[must_use]
     pub fn current_ms_ago(&self) -> Option<i64> {

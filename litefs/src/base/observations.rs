@@ -18,6 +18,9 @@ pub struct Observations {
     /// A leaf lock.
     new: Mutex<Vec<(i64, What)>>,
     noted: tokio::sync::Notify,
+    /// After a failover and until the first commit: the time of the newest commit, by
+    /// [`clock::boot_ms`]. A leaf lock.
+    pub last_commit_ms: Mutex<Option<i64>>,
     /// When each known incident began, for the status. A leaf lock.
     pub incidents_ms: Mutex<Vec<i64>>,
 }
@@ -35,6 +38,15 @@ impl Observations {
             new.push((clock::wall_ms() - i64::from(ago_ms), what));
         }
         self.noted.notify_one();
+    }
+
+    /// Notes a commit of this node, if it is the first after a failover.
+    pub fn note_commit(&self) {
+        let last_ms = self.last_commit_ms.lock().take();
+        if let Some(last_ms) = last_ms {
+            let gap_ms = span_ms(clock::boot_ms().saturating_sub(last_ms));
+            self.note(What::Committed { gap_ms });
+        }
     }
 
     /// Notes an entry of diverged transactions. A failover may cause one for each database, so they

@@ -217,6 +217,9 @@ impl Status {
         } = &self.activity;
         commit_count.fetch_add(commits, Ordering::Relaxed);
         (self.files.node.role.commit_count).fetch_add(commits, Ordering::AcqRel);
+        if commits > 0 {
+            self.files.node.hooks.observations.note_commit();
+        }
         lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
         on_position(&self.files.name, now);
     }

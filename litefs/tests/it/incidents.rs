@@ -158,6 +158,11 @@ fn the_gap_of_a_failover_is_the_one_that_a_writer_saw_and_a_lost_majority_lasts_
         (least_ms..=most_ms).contains(&stopped_ms),
         "{least_ms} {most_ms} {failover}"
     );
+    wait_for("the gap between the commits", || {
+        let failover = incident(&cluster.nodes[second], "failover", true);
+        let gap_ms = failover["commitGapMs"].as_u64().map(u128::from);
+        gap_ms.is_some_and(|ms| (least_ms..=most_ms).contains(&ms))
+    });
     let title = format!("The primary node{first} failed, and node{second} took over");
     assert_eq!(failover["title"], title);
 

@@ -43,6 +43,9 @@ pub enum What {
         is_quorum: bool,
         quiet_ms: u32,
     },
+    /// The node has made its first commit after a failover. The newest commit that it took over is
+    /// `gap_ms` older.
+    Committed { gap_ms: u32 },
     /// An operator has let the cluster go on without its majority.
     Recovered,
     /// No majority has renewed the lease of this primary.

@@ -12,6 +12,10 @@ use crate::{Ending, Fact, Kind, What, losses};
 /// A node may report that it follows a primary so long before that one reports its takeover,
 /// because their clocks differ.
 const SKEW_MS: i64 = 2000;
+/// If commits paused for so much longer than the outage, the programs had nothing to write.
+const IDLE_MS: i64 = 15_000;
+/// The text names a pause of the commits that is so much longer than the outage.
+const NOTABLE_MS: i64 = 500;
 
 pub(crate) fn drafts<'a>(facts: &'a [Fact], silences: &[Span<'a>]) -> Vec<Draft<'a>> {
     let (mut found, mut cuts) = (Vec::new(), Vec::<&Fact>::new());
@@ -173,6 +177,7 @@ fn ended<'a>(
             show_duration(stopped_ms)
         ),
     };
+    add_commit_gap(&mut draft, later, opened, stopped_ms);
     draft.impact += &reads(&followers);
     let crashed = add_crashes(&mut draft, all, opened);
     let suspects = match (lacking, former) {
@@ -183,6 +188,27 @@ fn ended<'a>(
     draft.evidence.extend(followers.into_iter().take(8));
     draft.evidence.extend(returned.into_iter().chain(stop));
     Some(draft)
+}
+
+/// Adds the pause that a client saw which wrote all the time.
+fn add_commit_gap<'a>(draft: &mut Draft<'a>, later: &'a [Fact], opened: &Fact, stopped_ms: i64) {
+    let its_facts = later.iter().filter(|fact| fact.node == opened.node);
+    let first_commit = its_facts
+        .filter(|fact| fact.time_ms >= opened.time_ms && fact.id != opened.id)
+        .take_while(|fact| !matches!(fact.what, What::Opened { .. }))
+        .find_map(|fact| match fact.what {
+            What::Committed { gap_ms } => Some((fact, i64::from(gap_ms))),
+            _ => None,
+        });
+    let Some((fact, gap_ms)) = first_commit.filter(|(_, ms)| *ms < stopped_ms + IDLE_MS) else {
+        return;
+    };
+    draft.commit_gap_ms = Some(gap_ms);
+    draft.evidence.push(fact);
+    if gap_ms > stopped_ms + NOTABLE_MS {
+        let gap = show_duration(gap_ms);
+        draft.impact += &format!("The commits before and after were {gap} apart. ");
+    }
 }
 
 /// Names the nodes that started after a crash during an outage, and returns them.

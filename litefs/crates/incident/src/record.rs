@@ -68,6 +68,10 @@ pub struct Incident {
     pub nodes: Vec<String>,
     /// For how long the cluster took no writes, once they work again.
     pub writes_stopped_ms: Option<i64>,
+    /// The time from the last commit before an outage to the first after it, if programs wrote
+    /// steadily. Slow disks and the clients' own pauses make it longer than `writes_stopped_ms`.
+    #[serde(default)]
+    pub commit_gap_ms: Option<i64>,
     /// How reads and writes suffered, and what was lost.
     pub impact: String,
     /// The lost transactions that nodes have reported.

@@ -120,6 +120,21 @@ fn failover() -> Vec<(i64, &'static str, What)> {
 }
 
 #[test]
+fn a_longer_pause_of_the_commits_is_named_unless_the_programs_were_idle() {
+    for (gap_ms, want, is_named) in [
+        (1600, Some(1600), false),
+        (4900, Some(4900), true),
+        (60_000, None, false),
+    ] {
+        let mut facts = failover();
+        facts.push((104, "b", What::Committed { gap_ms }));
+        let incident = only(&story(facts), Kind::Failover);
+        assert_eq!(incident.commit_gap_ms, want);
+        assert_eq!(incident.impact.contains("apart"), is_named, "{gap_ms}");
+    }
+}
+
+#[test]
 fn starts_stops_and_handoffs_are_no_incident() {
     let journal = story(vec![
         first(),

@@ -24,6 +24,8 @@ pub(crate) struct Opening {
     is_quorum: bool,
     /// The time of the last sign of that primary, by [`clock::boot_ms`].
     sign_ms: i64,
+    /// The time of its newest commit by that clock, unless it has handed the role over.
+    commit_ms: Option<i64>,
 }
 
 impl Ports {
@@ -40,8 +42,9 @@ impl Ports {
 
     /// Remembers the last sign of the former primary, right before this node opens writes.
     pub(crate) fn begin_opening(&self, is_handed: bool, is_quorum: bool) {
-        let seen_ms = self.quiet_ms();
-        let alive_ms = || self.last_run.alive_ms.max(self.newest_commit_ms());
+        let commit_ms = self.newest_commit_ms();
+        let seen_ms = self.lag.quiet_ms(commit_ms).map(span_ms);
+        let alive_ms = || self.last_run.alive_ms.max(commit_ms);
         let quiet_ms = seen_ms.unwrap_or_else(|| span_ms(clock::wall_ms() - alive_ms()));
         let opening = Opening {
             // Only a fixed primary has the role already.
@@ -53,6 +56,7 @@ impl Ports {
             is_planned: is_handed || seen_ms.is_none() && self.last_run.ending == Ending::Clean,
             is_quorum,
             sign_ms: clock::boot_ms() - i64::from(quiet_ms),
+            commit_ms: (commit_ms > 0 && !is_handed).then(|| self.lag.boot_ms_of(commit_ms)),
         };
         self.opening.lock().get_or_insert(opening);
     }
@@ -62,7 +66,8 @@ impl Ports {
         let Some(opening) = self.opening.lock().take() else {
             return;
         };
-        self.node.hooks.observations.note(What::Opened {
+        let observations = &self.node.hooks.observations;
+        observations.note(What::Opened {
             epoch,
             former: opening.former,
             is_planned: opening.is_planned,
@@ -70,5 +75,6 @@ impl Ports {
             is_quorum: opening.is_quorum,
             quiet_ms: span_ms(clock::boot_ms() - opening.sign_ms),
         });
+        *observations.last_commit_ms.lock() = opening.commit_ms;
     }
 }
