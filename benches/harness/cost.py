@@ -57,6 +57,7 @@ CASES = [
     Case(NEAR),
     Case(SIX),
     Case(THREE, "quorum", 5, 300),
+    Case(THREE, "gated", 30, 300),
     Case(NEAR, "async", 20, 1000),
     Case(SIX, "quorum", 0.2, 100),
     Case(THREE, "quorum", 2, 2000, "sin"),

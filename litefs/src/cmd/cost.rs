@@ -73,7 +73,7 @@ struct Described {
     /// How many databases share the commits.
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     databases: u32,
-    /// async, bounded or quorum.
+    /// async, bounded, gated or quorum.
     #[arg(long, value_name = "LEVEL", default_value = "async", value_parser = parse_durability)]
     durability: Durability,
     /// As backup.interval.
@@ -103,9 +103,9 @@ fn parse_durability(text: &str) -> Result<Durability, String> {
     match config::parse_durability(text) {
         Ok(consensus::Durability::Async) => Ok(Durability::Async),
         Ok(consensus::Durability::Bounded { .. }) => Ok(Durability::Bounded),
-        // Replicas sync and acknowledge for both.
-        Ok(consensus::Durability::Quorum | consensus::Durability::Gated) => Ok(Durability::Quorum),
-        Err(_) => Err("write async, bounded or quorum".to_owned()),
+        Ok(consensus::Durability::Gated) => Ok(Durability::Gated),
+        Ok(consensus::Durability::Quorum) => Ok(Durability::Quorum),
+        Err(_) => Err("write async, bounded, gated or quorum".to_owned()),
     }
 }
 

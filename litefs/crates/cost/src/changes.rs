@@ -87,6 +87,11 @@ fn durability<'p>(cluster: &Cluster<'p>) -> Option<Variant<'p>> {
             "async",
             "commits do not wait, and a failover can lose the last ones".to_owned(),
         ),
+        Durability::Gated => (
+            Durability::Async,
+            "async",
+            "responses do not wait, and a failover can lose the last commits".to_owned(),
+        ),
         Durability::Async | Durability::Bounded => (
             Durability::Quorum,
             "quorum",

@@ -18,6 +18,8 @@ pub enum Durability {
     Async,
     /// At once, while other nodes are not too far behind.
     Bounded,
+    /// At once, but the proxy's responses wait for a majority.
+    Gated,
     /// When a majority has them.
     Quorum,
 }

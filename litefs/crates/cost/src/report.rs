@@ -140,7 +140,8 @@ fn doubts(cluster: &Cluster<'_>, is_described: bool, prices: &Prices) -> Vec<Str
         && cluster.work.commit_rate * wait > cluster.work.written_count
     {
         notes.push(format!(
-            "With quorum and these regions, a database takes at most {:.0} commits a second.",
+            "With quorum and these regions, a database takes at most {:.0} commits a second. \
+             With gated it has no such limit.",
             1.0 / wait
         ));
     }

@@ -26,7 +26,7 @@ const COMMIT: Exchange = [250.0, 124.0];
 const NEW_BYTE: Exchange = [1.07, 0.017];
 /// Each second that has a commit.
 const BUSY_SECOND: Exchange = [100.0, 70.0];
-/// The confirmation of a commit with `quorum`.
+/// The confirmation of a commit with `gated` or `quorum`.
 const CONFIRMATION: Exchange = [150.0, 125.0];
 /// The primary rests three seconds after a commit, and its heartbeats slow down a moment later.
 const BUSY_SECONDS: f64 = 3.3;
@@ -56,7 +56,7 @@ pub(crate) fn sent(cluster: &Cluster<'_>) -> Vec<f64> {
 fn exchanges(cluster: &Cluster<'_>, node: &Node<'_>, heartbeat_rate: f64) -> [(Exchange, f64); 6] {
     // A follower that wakes fetches the commits that it has missed, so sleep saves none of them.
     let commit_rate = cluster.work.commit_rate * f64::from(node.role != Role::Witness);
-    let waits = cluster.durability == Durability::Quorum;
+    let waits = matches!(cluster.durability, Durability::Gated | Durability::Quorum);
     let member_count = (cluster.nodes.len() - cluster.count(Role::Follower)) as f64;
     let [first, second] = match node.role {
         Role::Follower => [
