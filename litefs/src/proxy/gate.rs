@@ -175,9 +175,9 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
 
     fn push(&mut self, mut entry: Entry) {
         self.len += entry.len();
-        // One response takes half of the room at most.
+        // One response takes three quarters of the room at most.
         let (room, len) = (&self.gate.room, entry.len().max(LEAST_LEN));
-        if self.len <= room.available_permits() {
+        if self.len / 3 <= room.available_permits() {
             let len = u32::try_from(len).unwrap_or(u32::MAX);
             entry.room = room.clone().try_acquire_many_owned(len).ok();
         }
