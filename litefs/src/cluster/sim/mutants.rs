@@ -9,7 +9,8 @@
 //! Both together should break a rule, but no seed is known to show it.
 //!
 //! The mutants from `PrimaryNotNeeded` on need gated seeds, which are slow. `tests` searches for
-//! two of them. The crate `gate-model` covers the rules of the others.
+//! two of them. The crate `gate-model` covers the rules of the others, and the tests of
+//! `db::gating::confirmation` notice those in that module.
 
 use std::cell::Cell;
 

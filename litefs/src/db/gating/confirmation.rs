@@ -161,6 +161,7 @@ mod tests {
     use ltx::Checksum;
 
     use super::*;
+    use crate::cluster::sim::mutants::{self, Mutant};
 
     /// A position of the history `line`.
     fn pos(line: u64, txid: u64) -> Pos {
@@ -252,5 +253,21 @@ mod tests {
         let mut known = showing(1..=5);
         assert!(known.shows(pos(2, 4)));
         assert_eq!(known.mark(), Some(Txid(4)));
+    }
+
+    #[test]
+    fn each_broken_rule_fails_its_test() {
+        let believes: fn() = a_position_of_another_history_confirms_nothing;
+        let replaces = a_replaced_history_is_lost_only_if_it_was_ahead_of_the_confirmed_position;
+        for (mutant, test) in [
+            (Mutant::BelievesByTxid, believes),
+            (Mutant::BelievesAcrossEpochs, believes),
+            (Mutant::MarksWhileFrozen, replaces),
+            (Mutant::ReplacementUnnoticed, replaces),
+            (Mutant::NumberSurvivesSnapshot, replaces),
+        ] {
+            mutants::set(&[mutant]);
+            assert!(std::panic::catch_unwind(test).is_err(), "{mutant:?}");
+        }
     }
 }
