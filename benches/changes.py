@@ -97,6 +97,25 @@ def drain(streams: list[socket.socket]) -> None:
             key.data.recv(1 << 20)
 
 
+def spin() -> None:
+    pin(os.getpid(), 1)
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    while True:
+        pass
+
+
+@contextlib.contextmanager
+def busy_core() -> Iterator[None]:
+    """Fills the idle time of the replica's core. Virtual cores may share a physical one, and the
+    primary would then be slower whenever the replica has more to do."""
+    spinner = multiprocessing.get_context("fork").Process(target=spin)
+    spinner.start()
+    try:
+        yield
+    finally:
+        spinner.kill()
+
+
 @contextlib.contextmanager
 def listeners(node: Node, count: int) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
@@ -159,7 +178,7 @@ def main() -> None:
             for count in list(rounds) * args.rounds:
                 if count == 0:
                     settle(1)
-                with listeners(replica, count):
+                with busy_core(), listeners(replica, count):
                     rounds[count].append(rates(db, primary, replica, args.seconds))
             print(
                 "| listeners on the replica | commits a second | applied a second | primary's CPU a commit, µs |"

@@ -12,9 +12,10 @@ from statistics import median
 
 from . import report
 from .options import Options
-from .processes import Failure
+from .processes import Failure, scratch
 from .programs import BENCHES
 from .sites import PROXY, Layout, Program, Site, running
+from .systems import SYSTEMS, Load
 
 FAR = Layout("far", ["iad", "fra", "sin"])
 NEAR = Layout("near", ["iad", "iad-1", "iad-2"])
@@ -117,16 +118,26 @@ def cell(values: Sequence[float]) -> str:
     return report.number(median(values)) if values else "–"
 
 
+def hiqlite_rate(options: Options) -> float:
+    """Returns the rate of 64 writers in hiqlite's leader, with the promise of `gated`."""
+    with scratch() as top, SYSTEMS["hiqlite-immediate"].start(options.litefs, top) as commit:
+        return commit(Load(1, 64), options.seconds).rate
+
+
 def measure(options: Options, layout: Layout) -> None:
     found: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for level in LEVELS * options.rounds:
+    columns = [*LEVELS, "hiqlite"] if layout is NEAR else LEVELS
+    for level in columns * options.rounds:
+        if level == "hiqlite":
+            found["64 clients: commits a second"][level].append(hiqlite_rate(options))
+            continue
         with running(options, layout, replace(APP, durability=level)) as site:
             away = 1000 * site.distance.majority(site.home)
             for name, value in figures(site, level):
                 found[name][level].append(value)
-    report.table(f"Through the proxy, with a majority {away:.0f} ms away", "median", *LEVELS)
+    report.table(f"Through the proxy, with a majority {away:.0f} ms away", "median", *columns)
     for name, values in found.items():
-        report.row(name, *(cell(values[level]) for level in LEVELS))
+        report.row(name, *(cell(values[level]) for level in columns))
 
 
 def run(options: Options) -> None:
