@@ -8,6 +8,8 @@
 const CITIES = {
   fra: "Frankfurt",
   lhr: "London",
+  cdg: "Paris",
+  ams: "Amsterdam",
   iad: "Virginia",
   sjc: "California",
   sin: "Singapore",

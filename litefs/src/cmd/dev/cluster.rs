@@ -86,9 +86,9 @@ impl Cluster {
         })
     }
 
-    /// Returns once every node is a member, and has caught up.
+    /// Returns once every node has joined, and has caught up.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let (all, is_new) = (self.all_ports(), !self.nodes[0].home.join("data").exists());
+        let (all, is_new) = (self.peers(), !self.nodes[0].home.join("data").exists());
         let names = Vec::from_iter(self.plan.regions.iter().map(Region::to_string)).join(", ");
         say(format_args!(
             "Starting {names}, with durability {}.",
@@ -189,7 +189,7 @@ impl Cluster {
         );
         self.wait_for(&what, FORMING, |cluster| {
             let views: Option<Vec<Overview>> = cluster.nodes.iter().map(Node::overview).collect();
-            let (views, count) = (views.unwrap_or_default(), cluster.nodes.len());
+            let (views, count) = (views.unwrap_or_default(), cluster.plan.candidate_count);
             let is_ready = |view: &Overview| view.process.as_ref().is_some_and(|p| p.is_ready);
             let leads_all = |view: &Overview| {
                 view.is_primary
@@ -198,20 +198,22 @@ impl Cluster {
                     && view.voters.len() + view.learners.len() == count
                     && views
                         .iter()
+                        .take(count)
                         .all(|other| other.accepted_epoch == view.accepted_epoch)
             };
             Ok(views.iter().all(is_ready) && views.iter().any(leads_all))
         })
     }
 
-    fn all_ports(&self) -> Vec<Ports> {
-        self.nodes.iter().map(|node| node.ports).collect()
+    fn peers(&self) -> Vec<Ports> {
+        let candidates = &self.nodes[..self.plan.candidate_count];
+        candidates.iter().map(|node| node.ports).collect()
     }
 
     /// Starts every node that does not run.
     pub(super) fn start_stopped(&mut self) -> anyhow::Result<()> {
-        let all = self.all_ports();
-        for index in 0..all.len() {
+        let all = self.peers();
+        for index in 0..self.nodes.len() {
             if !self.nodes[index].process.is_started() {
                 self.launch(index, &all, None)?;
             }

@@ -86,7 +86,7 @@ impl Drills {
             .or(primary)
             .ok_or("There is no primary. Press r to repair everything.");
         let target = target.and_then(|i| Some(i).filter(is_up).ok_or("That region is down."));
-        let count = cluster.nodes.len();
+        let count = cluster.plan.candidate_count;
         let others = primary
             .into_iter()
             .flat_map(|at| (1..count).map(move |i| (at + i) % count));
@@ -99,7 +99,7 @@ impl Drills {
             's' => target.map(Drill::Slow),
             'h' => (fit.find(|index| chosen.is_none_or(|chosen| chosen == *index)))
                 .map(Drill::HandOver)
-                .ok_or("A handoff needs a primary, and another region that it reaches."),
+                .ok_or("A handoff needs a primary, and another voter that it reaches."),
             'r' => Ok(Drill::Repair),
             _ => Err("The keys are k, c, s, h, r, ? and q."),
         }
@@ -119,7 +119,9 @@ impl Drills {
                 "Cannot create the database of the probes: {error}"
             ));
         }
-        let probes = Probes::start(mounts.iter().cloned());
+        let is_gated = cluster.plan.durability.trim().eq_ignore_ascii_case("gated");
+        let gates = cluster.nodes.iter().map(|it| is_gated.then(|| it.client()));
+        let probes = Probes::start(mounts.iter().cloned().zip(gates));
         let has_baseline = || {
             let reads = probes.reads();
             let last_read = |region| reads.iter().rfind(|read| read.region == region);

@@ -60,6 +60,9 @@ pub(super) struct Args {
     /// sjc, syd, yyz.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "fra,iad,sin", value_parser = parse_region)]
     regions: Vec<Region>,
+    /// Further regions, whose nodes follow and do not vote. Commits wait only for the voters.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_region)]
+    followers: Vec<Region>,
     /// The port of the first region's proxy. The others take the next free ones. 0: any ports.
     #[arg(long, default_value_t = 8080)]
     port: u16,
@@ -78,8 +81,8 @@ pub(super) struct Args {
     /// Run the program on the primary only, because it keeps documents in memory.
     #[arg(long)]
     if_primary: bool,
-    /// When commits return: async, quorum or bounded:TIME,COUNT. The default is that of litefs.yml,
-    /// or quorum.
+    /// When commits return: async, gated, quorum or bounded:TIME,COUNT. The default is that of
+    /// litefs.yml, or quorum.
     #[arg(long, value_name = "LEVEL")]
     durability: Option<String>,
     /// Take the proxy's rules, write-forwarding and if-primary from this file. The default is
@@ -164,6 +167,9 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
         let trip = trip.map(|primary| node.region.round_trip(cluster.nodes[primary].region));
         let role = match trip {
             _ if !node.process.is_started() => "down".to_owned(),
+            Some(trip) if index >= plan.candidate_count => {
+                format!("follower, {} ms away", trip.as_millis())
+            }
             Some(trip) => format!("replica, {} ms away", trip.as_millis()),
             None if primary.is_some() => "primary".to_owned(),
             None => "replica".to_owned(),

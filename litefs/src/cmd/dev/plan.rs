@@ -25,6 +25,8 @@ const IGNORED_CHECKS: [&str; 4] = [
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) regions: Vec<Region>,
+    /// So many of the first regions may be elected. The others follow.
+    pub(super) candidate_count: usize,
     pub(super) db: DbName,
     pub(super) durability: String,
     command: Vec<String>,
@@ -56,14 +58,14 @@ pub(super) struct Site<'a> {
 impl Plan {
     /// `project` is the text of the project's litefs.yml. Only its keys for the program count.
     pub(super) fn new(args: &Args, project: Option<&str>) -> Result<Plan, ConfigError> {
-        let regions = args.regions.clone();
+        let regions = [&args.regions[..], &args.followers].concat();
         let repeats = (1..regions.len()).any(|i| regions[..i].contains(&regions[i]));
         if repeats || regions.len() > MAX_REGION_COUNT {
             let problem = "the list is too long, or names a region twice";
             return Err(ConfigError::setting(
                 "--regions",
                 problem,
-                "name up to nine, each once",
+                "name up to nine, each once, together with those of --followers",
             ));
         }
         let project = project
@@ -87,6 +89,7 @@ impl Plan {
         let default = if project.is_null() { "quorum" } else { "async" };
         let plan = Plan {
             regions,
+            candidate_count: args.regions.len(),
             db: db.unwrap_or_else(|| "app.db".parse().expect("the name is valid")),
             durability: args
                 .durability
@@ -187,6 +190,7 @@ impl Plan {
                 "region": site.region.to_string(),
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),
+                "candidate": self.regions[..self.candidate_count].contains(&site.region),
                 "promote": setup.is_some(),
             },
             "durability": self.durability,
@@ -298,9 +302,18 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_is_no_candidate() {
+        for (flag, want) in [("--regions", true), ("--followers", false)] {
+            let plan = plan(&["--regions", "fra", flag, "sin"], None).unwrap();
+            assert_eq!(resolved(&plan).is_candidate(), want);
+        }
+    }
+
+    #[test]
     fn mistakes_are_refused_before_a_node_starts() {
         for (words, project, cause) in [
             (&["--regions", "fra,FRA"][..], None, "twice"),
+            (&["--followers", "sin"], None, "--followers"),
             (&["--durability", "sometimes"], None, "durability"),
             (
                 &["--", "app"],

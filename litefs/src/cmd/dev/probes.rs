@@ -13,9 +13,15 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags};
 
 use super::outcome::{Read, Write};
+use crate::api::client::Client;
+use crate::proxy::{Confirmed, confirmed_path};
 
 const DB: &str = "litefs-dev.db";
 const PAUSE: Duration = Duration::from_millis(25);
+const CONFIRMING: Duration = Duration::from_secs(2);
+
+/// One region's mount, and its node if the durability is `gated`.
+pub(super) type Target = (PathBuf, Option<Client>);
 
 /// The threads end when this is dropped.
 pub(super) struct Probes(Arc<Shared>);
@@ -49,19 +55,29 @@ pub(super) fn ids(mount: &Path) -> rusqlite::Result<HashSet<i64>> {
     query.query_map([], |row| row.get(0))?.collect()
 }
 
+/// Waits as the proxy does before it responds, and returns the history number.
+fn confirm(node: Option<&Client>, history: Option<u64>) -> anyhow::Result<Option<u64>> {
+    let Some(node) = node else {
+        return Ok(None);
+    };
+    let path = confirmed_path(history, CONFIRMING);
+    let confirmed: Confirmed = crate::cmd::block_on(async { Ok(node.get_json(&path).await?) })?;
+    Ok(Some(confirmed.history))
+}
+
 impl Probes {
-    pub(super) fn start(mounts: impl Iterator<Item = PathBuf>) -> Probes {
+    pub(super) fn start(targets: impl Iterator<Item = Target>) -> Probes {
         let shared = Arc::new(Shared {
             // Higher than the ids of every earlier drill.
             last_id: (crate::base::clock::wall_ms() * 1000).into(),
             ..Shared::default()
         });
-        for (region, mount) in mounts.enumerate() {
+        for (region, target) in targets.enumerate() {
             for probe in [Shared::write, Shared::read] {
-                let (shared, mount) = (shared.clone(), mount.clone());
+                let (shared, target) = (shared.clone(), target.clone());
                 std::thread::spawn(move || {
                     while !shared.is_over.load(Ordering::Acquire) {
-                        probe(&shared, region, &mount);
+                        probe(&shared, region, &target);
                         std::thread::sleep(PAUSE);
                     }
                 });
@@ -87,16 +103,19 @@ impl Drop for Probes {
 }
 
 impl Shared {
-    fn write(&self, region: usize, mount: &Path) {
+    fn write(&self, region: usize, (mount, node): &Target) {
         let commit = || {
             let mut db = open(mount)?;
             let tx = db.transaction_with_behavior(rusqlite::TransactionBehavior::Immediate)?;
+            let history = confirm(node.as_ref(), None)?;
             let (id, began) = (
                 self.last_id.fetch_add(1, Ordering::AcqRel) + 1,
                 Instant::now(),
             );
             tx.execute("INSERT INTO probes VALUES (?)", [id])?;
             tx.commit()?;
+            drop(db);
+            confirm(node.as_ref(), history)?;
             let mut writes = self.writes.lock();
             writes.push(Write {
                 region,
@@ -104,13 +123,13 @@ impl Shared {
                 began,
                 ended: Instant::now(),
             });
-            Ok::<_, rusqlite::Error>(())
+            anyhow::Ok(())
         };
         // A replica refuses every write.
         let _ = commit();
     }
 
-    fn read(&self, region: usize, mount: &Path) {
+    fn read(&self, region: usize, (mount, _): &Target) {
         let at = Instant::now();
         let newest = open(mount).and_then(|db| {
             db.busy_timeout(Duration::from_secs(1))?;

@@ -6,13 +6,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 use wan::Region;
 
 /// What a slow region adds to each round trip.
@@ -33,6 +33,16 @@ pub(super) enum Uplink {
 /// Returns the address from which the node with this index dials.
 pub(super) fn source_of(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, u8::try_from(index + 1).unwrap_or(u8::MAX))
+}
+
+/// Sleeps on a thread. The timers of tokio have a granularity of a millisecond (`tokio::time::sleep`),
+/// and would add about that much to each way.
+async fn sleep_until(due: Instant) -> std::io::Result<()> {
+    if Instant::now() < due {
+        let rest = move || std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        tokio::task::spawn_blocking(rest).await?;
+    }
+    Ok(())
 }
 
 /// The socket that a node advertises, and the port of its API.
@@ -120,7 +130,7 @@ impl Network {
         };
         let deliver = async {
             while let Some((due, bytes)) = in_flight.recv().await {
-                sleep_until(due).await;
+                sleep_until(due).await?;
                 self.until_connected(ends).await;
                 writer.write_all(&bytes).await?;
             }
@@ -174,7 +184,7 @@ mod tests {
             .unwrap();
         client.connect(&address.into()).unwrap();
         let mut echo = || {
-            let began = std::time::Instant::now();
+            let began = Instant::now();
             client.write_all(b"x").unwrap();
             client.read_exact(&mut [0]).unwrap();
             began.elapsed().as_millis()
