@@ -173,9 +173,9 @@ impl Attempt<'_> {
             }
             Action::Fetch { node, wanted } => {
                 for (db, pos) in &wanted {
-                    // The choice wants a position that is here only if its commit is another one.
-                    let here = election.ports.store.get(db.as_str());
-                    if let Some(here) = here.filter(|here| here.logged_pos() == *pos) {
+                    // Programs here may see the wanted position. Then its commit is another one,
+                    // or an unconfirmed commit follows it. Only a snapshot ends either.
+                    if let Some(here) = election.ports.store.get(db.as_str()) {
                         here.replica().note_twin(*pos);
                     }
                     tracing::info!(%db, from = election.name_of(node), %pos, epoch, "fetching newer transactions from another node");

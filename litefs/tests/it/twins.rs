@@ -11,9 +11,13 @@ fn count(node: &Node, table: &str) -> Option<i64> {
     node.open(DB).query_row(&sql, [], |row| row.get(0)).ok()
 }
 
-/// The first rows of two empty tables change the same bytes of two pages, and so give one checksum.
-/// Returns the cluster, the former primary, which is down, and the next one.
-fn make_twins(dir: &Path, durability: &str, mode: &str) -> (Cluster, usize, usize) {
+/// Returns the cluster, the former primary, which is down with a commit that no other node has, and
+/// the next one. The last value is the position of that commit, if it has returned.
+fn lose_a_commit(
+    dir: &Path,
+    durability: &str,
+    mode: &str,
+) -> (Cluster, usize, usize, Option<String>) {
     let ports = free_ports(3);
     let node = |i| {
         let options = Options {
@@ -48,14 +52,34 @@ fn make_twins(dir: &Path, durability: &str, mode: &str) -> (Cluster, usize, usiz
     let primary = || others.iter().find(|i| cluster.nodes[**i].is_primary());
     wait_for("a primary", || primary().is_some());
     let next = *primary().unwrap();
+    (cluster, old, next, committed.ok().and(lost_at))
+}
+
+/// The first rows of two empty tables change the same bytes of two pages, and so give one checksum.
+fn make_twins(dir: &Path, durability: &str, mode: &str) -> (Cluster, usize, usize) {
+    let (cluster, old, next, lost_at) = lose_a_commit(dir, durability, mode);
     let db = cluster.nodes[next].open(DB);
     db.execute_batch("INSERT INTO kept VALUES (1)").unwrap();
-    if committed.is_ok() {
+    if lost_at.is_some() {
         wait_for("the same position", || {
             cluster.nodes[next].pos(DB) == lost_at
         });
     }
     (cluster, old, next)
+}
+
+/// The third node wins the election, and passes the lead on because it drains.
+fn let_the_former_primary_take_over(cluster: &mut Cluster, old: usize, next: usize) {
+    let third = &cluster.nodes[3 - old - next];
+    wait_for("the drain to begin", || {
+        let drained = third.ask("POST", "/v1/drain?idle=1ms&timeout=1s");
+        drained.is_some() && third.log().contains("drains before a stop")
+    });
+    cluster.nodes[next].kill();
+    cluster.nodes[old].spawn();
+    wait_for("the former primary to take over", || {
+        cluster.nodes[old].is_primary()
+    });
 }
 
 /// `afterwards` runs on the next primary before the former one returns.
@@ -111,16 +135,9 @@ fn so_does_one_that_takes_over_before_it_has_followed() {
             count(third, "t") == Some(before + later_rows)
         });
         wait_for("the row on a replica", || count(third, "kept") == Some(1));
-        // The third node wins the election, and passes the lead on because it drains.
-        wait_for("the drain to begin", || {
-            let drained = third.ask("POST", "/v1/drain?idle=1ms&timeout=1s");
-            drained.is_some() && third.log().contains("drains before a stop")
-        });
-        cluster.nodes[next].kill();
-        cluster.nodes[old].spawn();
+        let_the_former_primary_take_over(&mut cluster, old, next);
 
         let old = &cluster.nodes[old];
-        wait_for("the former primary to take over", || old.is_primary());
         wait_for("the next primary's row", || count(old, "kept") == Some(1));
         assert_eq!(count(old, "lost"), Some(0));
         assert!(old.meta(DB).join("lost").exists());
@@ -130,4 +147,20 @@ fn so_does_one_that_takes_over_before_it_has_followed() {
             .execute_batch("INSERT INTO t VALUES (2)")
             .unwrap();
     }
+}
+
+#[test]
+fn a_winner_gives_up_its_unconfirmed_commit_if_the_last_epoch_began_without_it() {
+    let dir = testkit::fixture!();
+    let (mut cluster, old, next, _) = lose_a_commit(dir.path(), "quorum", "wal");
+    // A commit with a majority shows that the third node has accepted the epoch.
+    let other = cluster.nodes[next].open("b.db");
+    other.execute_batch("CREATE TABLE t(v)").unwrap();
+    let_the_former_primary_take_over(&mut cluster, old, next);
+
+    let old = &cluster.nodes[old];
+    old.open(DB)
+        .execute_batch("INSERT INTO t VALUES (2)")
+        .unwrap();
+    assert_eq!(count(old, "lost"), Some(0));
 }
