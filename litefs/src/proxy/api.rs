@@ -161,11 +161,9 @@ async fn wait(
             parsed.positive().unwrap_or_default().min(MAX_TIMEOUT)
         }
     };
-    let history = query
-        .history
-        .as_deref()
-        .map(str::trim)
-        .filter(|text| !text.is_empty());
+    // The proxy passes no number while no database is gated. Otherwise an empty one is a mistake.
+    let history = (query.history.as_deref().map(str::trim))
+        .filter(|text| !text.is_empty() || desk.positions.node.is_gating());
     if query.confirmed {
         if query.pos.is_some() || query.consistency.is_some() {
             return Err(bad(
@@ -174,8 +172,12 @@ async fn wait(
             ));
         }
         let history = history.map(|text| {
-            text.parse()
-                .map_err(|_| bad("history", "it is not a number".into()))
+            text.parse().map_err(|_| {
+                bad(
+                    "history",
+                    "it is not a number: pass that of the header Litefs-History".into(),
+                )
+            })
         });
         return confirmed::wait(&*desk.positions.node, history.transpose()?, timeout).await;
     }

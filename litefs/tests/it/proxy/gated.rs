@@ -154,6 +154,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
             let history = world.read(primary, "/history");
             assert_eq!(world.wait(primary, &format!("history={history}")), 200);
             assert_eq!(world.wait(primary, "history=0"), 409);
+            assert_eq!(world.wait(primary, "history="), 400);
         }
     }
 }
