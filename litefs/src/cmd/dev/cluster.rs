@@ -67,7 +67,7 @@ impl Cluster {
         let (ports, relays) = choose_ports(args.port, plan.regions.len())?;
         let network = Network::start(&plan.regions, relays).context("start the network")?;
         let dir = make_dir(args.dir.as_deref())?;
-        let lock = claim(&dir, &plan.regions).with_context(|| format!("use {}", dir.display()))?;
+        let lock = claim(&dir, &plan).with_context(|| format!("use {}", dir.display()))?;
         let nodes = plan.regions.iter().zip(ports).map(|(region, ports)| Node {
             region: *region,
             ports,
@@ -259,7 +259,10 @@ impl Cluster {
 
     /// Returns the node that takes writes in the newest epoch, among those that are not cut off.
     pub(super) fn primary(&self) -> Option<usize> {
-        let reached = (0..self.nodes.len()).filter(|i| self.network.uplink(*i) != Uplink::Cut);
+        let is_only_voter = self.plan.candidate_count == 1;
+        let is_reached =
+            |index: &usize| is_only_voter || self.network.uplink(*index) != Uplink::Cut;
+        let reached = (0..self.nodes.len()).filter(is_reached);
         let views = reached.filter_map(|index| Some((self.nodes[index].overview()?, index)));
         let primaries = views.filter(|(view, _)| view.is_primary);
         primaries
@@ -413,7 +416,7 @@ fn make_dir(named: Option<&Path>) -> anyhow::Result<PathBuf> {
 }
 
 /// Locks the directory, and gives it a secret. Its data belongs to the regions of its first run.
-fn claim(dir: &Path, regions: &[Region]) -> anyhow::Result<File> {
+fn claim(dir: &Path, plan: &Plan) -> anyhow::Result<File> {
     let nodes = dir.join(".nodes");
     fs::DirBuilder::new()
         .mode(0o700)
@@ -424,7 +427,11 @@ fn claim(dir: &Path, regions: &[Region]) -> anyhow::Result<File> {
         lock.try_lock().is_ok(),
         "another `litefs dev` runs there: stop it, or name another --dir"
     );
-    let names = Vec::from_iter(regions.iter().map(Region::to_string)).join(",");
+    let list = |regions: &[Region]| Vec::from_iter(regions.iter().map(Region::to_string)).join(",");
+    let names = match plan.regions.split_at(plan.candidate_count) {
+        (candidates, []) => list(candidates),
+        (candidates, followers) => format!("{} --followers {}", list(candidates), list(followers)),
+    };
     match fs::read_to_string(nodes.join("regions")) {
         Ok(before) => ensure!(
             before == names,
