@@ -3,7 +3,7 @@
 //! INV-GATE-5: a mark covers every commit that a program could see when the mark was asked for. It
 //! is taken only after a capture that began later and that left nothing out.
 //!
-//! One thread captures for all requests that have asked meanwhile.
+//! One capture serves all requests that have asked meanwhile.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +22,9 @@ use crate::store::Store;
 
 /// The pause before a capture is repeated that could not find all commits.
 const RETRY: Duration = Duration::from_millis(1);
+/// How long a capture waits at most for the confirmation of the one before. Each range costs every
+/// voter a sync, so busy programs get fewer and larger ones. A lone client never waits.
+const GATHER: Duration = Duration::from_millis(2);
 /// With more databases in use, even the check for new commits is left to the thread.
 const FEW: usize = 4;
 
@@ -29,7 +32,7 @@ const FEW: usize = 4;
 pub(super) struct Marks {
     node: Arc<NodeContext>,
     store: Arc<Store>,
-    /// `Some` while the thread runs. A leaf lock.
+    /// `Some` while `serve` runs. A leaf lock.
     asked: Mutex<Option<Vec<oneshot::Sender<Mark>>>>,
 }
 
@@ -61,8 +64,7 @@ impl Marks {
         let (sender, marked) = oneshot::channel();
         let mut asked = self.asked.lock();
         if asked.is_none() {
-            let this = self.clone();
-            tokio::task::spawn_blocking(move || this.serve());
+            tokio::spawn(self.clone().serve());
         }
         asked.get_or_insert_default().push(sender);
         Some(Box::pin(marked.map(|mark| confirming(mark.ok()))))
@@ -88,29 +90,39 @@ impl Marks {
         snapshot_time(lens.max().unwrap_or(0))
     }
 
-    fn serve(&self) {
-        loop {
-            let mut asked = self.asked.lock();
-            let Some(mut waiting) = asked.take().filter(|waiting| !waiting.is_empty()) else {
-                return;
-            };
-            *asked = Some(Vec::new());
-            drop(asked);
-            let (began, mut left) = (Instant::now(), self.written());
-            loop {
-                left.retain(|db| !capture(db, began));
-                // Each request gives up at its own deadline.
-                waiting.retain(|sender| !sender.is_closed());
-                if left.is_empty() || waiting.is_empty() {
-                    break;
-                }
-                std::thread::sleep(RETRY);
-            }
-            let mark = self.node.gates().mark();
-            for sender in waiting {
-                let _ = sender.send(mark.clone());
+    async fn serve(self: Arc<Self>) {
+        while let Some(waiting) = self.take_asked() {
+            let this = self.clone();
+            if let Ok(mark) = tokio::task::spawn_blocking(move || this.mark_for(waiting)).await {
+                let _ = tokio::time::timeout(GATHER, mark.confirmed()).await;
             }
         }
+    }
+
+    fn take_asked(&self) -> Option<Vec<oneshot::Sender<Mark>>> {
+        let mut asked = self.asked.lock();
+        let waiting = asked.take().filter(|waiting| !waiting.is_empty())?;
+        *asked = Some(Vec::new());
+        Some(waiting)
+    }
+
+    /// Captures, and gives the mark to these requests. Blocks.
+    fn mark_for(&self, mut waiting: Vec<oneshot::Sender<Mark>>) -> Mark {
+        let (began, mut left) = (Instant::now(), self.written());
+        loop {
+            left.retain(|db| !capture(db, began));
+            // Each request gives up at its own deadline.
+            waiting.retain(|sender| !sender.is_closed());
+            if left.is_empty() || waiting.is_empty() {
+                break;
+            }
+            std::thread::sleep(RETRY);
+        }
+        let mark = self.node.gates().mark();
+        for sender in waiting {
+            let _ = sender.send(mark.clone());
+        }
+        mark
     }
 }
 
