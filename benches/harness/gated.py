@@ -1,28 +1,24 @@
 """Many clients write through the proxy, with each durability in turn."""
 
-import asyncio
 import math
+import selectors
 import socket
-import sys
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from statistics import median
 
 from . import report
 from .options import Options
 from .processes import Failure, scratch
-from .programs import BENCHES
+from .programs import compiled
 from .sites import PROXY, Layout, Program, Site, running
 from .systems import SYSTEMS, Load
 
 FAR = Layout("far", ["iad", "fra", "sin"])
 NEAR = Layout("near", ["iad", "iad-1", "iad-2"])
-APP = Program(
-    [sys.executable, BENCHES / "busy_app.py", "{db}", "{port}"],
-    "PRAGMA journal_mode = WAL; CREATE TABLE notes(id INTEGER PRIMARY KEY, body)",
-)
+SCHEMA = "PRAGMA journal_mode = WAL; CREATE TABLE notes(id INTEGER PRIMARY KEY, body)"
 LEVELS = ["async", "gated", "quorum"]
 WRITE, FIVE, READ, LARGE = "POST /1", "POST /5", "GET /", "GET /large"
 
@@ -38,33 +34,6 @@ class Clients:
     errors: int = 0
     seconds: float = 0
 
-    async def _ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
-        writer.write(f"{self.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())
-        head = (await reader.readuntil(b"\r\n\r\n")).lower()
-        left = int(head.partition(b"content-length:")[2].split()[0])
-        while left:
-            left -= len(await reader.readexactly(min(left, 1 << 20)))
-        return head.split()[1] == b"200"
-
-    async def _one(self, made: socket.socket, until: float) -> None:
-        reader, writer = await asyncio.open_connection(sock=made, limit=1 << 20)
-        while (sent := time.monotonic()) < until:
-            try:
-                is_good = await self._ask(reader, writer)
-            except (OSError, asyncio.IncompleteReadError):
-                self.errors += 1
-                break
-            self.errors += not is_good
-            self.times += [time.monotonic() - sent] * is_good
-        writer.close()
-
-    async def run(self, site: Site, seconds: float) -> None:
-        with site.network.inside(self.region):
-            made = [socket.create_connection(("127.0.0.1", PROXY)) for _ in range(self.count)]
-        began = time.monotonic()
-        await asyncio.gather(*(self._one(one, began + seconds) for one in made))
-        self.seconds = time.monotonic() - began
-
     @property
     def rate(self) -> float:
         return len(self.times) / self.seconds
@@ -73,14 +42,65 @@ class Clients:
         return 1000 * sorted(self.times)[math.ceil(share * len(self.times)) - 1]
 
 
+class Client:
+    """One connection. It avoids asyncio, which would take as much CPU time as the proxy."""
+
+    buffer = bytearray(1 << 20)
+
+    def __init__(self, group: Clients, site: Site) -> None:
+        self.group, self.sent, self.head, self.unread = group, 0.0, b"", 0
+        with site.network.inside(group.region):
+            self.socket = socket.create_connection(("127.0.0.1", PROXY))
+
+    def send(self) -> None:
+        self.sent, self.head, self.unread = time.monotonic(), b"", 0
+        request = f"{self.group.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"
+        self.socket.sendall(request.encode())
+
+    def receive(self) -> bool:
+        """Reads what has arrived, and returns whether the response is complete."""
+        if not (count := self.socket.recv_into(self.buffer)):
+            raise ConnectionResetError
+        if self.unread:
+            self.unread -= count
+            return not self.unread
+        self.head += self.buffer[:count]
+        head, end, body = self.head.partition(b"\r\n\r\n")
+        if end:
+            self.unread = int(head.lower().partition(b"content-length:")[2].split()[0]) - len(body)
+        return bool(end) and not self.unread
+
+    def step(self, until: float) -> bool:
+        """Counts a complete response, and sends the next request. Returns whether it goes on."""
+        try:
+            if not self.receive():
+                return True
+            if self.head.startswith(b"HTTP/1.1 200"):
+                self.group.times.append(time.monotonic() - self.sent)
+            else:
+                self.group.errors += 1
+            if time.monotonic() < until:
+                self.send()
+                return True
+        except OSError:
+            self.group.errors += 1
+        return False
+
+
 def together(site: Site, *groups: Clients) -> Clients:
     """Runs the groups at the same time, and returns the first."""
-
-    async def run_all() -> None:
-        runs: list[Awaitable[None]] = [g.run(site, site.options.seconds) for g in groups]
-        await asyncio.gather(*runs)
-
-    asyncio.run(run_all())
+    clients = [Client(group, site) for group in groups for _ in range(group.count)]
+    began = time.monotonic()
+    with selectors.DefaultSelector() as selector:
+        for client in clients:
+            selector.register(client.socket, selectors.EVENT_READ, client)
+            client.send()
+        while selector.get_map():
+            for key, _ in selector.select():
+                if not key.data.step(began + site.options.seconds):
+                    selector.unregister(key.fileobj)
+                    key.data.socket.close()
+                    key.data.group.seconds = time.monotonic() - began
     if not groups[0].times:
         raise Failure(f"every {groups[0].request} in {groups[0].region} failed")
     return groups[0]
@@ -126,12 +146,13 @@ def hiqlite_rate(options: Options) -> float:
 
 def measure(options: Options, layout: Layout) -> None:
     found: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    command = [compiled("busy-app", "-lsqlite3"), "{db}", "{port}"]
     columns = [*LEVELS, "hiqlite"] if layout is NEAR else LEVELS
     for level in columns * options.rounds:
         if level == "hiqlite":
             found["64 clients: commits a second"][level].append(hiqlite_rate(options))
             continue
-        with running(options, layout, replace(APP, durability=level)) as site:
+        with running(options, layout, Program(command, SCHEMA, durability=level)) as site:
             away = 1000 * site.distance.majority(site.home)
             for name, value in figures(site, level):
                 found[name][level].append(value)
