@@ -2,32 +2,101 @@
 
 import math
 import selectors
+import shlex
 import socket
+import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from statistics import median
 
 from . import report
+from .nodes import Cluster, Node
 from .options import Options
-from .processes import Failure, scratch
+from .processes import Failure, free_ports, scratch
 from .programs import compiled
-from .sites import PROXY, Layout, Program, Site, running
+from .sites import PROXY, Layout, Program, running
 from .systems import SYSTEMS, Load
 
 FAR = Layout("far", ["iad", "fra", "sin"])
-NEAR = Layout("near", ["iad", "iad-1", "iad-2"])
 SCHEMA = "PRAGMA journal_mode = WAL; CREATE TABLE notes(id INTEGER PRIMARY KEY, body)"
 LEVELS = ["async", "gated", "quorum"]
 WRITE, FIVE, READ, LARGE = "POST /1", "POST /5", "GET /", "GET /large"
+PRIMARY, REPLICA = 0, 1
+
+
+@dataclass
+class Scene:
+    """Three voters, each with its proxy and its program."""
+
+    seconds: float
+    is_far: bool
+    primary_pid: int
+    # Connects to the proxy of PRIMARY or REPLICA.
+    connect: Callable[[int], socket.socket]
+    catch_up: Callable[[], None]
+
+
+def command(db: object, port: object) -> list[str]:
+    return [str(word) for word in (compiled("busy-app", "-lsqlite3"), db, port)]
+
+
+@contextmanager
+def across_regions(options: Options, level: str) -> Iterator[Scene]:
+    program = Program(command("{db}", "{port}"), SCHEMA, durability=level)
+    with running(options, FAR, program) as site:
+
+        def connect(index: int) -> socket.socket:
+            with site.network.inside(FAR.voters[index]):
+                return socket.create_connection(("127.0.0.1", PROXY))
+
+        yield Scene(options.seconds, True, site.nodes[site.home].child.pid, connect, site.catch_up)
+
+
+class ProxiedCluster(Cluster):
+    def __init__(self, litefs: Path, top: Path, level: str) -> None:
+        super().__init__(litefs, top, 3, {"durability": level})
+        ports = free_ports(6)
+        self.proxy_ports, self.program_ports = ports[:3], ports[3:]
+
+    def _start(self, node: Node) -> None:
+        index = self.nodes.index(node)
+        port, target = self.proxy_ports[index], self.program_ports[index]
+        proxy = {"addr": f"127.0.0.1:{port}", "target": f"127.0.0.1:{target}", "db": "app.db"}
+        program = shlex.join(command(node.mount / "app.db", target))
+        node.configure(self.nodes, self.settings, {"proxy": proxy, "exec": program})
+        node.start()
+
+
+@contextmanager
+def on_one_machine(options: Options, level: str) -> Iterator[Scene]:
+    """The nodes talk over loopback without TLS, as those of hiqlite do."""
+    with scratch() as top, ProxiedCluster(options.litefs, top, level) as cluster:
+        primary = cluster.primary
+        nodes = sorted(cluster.nodes, key=lambda node: node is not primary)
+        with closing(sqlite3.connect(primary.mount / "app.db", timeout=10)) as db:
+            db.executescript(SCHEMA)
+
+        def connect(index: int) -> socket.socket:
+            port = cluster.proxy_ports[cluster.nodes.index(nodes[index])]
+            return socket.create_connection(("127.0.0.1", port))
+
+        def catch_up() -> None:
+            for node in nodes:
+                node.catch_up(primary, "app.db")
+
+        catch_up()
+        yield Scene(options.seconds, False, primary.process.child.pid, connect, catch_up)
 
 
 @dataclass
 class Clients:
     """Clients next to one node. Each sends its next request once it has a response."""
 
-    region: str
+    node: int
     request: str
     count: int = 1
     times: list[float] = field(default_factory=list)
@@ -47,10 +116,9 @@ class Client:
 
     buffer = bytearray(1 << 20)
 
-    def __init__(self, group: Clients, site: Site) -> None:
+    def __init__(self, group: Clients, scene: Scene) -> None:
         self.group, self.sent, self.head, self.unread = group, 0.0, b"", 0
-        with site.network.inside(group.region):
-            self.socket = socket.create_connection(("127.0.0.1", PROXY))
+        self.socket = scene.connect(group.node)
 
     def send(self) -> None:
         self.sent, self.head, self.unread = time.monotonic(), b"", 0
@@ -87,9 +155,9 @@ class Client:
         return False
 
 
-def together(site: Site, *groups: Clients) -> Clients:
+def together(scene: Scene, *groups: Clients) -> Clients:
     """Runs the groups at the same time, and returns the first."""
-    clients = [Client(group, site) for group in groups for _ in range(group.count)]
+    clients = [Client(group, scene) for group in groups for _ in range(group.count)]
     began = time.monotonic()
     with selectors.DefaultSelector() as selector:
         for client in clients:
@@ -97,39 +165,37 @@ def together(site: Site, *groups: Clients) -> Clients:
             client.send()
         while selector.get_map():
             for key, _ in selector.select():
-                if not key.data.step(began + site.options.seconds):
+                if not key.data.step(began + scene.seconds):
                     selector.unregister(key.fileobj)
                     key.data.socket.close()
                     key.data.group.seconds = time.monotonic() - began
     if not groups[0].times:
-        raise Failure(f"every {groups[0].request} in {groups[0].region} failed")
+        raise Failure(f"every {groups[0].request} failed")
     return groups[0]
 
 
-def figures(site: Site, level: str) -> Iterator[tuple[str, float]]:
-    home, replica = site.layout.voters[:2]
-    far = site.layout is FAR
+def figures(scene: Scene, level: str) -> Iterator[tuple[str, float]]:
     # With `quorum`, each further client of a far majority only adds a round trip to the queue.
-    for count in [64, 512] if far and level != "quorum" else [64]:
-        writers = together(site, Clients(home, WRITE, count))
+    for count in [64, 512] if scene.is_far and level != "quorum" else [64]:
+        writers = together(scene, Clients(PRIMARY, WRITE, count))
         yield f"{count} clients: commits a second", writers.rate
         yield f"{count} clients: 99 % in ms", writers.ms(0.99)
         yield f"{count} clients: errors", writers.errors
-    if far:
-        yield "a request that commits five times, ms", together(site, Clients(home, FIVE)).ms(0.5)
+    if scene.is_far:
+        yield "a request that commits five times, ms", together(scene, Clients(PRIMARY, FIVE)).ms(0.5)
     if level == "quorum":
         return
-    site.catch_up()
-    yield "a read on the idle primary, ms", together(site, Clients(home, READ)).ms(0.5)
+    scene.catch_up()
+    yield "a read on the idle primary, ms", together(scene, Clients(PRIMARY, READ)).ms(0.5)
 
     def beside(clients: Clients) -> Clients:
-        return together(site, clients, Clients(home, WRITE, 64))
+        return together(scene, clients, Clients(PRIMARY, WRITE, 64))
 
-    yield "a read on a replica beside 64 writers, ms", beside(Clients(replica, READ)).ms(0.5)
-    for where, region in [("a replica", replica), ("the primary", home)]:
-        speed = 100_000 / beside(Clients(region, LARGE)).ms(0.5)
+    yield "a read on a replica beside 64 writers, ms", beside(Clients(REPLICA, READ)).ms(0.5)
+    for where, node in [("a replica", REPLICA), ("the primary", PRIMARY)]:
+        speed = 100_000 / beside(Clients(node, LARGE)).ms(0.5)
         yield f"100 MB from {where} beside 64 writers, MB a second", speed
-    with open(f"/proc/{site.nodes[home].child.pid}/status") as status:
+    with open(f"/proc/{scene.primary_pid}/status") as status:
         kib = next(line.split()[1] for line in status if line.startswith("VmHWM"))
     yield "the primary's greatest memory, MB", int(kib) / 1024
 
@@ -144,26 +210,24 @@ def hiqlite_rate(options: Options) -> float:
         return commit(Load(1, 64), options.seconds).rate
 
 
-def measure(options: Options, layout: Layout) -> None:
+def measure(options: Options, title: str, is_far: bool) -> None:
     found: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    command = [compiled("busy-app", "-lsqlite3"), "{db}", "{port}"]
-    columns = [*LEVELS, "hiqlite"] if layout is NEAR else LEVELS
+    columns = LEVELS if is_far else [*LEVELS, "hiqlite"]
     for level in columns * options.rounds:
         if level == "hiqlite":
             found["64 clients: commits a second"][level].append(hiqlite_rate(options))
             continue
-        with running(options, layout, Program(command, SCHEMA, durability=level)) as site:
-            away = 1000 * site.distance.majority(site.home)
-            for name, value in figures(site, level):
+        with (across_regions if is_far else on_one_machine)(options, level) as scene:
+            for name, value in figures(scene, level):
                 found[name][level].append(value)
-    report.table(f"Through the proxy, with a majority {away:.0f} ms away", "median", *columns)
+    report.table(f"Through the proxy, {title}", "median", *columns)
     for name, values in found.items():
         report.row(name, *(cell(values[level]) for level in columns))
 
 
 def run(options: Options) -> None:
-    for layout in (FAR, NEAR):
+    for title, is_far in [("in iad, fra and sin", True), ("on one machine", False)]:
         try:
-            measure(options, layout)
+            measure(options, title, is_far)
         except Failure as failure:
-            report.failed(layout.name, failure)
+            report.failed(title, failure)
