@@ -38,7 +38,8 @@ const END: Duration = Duration::from_secs(40);
 const CALM_POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Node {
-    pub(super) region: Region,
+    index: usize,
+    pub(super) name: String,
     pub(super) ports: Ports,
     pub(super) process: NodeProcess,
     /// Has its litefs.yml, log and data.
@@ -68,11 +69,12 @@ impl Cluster {
         let network = Network::start(&plan.regions, relays).context("start the network")?;
         let dir = make_dir(args.dir.as_deref())?;
         let lock = claim(&dir, &plan).with_context(|| format!("use {}", dir.display()))?;
-        let nodes = plan.regions.iter().zip(ports).map(|(region, ports)| Node {
-            region: *region,
+        let nodes = ports.into_iter().enumerate().map(|(index, ports)| Node {
+            index,
+            name: plan.name(index),
             ports,
-            process: NodeProcess::new(dir.join(region.to_string())),
-            home: dir.join(".nodes").join(region.to_string()),
+            process: NodeProcess::new(dir.join(plan.name(index))),
+            home: dir.join(".nodes").join(plan.name(index)),
         });
         Ok(Cluster {
             nodes: nodes.collect(),
@@ -89,7 +91,7 @@ impl Cluster {
     /// Returns once every node has joined, and has caught up.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         let (all, is_new) = (self.peers(), !self.nodes[0].home.join("data").exists());
-        let names = Vec::from_iter(self.plan.regions.iter().map(Region::to_string)).join(", ");
+        let names = Vec::from_iter(self.nodes.iter().map(|node| node.name.as_str())).join(", ");
         say(format_args!(
             "Starting {names}, with durability {}.",
             self.plan.durability
@@ -242,16 +244,13 @@ impl Cluster {
         command.env("PYTHONUNBUFFERED", "1");
         command.arg("--log-file").arg(node.home.join("log"));
         command.arg(format!("--dial-from={}", relay::source_of(index)));
-        let region = node.region;
+        let name = node.name.clone();
         std::thread::spawn(move || {
             for line in io::BufReader::new(output)
                 .split(b'\n')
                 .map_while(Result::ok)
             {
-                say(format_args!(
-                    "{region} | {}",
-                    String::from_utf8_lossy(&line)
-                ));
+                say(format_args!("{name} | {}", String::from_utf8_lossy(&line)));
             }
         });
         self.nodes[index].process.start(&mut command)
@@ -310,7 +309,7 @@ impl Drop for Cluster {
 impl Node {
     fn site<'a>(&'a self, data: &'a Path, secret: &'a Path) -> Site<'a> {
         Site {
-            region: self.region,
+            index: self.index,
             ports: self.ports,
             mount: self.process.mount(),
             data,
@@ -333,7 +332,7 @@ impl Node {
         let client = self.client();
         crate::cmd::block_on(async {
             let response = tokio::time::timeout(REQUEST, ask(client)).await;
-            Ok(response.with_context(|| format!("ask {}", self.region))??)
+            Ok(response.with_context(|| format!("ask {}", self.name))??)
         })
     }
 
@@ -347,7 +346,7 @@ impl Node {
 
     /// Says why the node has ended by itself, once.
     fn take_end(&mut self) -> Option<String> {
-        let (status, region) = (self.process.take_end()?, self.region);
+        let (status, name) = (self.process.take_end()?, &self.name);
         let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
         let is_trouble = |line: &&str| line.contains(" ERROR ");
         let last = log
@@ -357,7 +356,7 @@ impl Node {
             .find(is_trouble)
             .map(|line| format!("\n{line}"));
         Some(format!(
-            "the node in {region} has ended ({status}), as a node does with its program: see the \
+            "the node in {name} has ended ({status}), as a node does with its program: see the \
              output above{}",
             last.unwrap_or_default()
         ))

@@ -50,9 +50,9 @@ impl Drills {
             .replace(now)
             .is_some_and(|before| before != now)
         {
-            let region = cluster.nodes[now].region;
+            let name = &cluster.nodes[now].name;
             say(format_args!(
-                "{region} is the primary now. The role moves to the voter nearest to a majority."
+                "{name} is the primary now. The role moves to the voter nearest to a majority."
             ));
         }
     }
@@ -64,7 +64,7 @@ impl Drills {
             match self.chosen {
                 Some(index) => say(format_args!(
                     "The next key is for {}.",
-                    cluster.nodes[index].region
+                    cluster.nodes[index].name
                 )),
                 None => say(format_args!("There is no region {no}.")),
             }
@@ -106,7 +106,7 @@ impl Drills {
     }
 
     fn run(&mut self, drill: Drill, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.region.to_string()));
+        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.clone()));
         let mounts = Vec::from_iter(
             cluster
                 .nodes

@@ -57,7 +57,7 @@ fn say(line: impl std::fmt::Display) {
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The regions, nine at most: ams, arn, bom, cdg, dfw, fra, gru, iad, jnb, lhr, nrt, ord, sin,
-    /// sjc, syd, yyz.
+    /// sjc, syd, yyz. A region that is named again gets a further node.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "fra,iad,sin", value_parser = parse_region)]
     regions: Vec<Region>,
     /// Further regions, whose nodes follow and do not vote. Commits wait only for the voters.
@@ -164,7 +164,7 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
     let (plan, primary) = (&cluster.plan, cluster.primary());
     let rows = cluster.nodes.iter().enumerate().map(|(index, node)| {
         let trip = primary.filter(|primary| *primary != index);
-        let trip = trip.map(|primary| node.region.round_trip(cluster.nodes[primary].region));
+        let trip = trip.map(|primary| plan.regions[index].round_trip(plan.regions[primary]));
         let role = match trip {
             _ if !node.process.is_started() => "down".to_owned(),
             Some(trip) if index >= plan.candidate_count => {
@@ -180,7 +180,7 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
         };
         let database = node.process.mount().join(plan.db.as_str());
         [
-            format!("{} {}", index + 1, node.region),
+            format!("{} {}", index + 1, node.name),
             role,
             app,
             database.display().to_string(),

@@ -9,8 +9,8 @@ use super::Args;
 use crate::base::DbName;
 use crate::config::{self, ConfigError, Env, Overrides};
 
-/// One digit chooses a region.
-const MAX_REGION_COUNT: usize = 9;
+/// One digit chooses a node.
+const MAX_NODE_COUNT: usize = 9;
 /// The keys of `proxy` that belong to a platform, and not to the program.
 const PLATFORM_KEYS: [&str; 3] = ["addr", "target", "redirect"];
 /// These checks of `litefs doctor` would be about `litefs dev`, and not about the program.
@@ -48,7 +48,8 @@ pub(super) struct Ports {
 /// Where one node is.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Site<'a> {
-    pub(super) region: Region,
+    /// Its place in [`Plan::regions`].
+    pub(super) index: usize,
     pub(super) ports: Ports,
     pub(super) mount: &'a Path,
     pub(super) data: &'a Path,
@@ -59,13 +60,12 @@ impl Plan {
     /// `project` is the text of the project's litefs.yml. Only its keys for the program count.
     pub(super) fn new(args: &Args, project: Option<&str>) -> Result<Plan, ConfigError> {
         let regions = [&args.regions[..], &args.followers].concat();
-        let repeats = (1..regions.len()).any(|i| regions[..i].contains(&regions[i]));
-        if repeats || regions.len() > MAX_REGION_COUNT {
-            let problem = "the list is too long, or names a region twice";
+        if regions.len() > MAX_NODE_COUNT {
+            let remedy = "name up to nine, together with those of --followers";
             return Err(ConfigError::setting(
                 "--regions",
-                problem,
-                "name up to nine, each once, together with those of --followers",
+                "the list is too long",
+                remedy,
             ));
         }
         let project = project
@@ -108,7 +108,7 @@ impl Plan {
     /// Refuses now what every node would refuse.
     fn check(&self) -> Result<(), ConfigError> {
         let site = Site {
-            region: self.regions[0],
+            index: 0,
             ports: Ports {
                 api: 1,
                 relay: 2,
@@ -127,6 +127,19 @@ impl Plan {
         config::parse(&self.config(site, &[], None), &overrides, &env).map(drop)
     }
 
+    /// Returns the name of a node: `fra`, or `fra-2` for the second one in that region.
+    pub(super) fn name(&self, index: usize) -> String {
+        let region = self.regions[index];
+        match self.regions[..=index]
+            .iter()
+            .filter(|it| **it == region)
+            .count()
+        {
+            1 => region.to_string(),
+            no => format!("{region}-{no}"),
+        }
+    }
+
     pub(super) fn has_program(&self) -> bool {
         !self.command.is_empty()
     }
@@ -138,7 +151,11 @@ impl Plan {
             ("PORT", "{port}", site.ports.program.to_string()),
             ("DATABASE_PATH", "{db}", db.display().to_string()),
             ("LITEFS_DIR", "{dir}", site.mount.display().to_string()),
-            ("LITEFS_REGION", "{region}", site.region.to_string()),
+            (
+                "LITEFS_REGION",
+                "{region}",
+                self.regions[site.index].to_string(),
+            ),
             (
                 "LITEFS_URL",
                 "{url}",
@@ -186,11 +203,11 @@ impl Plan {
             "security": {"secret-file": site.secret.to_string_lossy()},
             "lease": {
                 "type": "raft",
-                "hostname": site.region.to_string(),
-                "region": site.region.to_string(),
+                "hostname": self.name(site.index),
+                "region": self.regions[site.index].to_string(),
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),
-                "candidate": self.regions[..self.candidate_count].contains(&site.region),
+                "candidate": site.index < self.candidate_count,
                 "promote": setup.is_some(),
             },
             "durability": self.durability,
@@ -236,7 +253,7 @@ mod tests {
 
     fn resolved(plan: &Plan) -> config::Resolved {
         let site = Site {
-            region: plan.regions[1],
+            index: 1,
             ports: Ports {
                 api: 11,
                 relay: 12,
@@ -302,6 +319,13 @@ mod tests {
     }
 
     #[test]
+    fn a_region_may_have_several_nodes() {
+        let plan = plan(&["--regions", "fra,FRA,sin", "--followers", "fra"], None).unwrap();
+        let names = [0, 1, 2, 3].map(|index| plan.name(index));
+        assert_eq!(names, ["fra", "fra-2", "sin", "fra-3"]);
+    }
+
+    #[test]
     fn a_follower_is_no_candidate() {
         for (flag, want) in [("--regions", true), ("--followers", false)] {
             let plan = plan(&["--regions", "fra", flag, "sin"], None).unwrap();
@@ -312,8 +336,11 @@ mod tests {
     #[test]
     fn mistakes_are_refused_before_a_node_starts() {
         for (words, project, cause) in [
-            (&["--regions", "fra,FRA"][..], None, "twice"),
-            (&["--followers", "sin"], None, "--followers"),
+            (
+                &["--followers", "ams,arn,bom,cdg,dfw,gru,jnb"][..],
+                None,
+                "nine",
+            ),
             (&["--durability", "sometimes"], None, "durability"),
             (
                 &["--", "app"],
