@@ -13,6 +13,7 @@ use wan::Namespace;
 
 use super::{END, PORT, Settings, Trouble, address};
 use crate::checker::{Restart, Usage};
+use crate::durability::Durability;
 use crate::group::Group;
 use crate::history::{Micros, now};
 use crate::os::{self, Disk};
@@ -260,9 +261,13 @@ impl Node {
             true => "",
             false => ", retry-on-primary: []",
         };
+        let served_by = match settings.durability == Durability::Gated && !self.runs_other {
+            true => ", served-by: true",
+            false => "",
+        };
         let proxy = match settings.workload.is_http() {
             true => format!(
-                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}}}\n",
+                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}{served_by}}}\n",
                 http::PROXY_PORT,
                 http::PROGRAM_PORT,
                 settings.workload.names().join(" ")

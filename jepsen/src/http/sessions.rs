@@ -172,6 +172,7 @@ impl Client {
         match self.ask(op) {
             Ok(answer) => match (answer.status(), answer.body.split(' ').next()) {
                 (200, _) => {
+                    self.follow_detour(op, &answer);
                     let numbers = answer.body.split(' ').map_while(|word| word.parse().ok());
                     (Outcome::Ok, numbers.collect(), None)
                 }
@@ -184,6 +185,17 @@ impl Client {
             },
             Err(Lost::Unsent(error)) => (Outcome::Fail, Vec::new(), Some(error.to_string())),
             Err(Lost::Sent(error)) => (unknown, Vec::new(), Some(error.to_string())),
+        }
+    }
+
+    /// Moves to the node that has served a read at `eventual`, which the checker `monotonic` takes
+    /// for that node's state. With `gated`, the primary answers in place of a node whose commits
+    /// are not confirmed.
+    fn follow_detour(&mut self, op: Op, answer: &Message) {
+        let name = answer.header("litefs-node");
+        let node = name.and_then(|name| name.strip_prefix('n')?.parse().ok());
+        if op == Op::Read && self.level == Level::Eventual {
+            self.node = node.unwrap_or(self.node);
         }
     }
 
