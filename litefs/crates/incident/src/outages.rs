@@ -203,7 +203,8 @@ fn add_commit_gap<'a>(draft: &mut Draft<'a>, later: &'a [Fact], opened: &Fact, s
     let Some((fact, gap_ms)) = first_commit.filter(|(_, ms)| *ms < stopped_ms + IDLE_MS) else {
         return;
     };
-    draft.commit_gap_ms = Some(gap_ms);
+    // A commit has the time of its capture, which a stalled or killed node makes late.
+    draft.commit_gap_ms = Some(gap_ms.max(stopped_ms));
     draft.evidence.push(fact);
     if gap_ms > stopped_ms + NOTABLE_MS {
         let gap = show_duration(gap_ms);

@@ -122,6 +122,7 @@ fn failover() -> Vec<(i64, &'static str, What)> {
 #[test]
 fn a_longer_pause_of_the_commits_is_named_unless_the_programs_were_idle() {
     for (gap_ms, want, is_named) in [
+        (20, Some(1500), false),
         (1600, Some(1600), false),
         (4900, Some(4900), true),
         (60_000, None, false),
