@@ -30,8 +30,11 @@ pub(super) fn replace(cluster: &mut Cluster, dice: &mut Dice) -> Result<(String,
     let primary = cluster.primary_soon()?;
     let mut done = vec![put_next(cluster, primary, How::Copy, dice)?];
     let mut readers = Vec::new();
-    for node in (0..cluster.nodes.len()).filter(|node| *node != primary) {
-        readers.push(start_reader(cluster, node)?);
+    for node in 0..cluster.nodes.len() {
+        // Another fault may have killed a node.
+        if node != primary && cluster.nodes[node].is_running() {
+            readers.push(start_reader(cluster, node)?);
+        }
     }
     for _ in 0..dice.between(2, 5) {
         cluster.sleep(Duration::from_millis(dice.below(700)))?;
