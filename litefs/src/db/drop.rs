@@ -119,7 +119,7 @@ impl Db {
             .restart_log(&base_after(ended), Older::Remove)?;
         inner.pos = ended.pos;
         self.status
-            .publish(&inner, inner.unconfirmed_pos(), ended.when_ms);
+            .publish(&self.log, &inner, inner.unconfirmed_pos(), ended.when_ms);
         Ok(())
     }
 }

@@ -147,6 +147,8 @@ pub const MAX_MILESTONES: usize = 4096;
 pub struct Published {
     /// Newest position.
     pub pos: Pos,
+    /// The epoch at that position. The log may be ahead, and in a later epoch.
+    pub epoch: u64,
     /// Time of the newest transaction, milliseconds since 1970.
     pub timestamp_ms: i64,
     /// Pages the database has.
@@ -157,6 +159,21 @@ pub struct Published {
     pub unconfirmed: Option<Pos>,
     /// The position whose pages a replica is writing. Readers may see them already.
     pub arriving: Option<Pos>,
+}
+
+impl Published {
+    /// Returns the epoch at this or a later position of the files.
+    ///
+    /// A client takes a later epoch for proof that a node shows all commits of earlier ones. So the
+    /// epoch of the log's end does not count while those commits are still hidden.
+    #[must_use]
+    pub fn epoch_at(&self, pos: Pos, log: &Log) -> u64 {
+        match log.end() {
+            Some(end) if end.pos() == pos => end.epoch,
+            _ if pos == self.pos => self.epoch,
+            end => (log.meta_ending_at(pos.txid).or(end)).map_or(0, |meta| meta.epoch),
+        }
+    }
 }
 
 pub(super) fn to_log(meta: &RangeMeta) -> Result<RecordMeta, DbError> {
@@ -214,5 +231,41 @@ impl From<Record> for LtxRange {
             meta: from_log(&record.meta),
             ltx: record.ltx,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::disk::RealDisk;
+    use crate::db::log::{LogOptions, ltx_meta};
+
+    #[test]
+    fn hidden_commits_of_a_later_epoch_do_not_raise_the_epoch_of_those_that_are_shown() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = LogOptions::new(ltx_meta);
+        let (log, _) = Log::open(Arc::new(RealDisk), dir.path(), options).unwrap();
+        let mut ends = vec![Pos::ZERO];
+        for (txid, epoch) in [(1, 4), (2, 5), (3, 6)] {
+            let pos = Pos {
+                txid: Txid(txid),
+                post_apply_checksum: Checksum::new(txid),
+            };
+            let meta = RecordMeta {
+                epoch,
+                pre_apply_checksum: ends[ends.len() - 1].post_apply_checksum,
+                ..RecordMeta::at(pos, PageSize::DEFAULT, 1)
+            };
+            log.append(&meta, b"ltx").unwrap();
+            ends.push(pos);
+        }
+        let shown = Published {
+            pos: ends[1],
+            epoch: 4,
+            ..Published::default()
+        };
+        assert_eq!([1, 2, 3].map(|i| shown.epoch_at(ends[i], &log)), [4, 5, 6]);
     }
 }

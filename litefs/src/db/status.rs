@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::gate::Gate;
+use super::log::Log;
 use super::range::{Applied, with_wrong_checksum};
 use super::tap::Tap;
 use super::{Content, DbFiles, Published, Stamp};
@@ -142,8 +143,8 @@ impl Status {
     }
 
     /// Like [`publish`](Self::publish), but keeps the last transaction's timestamp.
-    pub(super) fn publish_again(&self, inner: &Content, unconfirmed: Option<Pos>) {
-        self.publish(inner, unconfirmed, self.published().timestamp_ms);
+    pub(super) fn publish_again(&self, log: &Log, inner: &Content, unconfirmed: Option<Pos>) {
+        self.publish(log, inner, unconfirmed, self.published().timestamp_ms);
     }
 
     /// Returns the newest position.
@@ -162,9 +163,16 @@ impl Status {
     }
 
     /// Publishes a new position. No other function does.
-    pub(super) fn publish(&self, inner: &Content, unconfirmed: Option<Pos>, timestamp_ms: i64) {
+    pub(super) fn publish(
+        &self,
+        log: &Log,
+        inner: &Content,
+        unconfirmed: Option<Pos>,
+        timestamp_ms: i64,
+    ) {
         let now = Published {
             pos: inner.pos,
+            epoch: self.published().epoch_at(inner.pos, log),
             timestamp_ms,
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),

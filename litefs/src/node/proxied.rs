@@ -180,17 +180,13 @@ impl ProxyNode for Proxied {
                 timestamp_ms: ended.when_ms,
             });
         };
-        let mut at = db.published();
-        if let Some(unconfirmed) = at.unconfirmed.filter(|_| self.ports.node.is_primary()) {
-            // A client may know of this commit. Its request waits until `is_seen`.
-            at.pos = unconfirmed;
-        }
-        // Where the log is ahead of what readers see, its last transaction joins what they see:
-        // that is of the same history.
-        let epoch = db.log().end().map_or(0, |end| end.epoch);
-        (at.pos.txid.0 > 0).then_some(Standing {
-            pos: at.pos,
-            epoch,
+        let at = db.published();
+        // A client may know of a primary's unconfirmed commit. Its request waits until `is_seen`.
+        let unconfirmed = at.unconfirmed.filter(|_| self.ports.node.is_primary());
+        let pos = unconfirmed.unwrap_or(at.pos);
+        (pos.txid.0 > 0).then(|| Standing {
+            pos,
+            epoch: at.epoch_at(pos, db.log()),
             timestamp_ms: at.timestamp_ms,
         })
     }
@@ -198,9 +194,10 @@ impl ProxyNode for Proxied {
     fn newest_visible(&self, name: &DbName) -> Option<Standing> {
         let db = self.ports.store.get(name.as_str());
         let arriving = db.and_then(|db| {
+            let at = db.published();
             Some(Standing {
-                pos: db.published().arriving?,
-                epoch: db.log().end()?.epoch,
+                pos: at.arriving?,
+                epoch: at.epoch_at(at.arriving?, db.log()),
                 timestamp_ms: crate::base::clock::wall_ms(),
             })
         });

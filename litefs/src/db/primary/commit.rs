@@ -119,7 +119,8 @@ impl Primary<'_> {
             meta.post_apply_checksum,
             "INV-DB-1"
         );
-        self.status.publish(inner, None, meta.timestamp_ms);
+        self.status
+            .publish(self.log, inner, None, meta.timestamp_ms);
     }
 
     /// Resets the log, because LTX allows one page size per history. Replicas get a snapshot.
@@ -221,7 +222,8 @@ impl Primary<'_> {
         inner.page_count = page_count;
         inner.cursor = cursor;
         inner.pos = pos;
-        self.status.publish(inner, None, meta.timestamp_ms);
+        self.status
+            .publish(self.log, inner, None, meta.timestamp_ms);
         Ok(())
     }
 }

@@ -157,6 +157,7 @@ impl Recovery<'_> {
             inner.end_round_at_cursor();
         }
         self.status.publish(
+            self.log,
             inner,
             inner.unconfirmed_pos(),
             self.log.end().map_or(0, |end| end.timestamp_ms),

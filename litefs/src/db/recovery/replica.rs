@@ -69,7 +69,7 @@ impl Recovery<'_> {
                 self.files.move_files_aside()?;
                 inner.unconfirmed = None;
                 inner.forget_pages();
-                self.status.publish_again(inner, None);
+                self.status.publish_again(self.log, inner, None);
             }
             return Ok(());
         };

@@ -431,7 +431,8 @@ impl Replica<'_> {
             inner.page_count = actual.page_count();
             inner.pos.post_apply_checksum = actual.total();
             inner.checksums = actual;
-            self.status.publish_again(inner, inner.unconfirmed_pos());
+            self.status
+                .publish_again(self.log, inner, inner.unconfirmed_pos());
         }
     }
 

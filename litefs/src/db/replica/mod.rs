@@ -74,6 +74,6 @@ impl<'a> Replica<'a> {
 
     fn publish(&self, inner: &ReadOnly, timestamp_ms: i64) {
         self.status
-            .publish(inner, inner.unconfirmed_pos(), timestamp_ms);
+            .publish(self.log, inner, inner.unconfirmed_pos(), timestamp_ms);
     }
 }

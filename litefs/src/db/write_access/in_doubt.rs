@@ -97,7 +97,8 @@ impl WriteAccess<'_> {
                 let meta = self.history.meta_here(inner);
                 self.history.restart_log(&meta, Older::Remove)?;
                 *self.status.durable.lock() = Pos::ZERO;
-                self.status.publish(inner, None, meta.timestamp_ms);
+                self.status
+                    .publish(self.log, inner, None, meta.timestamp_ms);
             }
             self.become_read_only(&mut locked, Readers::EmptyFile(reserved), None);
             return Ok(true);

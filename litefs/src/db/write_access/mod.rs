@@ -70,7 +70,8 @@ impl WriteAccess<'_> {
         }));
         *self.status.cut_off.lock() = CutOff::None;
         if inner.unconfirmed_pos().is_some() {
-            self.status.publish_again(inner, inner.unconfirmed_pos());
+            self.status
+                .publish_again(self.log, inner, inner.unconfirmed_pos());
         }
         let mut handles = self.replica.reader_state.handles.lock();
         handles.serving = serving;

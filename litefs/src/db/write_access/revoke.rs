@@ -483,7 +483,7 @@ impl WriteAccess<'_> {
             .move_files_aside_with(|name| names.push(name))
             .map(|()| {
                 inner.forget_pages();
-                self.status.publish_again(&inner, None);
+                self.status.publish_again(self.log, &inner, None);
             });
         drop(inner); // INV-ROLE-2
         names
