@@ -178,6 +178,8 @@ def main() -> None:
             for count in list(rounds) * args.rounds:
                 if count == 0:
                     settle(1)
+                    # Otherwise only the later runs would pay for compacting the one before.
+                    rates(db, primary, replica, args.seconds)
                 with busy_core(), listeners(replica, count):
                     rounds[count].append(rates(db, primary, replica, args.seconds))
             print(
