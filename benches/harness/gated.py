@@ -182,7 +182,10 @@ def figures(scene: Scene, level: str) -> Iterator[tuple[str, float]]:
         yield f"{count} clients: 99 % in ms", writers.ms(0.99)
         yield f"{count} clients: errors", writers.errors
     if scene.is_far:
-        yield "a request that commits five times, ms", together(scene, Clients(PRIMARY, FIVE)).ms(0.5)
+        yield (
+            "a request that commits five times, ms",
+            together(scene, Clients(PRIMARY, FIVE)).ms(0.5),
+        )
     if level == "quorum":
         return
     scene.catch_up()

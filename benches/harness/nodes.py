@@ -9,7 +9,7 @@ import subprocess
 import urllib.request
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from .machines import Machine
 from .processes import PATIENCE, Process, free_ports, stop, unmount, wait
@@ -141,7 +141,7 @@ class Cluster:
         self.voter_count = voter_count
         self.nodes: list[Node] = []
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Self:
         """Returns once all nodes vote and one is the primary."""
         try:
             for port in free_ports(self.voter_count):
