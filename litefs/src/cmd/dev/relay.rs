@@ -35,8 +35,8 @@ pub(super) fn source_of(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, u8::try_from(index + 1).unwrap_or(u8::MAX))
 }
 
-/// Sleeps on a thread. The timers of tokio have a granularity of a millisecond (`tokio::time::sleep`),
-/// and would add about that much to each way.
+/// Sleeps on a thread. `tokio::time::sleep` has a granularity of a millisecond, and would add about
+/// that much to each way.
 async fn sleep_until(due: Instant) -> std::io::Result<()> {
     if Instant::now() < due {
         let rest = move || std::thread::sleep(due.saturating_duration_since(Instant::now()));
