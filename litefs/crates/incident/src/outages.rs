@@ -190,7 +190,7 @@ fn ended<'a>(
     Some(draft)
 }
 
-/// Adds the pause that a client saw which wrote all the time.
+/// Adds the time from the last commit before an outage to the first one after it.
 fn add_commit_gap<'a>(draft: &mut Draft<'a>, later: &'a [Fact], opened: &Fact, stopped_ms: i64) {
     let its_facts = later.iter().filter(|fact| fact.node == opened.node);
     let first_commit = its_facts

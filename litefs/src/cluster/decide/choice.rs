@@ -140,7 +140,7 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     for report in all().filter(has_say) {
         for (db, standing) in &report.databases {
             let entry = best.entry(db).or_insert((*standing, report.node));
-            // Among equals ours is first, as it needs no fetch. Then one that can show a twin.
+            // Among equals, prefer ours, which needs no fetch, and then one with a commit time.
             let order =
                 |it: &Standing, node| (it.rank(), node == own.node, it.committed_ms.is_some());
             let is_better = order(standing, report.node) > order(&entry.0, entry.1);

@@ -269,5 +269,6 @@ mod tests {
             mutants::set(&[mutant]);
             assert!(std::panic::catch_unwind(test).is_err(), "{mutant:?}");
         }
+        mutants::set(&[]);
     }
 }
