@@ -25,7 +25,7 @@ use ltx::Pos;
 use serde::Deserialize;
 
 pub use self::backlog::{Backlog, Subscription};
-pub use self::event::Event;
+pub use self::event::{Between, Event};
 use self::listener::Listener;
 use super::error::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};

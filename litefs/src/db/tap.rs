@@ -19,6 +19,7 @@ use std::thread::Thread;
 use ltx::Pos;
 use parking_lot::Mutex;
 use rows::{Commit, Page};
+use sqlite_format::header::DbHeader;
 
 /// The most ranges that wait. Each read of a page searches them.
 const MAX_RANGE_COUNT: usize = 4096;
@@ -87,6 +88,21 @@ impl TapRoom {
     }
 }
 
+impl Writes {
+    /// Returns how far the range moves the change counter, if that is known. Each commit in a
+    /// rollback mode increments it (file format, section 1.3.6). `locking_mode=EXCLUSIVE` leaves it
+    /// alone, and admits no other reader.
+    #[must_use]
+    pub fn counted_commits(&self) -> Option<u32> {
+        let Some(old) = self.old.get(&1) else {
+            return Some(0);
+        };
+        let counter = |page: &Option<Page>| Some(DbHeader::parse(page.as_ref()?)?.change_counter);
+        let new = self.commits.iter().rev().find_map(|it| it.pages.get(&1))?;
+        Some(counter(new)?.wrapping_sub(counter(old)?))
+    }
+}
+
 impl Charge {
     /// Takes `len` more bytes, unless the range would have more than half of the free room.
     pub(super) fn add(&mut self, len: usize) -> bool {
@@ -134,11 +150,18 @@ impl Tap {
     /// Adds a range that begins at `pre`.
     pub(super) fn push(&self, pre: Pos, mut range: TappedRange) {
         let mut queue = self.queue.lock();
-        if queue.end != Some(pre) || queue.ranges.len() >= MAX_RANGE_COUNT {
+        let is_next = queue.end == Some(pre);
+        if !is_next || queue.ranges.len() >= MAX_RANGE_COUNT {
             range.writes = None; // INV-FEED-3
         }
         if range.writes.is_none() {
-            queue.ranges.clear();
+            // With `gated`, the newest range is never confirmed while writes flow. So an older
+            // "everything" must stay, or listeners would hear nothing.
+            let stays = |first: &TappedRange| {
+                is_next && pre.txid < range.pos.txid && first.writes.is_none()
+            };
+            let kept_count = queue.ranges.front().is_some_and(stays).into();
+            queue.ranges.truncate(kept_count);
         }
         queue.end = Some(range.pos);
         queue.ranges.push_back(range);
@@ -208,6 +231,13 @@ mod tests {
         let last = 8 + MAX_RANGE_COUNT as u64;
         (7..last).for_each(|pre| push(&tap, pre, pre + 1));
         assert_eq!(drain(&tap), [(last, false)]);
+    }
+
+    #[test]
+    fn a_queue_that_overflows_again_keeps_the_range_that_is_confirmed_first() {
+        let tap = Tap::new(TapRoom::new(0), std::thread::current());
+        (0..3 * MAX_RANGE_COUNT as u64).for_each(|pre| push(&tap, pre, pre + 1));
+        assert!(matches!(drain(&tap)[..], [(1, false), (_, false), ..]));
     }
 
     #[test]

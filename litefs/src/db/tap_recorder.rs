@@ -11,7 +11,6 @@ use bytes::Bytes;
 use fuse::Current;
 use ltx::{PageSize, Pgno, Pos};
 use rows::{Commit, Page};
-use sqlite_format::header::DbHeader;
 use sqlite_format::page_sum;
 use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalFrameHeader, frame_offset};
 
@@ -111,7 +110,8 @@ impl<'a> Recorder<'a> {
                 Some(commits) if commits.len() as u64 == tx_count => writes.commits = commits,
                 _ => writes.lacks_states = true,
             },
-            None => writes.lacks_states = !is_one_commit(&writes),
+            // Without a journal file, several commits may pass unseen.
+            None => writes.lacks_states = writes.counted_commits().is_none_or(|count| count > 1),
         }
         Some(writes)
     }
@@ -196,18 +196,6 @@ fn ends_with(commits: &[Commit], range: &Commit) -> bool {
             *page == **want
         }
     })
-}
-
-/// Returns whether a range in a rollback mode is known to be one commit. Without a journal file,
-/// several may pass unseen. Each increments the change counter (file format, section 1.3.6).
-fn is_one_commit(writes: &Writes) -> bool {
-    let counter = |pages: &BTreeMap<u32, Option<Page>>| {
-        Some(DbHeader::parse(pages.get(&1)?.as_ref()?)?.change_counter)
-    };
-    let distance =
-        || Some(counter(&writes.commits.first()?.pages)?.wrapping_sub(counter(&writes.old)?));
-    // `locking_mode=EXCLUSIVE` leaves the counter alone, and admits no other reader.
-    !writes.old.contains_key(&1) || distance().is_some_and(|distance| distance <= 1)
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 /// The most rows of one table that are named. A table with more is named as a whole.
 pub const MAX_ROW_COUNT: usize = 10_000;
+/// Once so many rows of all tables are named, further tables are named as a whole.
+const MAX_TOTAL_COUNT: usize = 2 * MAX_ROW_COUNT;
 
 /// What happened to a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,18 @@ pub enum Changes {
 }
 
 impl Changes {
+    /// Returns whether the rows of a further table may be named.
+    pub(crate) fn has_room(&self) -> bool {
+        let Changes::Tables(tables) = self else {
+            return false;
+        };
+        let count = |change: &TableChange| match change {
+            TableChange::Rows(rows) => rows.len(),
+            TableChange::Whole => 0,
+        };
+        tables.values().map(count).sum::<usize>() < MAX_TOTAL_COUNT
+    }
+
     /// Adds the change of a later commit. A row that changes and changes back stays named, because
     /// a query may have seen it in between.
     pub(crate) fn add(&mut self, table: &str, later: TableChange) {

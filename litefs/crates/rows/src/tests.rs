@@ -346,6 +346,22 @@ fn a_table_with_too_many_changed_rows_is_named_as_a_whole() {
 }
 
 #[test]
+fn the_rows_of_all_tables_together_are_bounded() {
+    let each =
+        |sql: &str| String::from_iter((0..5).map(|no| sql.replace("NAME", &format!("t{no}"))));
+    let mut subject = Subject::new(&each(
+        "create table NAME as
+         with recursive n(i) as (values(1) union all select i + 1 from n where i < 9000)
+         select i from n;",
+    ));
+    let Changes::Tables(tables) = subject.changes_of(&each("delete from NAME;")) else {
+        panic!("no table is named");
+    };
+    let whole = tables.values().filter(|it| **it == TableChange::Whole);
+    assert_eq!((tables.len(), whole.count()), (5, 2));
+}
+
+#[test]
 fn one_row_of_a_large_table_takes_a_few_pages() {
     struct Counted(Image, usize);
     impl Pages for Counted {

@@ -144,7 +144,8 @@ impl Tracker {
                 (false, _) => TableChange::Whole,
                 (true, true) => {
                     table.is_mapped = map_again(diff.old, schema.header, table.root);
-                    diff.table(table.root).unwrap_or(TableChange::Whole)
+                    let rows = changes.has_room().then(|| diff.table(table.root));
+                    rows.and_then(Result::ok).unwrap_or(TableChange::Whole)
                 }
             };
             changes.add(&table.name, change);

@@ -25,6 +25,22 @@ pub(super) struct Events {
     pub(super) len: usize,
 }
 
+impl Events {
+    fn trim(&mut self, room_len: usize) {
+        while self.len > room_len
+            && let Some(oldest) = self.kept.pop_front()
+        {
+            self.len -= oldest.len();
+            if self.kept.is_empty() {
+                let newest = oldest.as_everything();
+                self.len = newest.len();
+                return self.kept.push_back(newest);
+            }
+            self.dropped_count += 1;
+        }
+    }
+}
+
 /// A listener's hold on a [`Backlog`].
 #[derive(Debug)]
 pub struct Subscription {
@@ -57,13 +73,17 @@ impl Backlog {
             event
         };
         events.len += event.len();
-        while events.len > room_len
-            && let Some(oldest) = events.kept.pop_front()
-        {
-            events.len -= oldest.len();
-            events.dropped_count += 1;
-        }
         events.kept.push_back(event);
+        events.trim(room_len);
+    }
+
+    /// Drops the oldest events beyond `room_len` bytes. A feed's room shrinks when others start.
+    pub fn trim(&self, room_len: usize) {
+        if self.events.read().len > room_len {
+            let mut events = self.events.write();
+            events.trim(room_len);
+            events.kept.shrink_to_fit();
+        }
     }
 
     /// Makes the listeners send the new events.

@@ -23,8 +23,18 @@ pub struct Event {
     pub(super) timestamp_ms: i64,
     /// `None` stands for everything.
     tables: Option<Vec<Table>>,
-    /// The event is the net effect of commits that readers of other nodes may have seen one by one.
-    pub(super) is_merged: bool,
+    pub(super) between: Between,
+}
+
+/// What readers of other nodes may have seen between the two ends of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Between {
+    /// No other state.
+    Nothing,
+    /// Other rows of the event's tables: this node has applied several commits at once.
+    SameTables,
+    /// Rows of any table: the primary has logged only the net effect of several commits.
+    Anything,
 }
 
 #[derive(Debug)]
@@ -65,9 +75,9 @@ impl Text {
 }
 
 impl Event {
-    /// Renders changes. `is_merged` says that they are the net effect of several commits.
+    /// Renders changes.
     #[must_use]
-    pub fn new(pos: Pos, timestamp_ms: i64, changes: Changes, is_merged: bool) -> Event {
+    pub fn new(pos: Pos, timestamp_ms: i64, changes: Changes, between: Between) -> Event {
         let mut room_len = MAX_ROWS_LEN;
         let table = |(name, change): (String, TableChange)| {
             let quoted = quote(&name);
@@ -86,13 +96,18 @@ impl Event {
             head,
             timestamp_ms,
             tables,
-            is_merged,
+            between,
         }
     }
 
     /// Returns an event at the same position that names everything.
     pub(super) fn as_everything(&self) -> Event {
-        Event::new(self.pos, self.timestamp_ms, Changes::Everything, false)
+        Event::new(
+            self.pos,
+            self.timestamp_ms,
+            Changes::Everything,
+            Between::Nothing,
+        )
     }
 
     pub(super) fn is_everything(&self) -> bool {

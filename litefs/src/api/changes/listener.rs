@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Subscription;
 use super::backlog::Events;
-use super::event::Text;
+use super::event::{Between, Text};
 
 /// How long a listener from a node that was further ahead waits for this node to reach it.
 pub(super) const CATCH_UP: Duration = Duration::from_secs(2);
@@ -127,10 +127,15 @@ impl Listener {
         match &mut self.place {
             Place::Found { next_index, pos } if keeps_up => {
                 for event in events.kept.range(*next_index - events.dropped_count..) {
-                    // On another node the listener may have read a state within a merged event.
-                    let names_rows = !event.is_merged || self.read_until_ms.is_none();
+                    match self
+                        .read_until_ms
+                        .map_or(Between::Nothing, |_| event.between)
+                    {
+                        Between::Nothing => event.write(&self.tables, true, out),
+                        Between::SameTables => event.write(&self.tables, false, out),
+                        Between::Anything => event.as_everything().write(&[], false, out),
+                    }
                     self.read_until_ms.take_if(|ms| event.timestamp_ms > *ms);
-                    event.write(&self.tables, names_rows, out);
                     (*next_index, *pos) = (*next_index + 1, event.pos);
                     if out.len >= BATCH_LEN {
                         break;

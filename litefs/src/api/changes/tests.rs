@@ -16,17 +16,17 @@ fn at(txid: u64) -> Pos {
 }
 
 /// Adds an event that inserts the row `txid`. A second passes with each thousand.
-fn push(backlog: &Backlog, txid: u64, table: &str, is_merged: bool) {
+fn push(backlog: &Backlog, txid: u64, table: &str, between: Between) {
     let time_ms = (txid / 1000 * 1000).cast_signed();
     let rows = TableChange::Rows([(txid.cast_signed(), Op::Insert)].into());
     let changes = Changes::Tables([(table.to_owned(), rows)].into());
-    backlog.push(Event::new(at(txid), time_ms, changes, is_merged), ROOM_LEN);
+    backlog.push(Event::new(at(txid), time_ms, changes, between), ROOM_LEN);
     backlog.wake_listeners();
 }
 
 fn backlog_up_to(last: u64) -> Arc<Backlog> {
     let backlog = Arc::new(Backlog::default());
-    (1..=last).for_each(|txid| push(&backlog, txid, "t", false));
+    (1..=last).for_each(|txid| push(&backlog, txid, "t", Between::Nothing));
     backlog
 }
 
@@ -71,7 +71,7 @@ async fn a_listener_that_is_ahead_waits_for_the_node_for_a_while() {
     let (backlog, began) = (backlog_up_to(1), Instant::now());
     let listen = |txid| Listener::new(backlog.subscribe(), Vec::new(), Some(at(txid)), 0);
     let (mut near, mut far) = (listen(2), listen(9));
-    let commits = async { (2..=3).for_each(|txid| push(&backlog, txid, "t", false)) };
+    let commits = async { (2..=3).for_each(|txid| push(&backlog, txid, "t", Between::Nothing)) };
     assert_eq!(tokio::join!(biased; next(&mut near), commits).0, json!([3]));
     assert_eq!(next(&mut far).await, json!(["everything"]));
     assert_eq!(began.elapsed(), CATCH_UP);
@@ -82,9 +82,9 @@ async fn a_slow_listener_is_told_to_read_everything() {
     let backlog = backlog_up_to(1);
     let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
     assert_eq!(next(&mut listener).await, json!([]));
-    (2..100).for_each(|txid| push(&backlog, txid, "t", false));
+    (2..100).for_each(|txid| push(&backlog, txid, "t", Between::Nothing));
     assert_eq!(next(&mut listener).await, json!(["everything"]));
-    push(&backlog, 100, "t", false);
+    push(&backlog, 100, "t", Between::Nothing);
     assert_eq!(next(&mut listener).await, json!([100]));
     backlog.close();
     assert!(listener.next().await.is_none());
@@ -93,12 +93,12 @@ async fn a_slow_listener_is_told_to_read_everything() {
 #[tokio::test(start_paused = true)]
 async fn a_missed_event_of_several_commits_names_whole_tables() {
     let backlog = backlog_up_to(1);
-    push(&backlog, 5, "t", true);
+    push(&backlog, 5, "t", Between::SameTables);
     let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
     assert_eq!(next(&mut listener).await, json!([["t"]]));
     // This node may lag behind the one that the listener has read on.
     for txid in [9, 3000, 3001] {
-        push(&backlog, txid, "t", true);
+        push(&backlog, txid, "t", Between::SameTables);
     }
     assert_eq!(next(&mut listener).await, json!([["t"], ["t"], 3001]));
 }
@@ -108,7 +108,10 @@ async fn a_listener_that_resumes_hears_that_the_node_went_back_to_its_position()
     // The node has restarted, or its feed has seen the commit that it gave up.
     for last in [0, 6] {
         let backlog = backlog_up_to(last);
-        backlog.push(Event::new(at(5), 0, Changes::Everything, false), ROOM_LEN);
+        backlog.push(
+            Event::new(at(5), 0, Changes::Everything, Between::Nothing),
+            ROOM_LEN,
+        );
         let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(5)), 0);
         let events = next(&mut listener).await;
         assert_eq!(events.as_array().unwrap().last().unwrap(), "everything");
@@ -125,7 +128,7 @@ async fn many_listeners_get_everything_in_place_of_many_rows() {
     let push_rows = |txid, table: &str, count| {
         let rows = TableChange::Rows((0..count).map(|id| (id, Op::Insert)).collect());
         let changes = Changes::Tables([(table.to_owned(), rows)].into());
-        backlog.push(Event::new(at(txid), 0, changes, false), 1 << 20);
+        backlog.push(Event::new(at(txid), 0, changes, Between::Nothing), 1 << 20);
     };
     push_rows(2, "t", 1000);
     assert_eq!(next(&mut large).await, json!([0]));
@@ -140,7 +143,7 @@ async fn many_listeners_get_everything_in_place_of_many_rows() {
 async fn a_name_has_no_line_end_of_unicode() {
     let (backlog, name) = (backlog_up_to(1), "a\u{85}\u{2028}\u{2029}");
     let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(1)), 0);
-    push(&backlog, 2, name, true);
+    push(&backlog, 2, name, Between::SameTables);
     let text = text(&mut listener).await;
     assert!(text.contains(r#"["a\u0085\u2028\u2029"]"#), "{text}");
 }
@@ -154,7 +157,7 @@ async fn other_tables_only_move_the_position_of_the_heartbeat() {
         Some(at(1)),
         0,
     );
-    push(&backlog, 2, "a\n\"B", false);
+    push(&backlog, 2, "a\n\"B", Between::Nothing);
     let want = r#":
 id: 0000000000000001/8000000000000000
 
@@ -163,7 +166,29 @@ data: {"position":"0000000000000002/8000000000000000","time":"1970-01-01T00:00:0
 
 "#;
     assert_eq!(text(&mut listener).await, want);
-    push(&backlog, 3, "t", false);
+    push(&backlog, 3, "t", Between::Nothing);
     assert_eq!(text(&mut listener).await, format!(":\nid: {}\n\n", at(3)));
     assert_eq!(began.elapsed(), HEARTBEAT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commits_that_were_never_logged_are_everything_only_for_a_listener_that_resumes() {
+    let backlog = backlog_up_to(1);
+    let mut steady = Listener::new(backlog.subscribe(), Vec::new(), None, 0);
+    next(&mut steady).await;
+    push(&backlog, 2, "t", Between::Anything);
+    assert_eq!(next(&mut steady).await, json!([2]));
+    let mut resumed = Listener::new(backlog.subscribe(), vec!["other".into()], Some(at(1)), 0);
+    assert_eq!(next(&mut resumed).await, json!(["everything"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_backlog_gives_up_room_and_its_listeners_miss_nothing() {
+    let backlog = backlog_up_to(9);
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), Some(at(9)), 0);
+    next(&mut listener).await;
+    push(&backlog, 10, "t", Between::Nothing);
+    backlog.trim(0);
+    assert_eq!(backlog.events.read().kept.len(), 1);
+    assert_eq!(next(&mut listener).await, json!(["everything"]));
 }

@@ -21,6 +21,13 @@ pub(super) struct Cache {
 impl Cache {
     pub(super) fn set_len(&mut self, len: usize) {
         self.len = len.min(MAX_LEN);
+        // A feed's room shrinks when others start, also while it is idle.
+        for pages in [&mut self.older, &mut self.newer] {
+            let page_len = pages.values().next().map_or(0, |page| page.len());
+            if 2 * pages.len().saturating_sub(1) * page_len > self.len {
+                *pages = HashMap::new();
+            }
+        }
     }
 
     /// Moves the cache past a commit.

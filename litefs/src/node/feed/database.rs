@@ -8,7 +8,7 @@ use rows::{Changes, Tracker};
 
 use super::cache::{Before, Cache};
 use super::shown::announced_txid;
-use crate::api::changes::{Backlog, Event};
+use crate::api::changes::{Backlog, Between, Event};
 use crate::db::{Db, NodeContext, TapReader, TapRoom, TappedRange};
 
 /// How many pages are mapped, and how many ranges are taken, before other feeds get their turn.
@@ -75,6 +75,7 @@ impl Feed {
     /// there is more to do, unless a new position comes first.
     pub(super) fn work(&mut self, node: &NodeContext, room_len: usize) -> Option<Duration> {
         self.cache.set_len(room_len);
+        self.backlog.trim(room_len);
         let ranges = self.take_ranges(node, room_len);
         let waking = self.wake_listeners();
         let preparation = self.prepare();
@@ -102,15 +103,14 @@ impl Feed {
     }
 
     fn event_of(&mut self, range: TappedRange, room_len: usize) -> Event {
-        let event =
-            |changes, is_merged| Event::new(range.pos, range.timestamp_ms, changes, is_merged);
+        let event = |changes, between| Event::new(range.pos, range.timestamp_ms, changes, between);
         self.preparation = Preparation::Due(Instant::now());
         let (Some(writes), Some((tracker, txid))) = (&range.writes, &mut self.tracker) else {
             self.tracker = None; // frees its memory first
             self.tracker = Some((Tracker::new(range.page_count), range.pos.txid));
             self.cache = Cache::default();
             self.cache.set_len(room_len);
-            return event(Changes::Everything, false);
+            return event(Changes::Everything, Between::Nothing);
         };
         let mut before = Before {
             cache: &mut self.cache,
@@ -127,9 +127,16 @@ impl Feed {
             .iter()
             .for_each(|commit| self.cache.apply(commit));
         let tx_count = range.pos.txid.0 - std::mem::replace(txid, range.pos.txid).0;
-        match writes.lacks_states {
-            true => event(Changes::Everything, false),
-            false => event(changes, tx_count > writes.commits.len() as u64),
+        let has_unlogged =
+            (writes.counted_commits()).is_none_or(|count| u64::from(count) > tx_count);
+        if writes.lacks_states {
+            event(Changes::Everything, Between::Nothing)
+        } else if has_unlogged {
+            event(changes, Between::Anything)
+        } else if tx_count > writes.commits.len() as u64 {
+            event(changes, Between::SameTables)
+        } else {
+            event(changes, Between::Nothing)
         }
     }
 
