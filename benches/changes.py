@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Measures the feed of changes: its start, its delay, and what its listeners cost.
 
-usage: changes.py [--mib MIB ...] [--listeners N] [--seconds S] LITEFS [DIR]
+usage: changes.py [--mib MIB ...] [--listeners N] [--seconds S] [--rounds N] LITEFS [DIR]
 """
 
 import argparse
 import contextlib
+import itertools
 import multiprocessing
 import os
 import selectors
@@ -97,31 +98,12 @@ def drain(streams: list[socket.socket]) -> None:
             key.data.recv(1 << 20)
 
 
-def spin() -> None:
-    pin(os.getpid(), 1)
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
-    while True:
-        pass
-
-
 @contextlib.contextmanager
-def busy_core() -> Iterator[None]:
-    """Fills the idle time of the replica's core. Virtual cores may share a physical one, and the
-    primary would then be slower whenever the replica has more to do."""
-    spinner = multiprocessing.get_context("fork").Process(target=spin)
-    spinner.start()
-    try:
-        yield
-    finally:
-        spinner.kill()
-
-
-@contextlib.contextmanager
-def listeners(node: Node, count: int) -> Iterator[None]:
+def listeners(node: Node, name: str, count: int) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         streams = []
         for _ in range(count):
-            streams.append(stack.enter_context(listen(node, CHANGES)))
+            streams.append(stack.enter_context(listen(node, f"/v1/changes?db={name}")))
             assert b" 200 " in streams[-1].recv(4096)
         reader = multiprocessing.get_context("fork").Process(target=drain, args=(streams,))
         reader.start()
@@ -129,15 +111,50 @@ def listeners(node: Node, count: int) -> Iterator[None]:
         yield
 
 
-def rates(db: sqlite3.Connection, primary: Node, replica: Node, seconds: float) -> list[float]:
-    """Returns commits a second on the primary and on the replica, and the primary's CPU time for
-    each in microseconds."""
-    began, cpu, count = time.monotonic(), primary.process.cpu_seconds(), 0
+@contextlib.contextmanager
+def database(primary: Node, name: str) -> Iterator[sqlite3.Connection]:
+    db = sqlite3.connect(primary.mount / name, isolation_level=None, timeout=60)
+    with contextlib.closing(db):
+        db.executescript(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;"
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, v)"
+        )
+        yield db
+
+
+def rates(
+    db: sqlite3.Connection, name: str, primary: Node, replica: Node, seconds: float
+) -> tuple[float, float]:
+    """Returns commits a second on the primary and on the replica."""
+    began, count = time.monotonic(), 0
     while (took := time.monotonic() - began) < seconds:
         update(db, count := count + 1, 1)
-    replica.catch_up(primary, DB)
-    cpu_us = (primary.process.cpu_seconds() - cpu) / count * 1e6
-    return [count / took, count / (time.monotonic() - began), cpu_us]
+    replica.catch_up(primary, name)
+    return count / took, count / (time.monotonic() - began)
+
+
+def compare_listeners(primary: Node, replica: Node, args: argparse.Namespace) -> None:
+    """Each number of listeners has its own database, because a feed outlives its listeners. The
+    databases are written in short turns and in every order, so noise and compaction hit all."""
+    found: dict[int, list[tuple[float, float]]] = {0: [], 1: [], args.listeners: []}
+    with contextlib.ExitStack() as stack:
+        dbs = {count: stack.enter_context(database(primary, f"{count}.db")) for count in found}
+        for count, db in dbs.items():
+            fill(db, 1)
+            replica.catch_up(primary, f"{count}.db")
+            stack.enter_context(listeners(replica, f"{count}.db", count))
+        orders = itertools.cycle(itertools.permutations(found))
+        for count in itertools.chain(*itertools.islice(orders, args.rounds)):
+            found[count].append(rates(dbs[count], f"{count}.db", primary, replica, args.seconds))
+    print("| listeners on the replica | commits a second; ratio (quartiles) | applied a second |")
+    for count, turns in found.items():
+        cells = []
+        for at in (0, 1):
+            ratios = [it[at] / plain[at] for it, plain in zip(turns, found[0], strict=True)]
+            low, middle, high = statistics.quantiles(ratios)
+            rate = statistics.median(it[at] for it in turns)
+            cells.append(f"{rate:,.0f}; {middle:.2f} ({low:.2f} to {high:.2f})")
+        print(f"| {count:,} | {' | '.join(cells)} |", flush=True)
 
 
 def has_feed(node: Node) -> bool:
@@ -152,47 +169,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("litefs", type=Path)
     parser.add_argument("dir", nargs="?")
-    parser.add_argument("--mib", type=int, nargs="+", default=[1, 1024, 10240])
+    parser.add_argument("--mib", type=int, nargs="*", default=[1, 1024, 10240])
     parser.add_argument("--listeners", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=5)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=1)
+    parser.add_argument("--rounds", type=int, default=24)
     args = parser.parse_args()
     with scratch(args.dir) as top, Cluster(args.litefs, top) as cluster:
         primary, replica = cluster.primary, cluster.add_replica()
         pin(os.getpid(), 0)
         pin(primary.process.child.pid, 0)
         pin(replica.process.child.pid, 1)
-        path = primary.mount / DB
-        with contextlib.closing(sqlite3.connect(path, isolation_level=None, timeout=60)) as db:
-            db.executescript(
-                "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;"
-                "CREATE TABLE t(id INTEGER PRIMARY KEY, v)"
-            )
-
-            def settle(mib: int) -> None:
+        compare_listeners(primary, replica, args)
+        print("\n| MiB | start | its CPU time | its memory | commit to apply | commit to event |")
+        with database(primary, DB) as db:
+            for mib in sorted(args.mib):
                 fill(db, mib)
                 replica.catch_up(primary, DB)
                 wait("the last feed to end", lambda: not has_feed(replica), 0.5)
-
-            rounds: dict[int, list[list[float]]] = {0: [], 1: [], args.listeners: []}
-            for count in list(rounds) * args.rounds:
-                if count == 0:
-                    settle(1)
-                    # Otherwise only the later runs would pay for compacting the one before.
-                    rates(db, primary, replica, args.seconds)
-                with busy_core(), listeners(replica, count):
-                    rounds[count].append(rates(db, primary, replica, args.seconds))
-            print(
-                "| listeners on the replica | commits a second | applied a second | primary's CPU a commit, µs |"
-            )
-            for count, results in rounds.items():
-                medians = (f"{statistics.median(it):.0f}" for it in zip(*results, strict=True))
-                print(f"| {count} | {' | '.join(medians)} |", flush=True)
-            print(
-                "\n| MiB | start | its CPU time | its memory | commit to apply | commit to event |"
-            )
-            for mib in sorted(args.mib):
-                settle(mib)
                 print(f"| {mib} | {start_and_delay(db, replica, mib)} |", flush=True)
 
 
