@@ -265,7 +265,7 @@ impl ProxyNode for Proxied {
     }
 
     fn gate_len(&self) -> usize {
-        self.ports.node.memory.for_gate()
+        self.ports.node.memory.for_output()
     }
 
     fn changes(&self) -> Changes {

@@ -24,6 +24,7 @@ use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::body::BodyError;
 use super::port::{Confirming, Marking, ProxyNode};
+use super::window::Window;
 use crate::base::timeouts::COMMIT_PATIENCE;
 
 /// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
@@ -108,6 +109,7 @@ pub(super) struct Held<B> {
     queue: VecDeque<Entry>,
     /// Bytes of data in `queue`.
     len: usize,
+    window: Window,
 }
 
 struct Entry {
@@ -132,6 +134,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             gate,
             queue: VecDeque::new(),
             len: 0,
+            window: Window::new(),
         }
     }
 
@@ -186,6 +189,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
 
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
         while self.queue.back().is_none_or(|last| last.room.is_some())
+            && self.window.is_open(self.len)
             && let Some(mut entry) = self.read(cx)
         {
             entry.confirming = self.gate.mark().map(|marking| marking.flatten().boxed());
@@ -225,6 +229,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
             return Poll::Ready(Some(Err(error.into())));
         }
         this.len -= first.len();
+        this.window.count_sent(first.len(), Instant::now());
         Poll::Ready(this.queue.pop_front().and_then(|entry| entry.frame))
     }
 

@@ -48,6 +48,7 @@ mod spans;
 mod tests;
 pub mod token;
 mod upgrade;
+mod window;
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};

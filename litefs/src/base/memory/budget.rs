@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
 //! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
-//! | a quarter | responses that `gated` holds | each moves one chunk in a round trip |
+//! | half | responses that `gated` holds, mostly on the primary | each moves one chunk in a round trip |
 //! | half | the bytes on their way to a replica | the primary waits for the replica |
 //! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
@@ -50,7 +50,12 @@ impl Budget {
         usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
     }
 
-    /// Returns the most bytes that wait for a confirmation: ranges, or the output of programs.
+    /// Returns the most bytes of programs' output that wait for a confirmation.
+    pub(crate) fn for_output(self) -> usize {
+        2 * self.for_gate()
+    }
+
+    /// Returns the most bytes of ranges that wait for a confirmation on a replica.
     pub(crate) fn for_gate(self) -> usize {
         self.for_transaction().min(64 << 20)
     }
