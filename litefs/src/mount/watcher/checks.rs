@@ -42,6 +42,11 @@ impl Watcher {
             self.queue.lock().busy.remove(&look);
             return self.ask(look, HOOKED_POLL);
         }
+        // The marks of responses capture this database in batches (`node::marks`). Each further
+        // range would cost every voter a sync.
+        if db.gate().is_on() && self.grown(&db, &look) > 0 {
+            return self.poll_wal_after(&db, look, WAL_POLL_MAX);
+        }
         let begin = computed();
         match self.capture_new(&db, &look) {
             Err(error) => {
@@ -53,12 +58,12 @@ impl Watcher {
                 self.ask(look, BUSY_WAIT.1);
             }
             Ok(bytes @ 1..) => {
-                if let Err(error) = db.upkeep().forget_history() {
-                    tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
-                }
-                self.queue.lock().busy.remove(&look);
                 let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
-                self.ask(look, WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)));
+                self.poll_wal_after(
+                    &db,
+                    look,
+                    WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)),
+                );
             }
             Ok(0) => {
                 let rest = computed().saturating_sub(begin) * REST_FACTOR;
@@ -69,6 +74,15 @@ impl Watcher {
                 self.rest_at_wal(&db, look);
             }
         }
+    }
+
+    /// Schedules the next check of a WAL whose log has grown.
+    fn poll_wal_after(&self, db: &Db, look: Look, pause: Duration) {
+        if let Err(error) = db.upkeep().forget_history() {
+            tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
+        }
+        self.queue.lock().busy.remove(&look);
+        self.ask(look, pause);
     }
 
     /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
