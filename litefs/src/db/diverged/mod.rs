@@ -180,6 +180,8 @@ pub(super) struct Divergence {
 pub(super) struct Diverged<'a> {
     pub(super) files: &'a DbFiles,
     pub(super) log: &'a Log,
+    /// A transaction that stands for an unknown number of commits, or zero.
+    pub(super) uncounted: Txid,
 }
 
 impl Diverged<'_> {
@@ -381,7 +383,7 @@ impl Diverged<'_> {
                 && self.files.node.role.was_primary.load(Ordering::Acquire),
             lost_count: divergence
                 .fork
-                .filter(|_| divergence.reason != Reason::NotInLog)
+                .filter(|fork| divergence.reason != Reason::NotInLog && fork.txid >= self.uncounted)
                 .map(|fork| divergence.last.txid.0.saturating_sub(fork.txid.0)),
             transactions: Logged {
                 is_whole: apart.is_all_there_is

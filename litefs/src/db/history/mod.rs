@@ -47,6 +47,8 @@ pub struct History {
     pub(super) log_readers: LogReaders,
     /// The TXID at which the backup ends, or `u64::MAX`.
     backup_at: AtomicU64,
+    /// The TXID under which this start has captured an unknown number of commits, or 0.
+    uncounted: AtomicU64,
     /// Records that the backup lacks, and that a reset has removed from the log. A leaf lock.
     spared: Mutex<Spared>,
     /// Bytes of LTX that were captured since the start, now and at the last upkeep.
@@ -78,6 +80,7 @@ impl History {
             status,
             ancestors: Mutex::default(),
             log_readers: LogReaders::default(),
+            uncounted: AtomicU64::new(0),
             backup_at: AtomicU64::new(u64::MAX),
             spared: Mutex::default(),
             captured_bytes: AtomicU64::new(0),
@@ -103,7 +106,17 @@ impl History {
     /// Returns the handle for saving diverged transactions.
     pub(super) fn diverged(&self) -> Diverged<'_> {
         let (files, log) = (&self.files, &*self.log);
-        Diverged { files, log }
+        let uncounted = Txid(self.uncounted.load(Ordering::Relaxed));
+        Diverged {
+            files,
+            log,
+            uncounted,
+        }
+    }
+
+    /// Notes that one transaction stands for all commits that the log has lost.
+    pub(super) fn note_uncounted(&self, txid: Txid) {
+        self.uncounted.store(txid.0, Ordering::Relaxed);
     }
 
     pub(super) fn encode(

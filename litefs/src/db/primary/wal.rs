@@ -177,6 +177,13 @@ impl Primary<'_> {
         Ok(())
     }
 
+    /// Does the same with a range for each commit. A power cut has taken the log's own ranges, and
+    /// replicas may have stopped at any of their ends. Only a common end shows what they lack.
+    pub(in crate::db) fn capture_each_commit(&self, inner: &mut Writable) -> Result<(), DbError> {
+        while self.capture_wal_with(inner, |_| Some(Extent::NextCommit))? == Step::More {}
+        Ok(())
+    }
+
     /// Captures the commits in a wal-index header that litefs read under SQLite's write lock.
     pub(in crate::db) fn capture_wal_to(
         &self,
@@ -256,7 +263,7 @@ impl Primary<'_> {
                 return Ok(Step::Done);
             }
             Extent::Index(index) => Some(index),
-            Extent::Frames => None,
+            Extent::Frames | Extent::NextCommit => None,
         };
         let Some(index) = last else {
             if (start.checksum1, start.checksum2) == UNSIGNED {
@@ -267,7 +274,9 @@ impl Primary<'_> {
                     (start.checksum1, start.checksum2) = (sum.0, sum.1);
                 }
             }
-            return self.read_range(inner, wal, &header, start, None);
+            let mut scan = Scan::new(&header, start, None);
+            scan.ends_at_commit = matches!(extent, Extent::NextCommit);
+            return self.read_scanned(inner, wal, scan);
         };
         inner.settle_pending();
         if index.mx_frame == start.frame_no {
@@ -379,11 +388,19 @@ impl Primary<'_> {
         start: WalCursor,
         last: Option<u32>,
     ) -> Result<Step, DbError> {
-        let page_size = header.page_size;
+        self.read_scanned(inner, wal, Scan::new(header, start, last))
+    }
+
+    fn read_scanned(
+        &self,
+        inner: &mut Writable,
+        wal: &File,
+        mut scan: Scan<'_>,
+    ) -> Result<Step, DbError> {
+        let (page_size, start, last) = (scan.header.page_size, scan.start, scan.last);
         let frame_len = FRAME_HEADER_LEN + page_size.len();
         let mut frames = std::mem::take(&mut inner.frames);
         frames.clear();
-        let mut scan = Scan::new(header, start, last);
         let mut at_end = false;
         while !(at_end || scan.commit.is_some() && frames.len() >= RANGE_LEN) {
             if frames.len() >= RANGE_LEN {
@@ -614,6 +631,8 @@ enum Extent {
     Index(WalIndexHeader),
     /// As far as the frames themselves are valid.
     Frames,
+    /// As `Frames`, but only up to the next commit.
+    NextCommit,
 }
 
 /// A commit found among frames.
@@ -638,6 +657,8 @@ pub(super) struct Scan<'a> {
     pub(super) last: Option<u32>,
     /// Frames without checksums count too, after those that have them.
     pub(super) ends_unsigned: bool,
+    /// The walk ends with the first commit.
+    ends_at_commit: bool,
     running: WalChecksum,
     pub(super) pgnos: Vec<Pgno>,
     tx_count: u64,
@@ -652,6 +673,7 @@ impl<'a> Scan<'a> {
             start,
             last,
             ends_unsigned: false,
+            ends_at_commit: false,
             running,
             pgnos: Vec::new(),
             tx_count: 0,
@@ -659,7 +681,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Scans the next frames. Returns `false` at the first invalid one.
+    /// Scans the next frames. Returns `false` at the first invalid one, and at the walk's end.
     pub(super) fn take(&mut self, frames: &[u8]) -> bool {
         for frame in frames.chunks_exact(FRAME_HEADER_LEN + self.header.page_size.len()) {
             let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
@@ -697,6 +719,9 @@ impl<'a> Scan<'a> {
                     },
                     is_forwarded: false,
                 });
+                if self.ends_at_commit {
+                    return false;
+                }
             }
         }
         true

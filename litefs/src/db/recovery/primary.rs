@@ -41,7 +41,7 @@ const MAX_RESETS: i32 = 1 << 12;
 const SKIPPED_TXID_COUNT: u64 = 1 << 20;
 /// Why the files of a primary have changes that its log lacks.
 const REPLACED: &str = "database was replaced, or changed while litefs was stopped";
-const LOST: &str = "database has transactions that the log lost";
+pub(super) const LOST: &str = "database has transactions that the log lost";
 
 impl Recovery<'_> {
     pub(super) fn recover_primary(
@@ -130,7 +130,7 @@ impl Recovery<'_> {
             && let Some(expected) = self.expected_pages(inner, view.page_size, &actual)?
         {
             inner.checksums = expected;
-            self.primary.capture_wal_by_frames(inner)?;
+            self.primary.capture_each_commit(inner)?;
         }
         if actual.total() == inner.pos.post_apply_checksum && view.page_count == inner.page_count {
             inner.checksums = actual;

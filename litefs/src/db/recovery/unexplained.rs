@@ -53,6 +53,9 @@ impl Recovery<'_> {
             (inner.cursor, inner.stamp) = (cursor_of(&view), self.files.stamp());
             return Ok(());
         }
+        if why == super::primary::LOST {
+            self.history.note_uncounted(inner.pos.txid.next());
+        }
         if is_explained {
             tracing::warn!(
                 db = %self.name, path = %self.paths.main.display(), pos = %inner.pos,

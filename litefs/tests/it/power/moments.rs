@@ -513,3 +513,29 @@ fn a_database_that_could_not_be_compared_after_a_power_cut_is_compared_by_the_ne
     assert_eq!(check(&primary, &NORMAL), n, "{}", primary.log());
     go_on(&primary, &replica, &NORMAL);
 }
+
+#[test]
+fn commits_that_only_the_wal_has_get_their_positions_back_after_a_power_cut() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some((image, mut primary, mut replica, mut db)) = with_normal(dir.path()) else {
+        return;
+    };
+    commit(&primary, &replica, &mut db, 2);
+    sync_below(&image.at.join("data"));
+    db.execute_batch("PRAGMA synchronous=FULL").unwrap();
+    let n = commit(&primary, &replica, &mut db, 3);
+    replica.kill();
+    step(&mut db, n + 1).unwrap();
+    image.cut();
+    primary.kill();
+    drop(db);
+    come_back(&image, &mut primary);
+    assert_eq!(check(&primary, &NORMAL), n + 1);
+    replica.launch();
+    assert_same(&primary, &replica, NORMAL.name);
+    assert!(
+        !replica.log().contains("is not in this history"),
+        "{}",
+        replica.log()
+    );
+}
