@@ -72,6 +72,8 @@ function tiles(state, status) {
   const primary = nodeWith(status, status.primary);
   const voters = status.nodes.filter((node) => node.votes);
   const there = voters.filter((node) => node.role !== "unreachable");
+  const illCount = there.filter((node) => node.illness).length;
+  const ill = illCount > 0 ? `, ${illCount} of them ill` : "";
   // A single node or a fixed primary was chosen so, and needs no warning.
   const noNode = voters.length > 1 ? h("span.warn", {}, "no node") : "no node";
   return h(
@@ -88,7 +90,7 @@ function tiles(state, status) {
       margin !== null && margin > 0 ? count(margin, "more node") : margin === 0 ? noNode : "–",
       status.lease === "static"
         ? "the primary is fixed"
-        : `${there.length} of ${count(voters.length, "voter")} answer`,
+        : `${there.length} of ${count(voters.length, "voter")} answer${ill}`,
     ),
     tile(
       "Databases",

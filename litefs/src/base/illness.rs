@@ -71,7 +71,8 @@ impl Cause {
     pub fn remedy(self) -> &'static str {
         match self {
             Cause::Program => {
-                "fix the program, then restart the node or run `litefs promote` on it"
+                "fix the program, whose output is on the node's page in the dashboard; then restart \
+                 the node or run `litefs promote` on it"
             }
             Cause::DiskFull | Cause::NoInodes => "remove files from the volume, or enlarge it",
             Cause::DiskReadOnly | Cause::DiskHung | Cause::DiskError => {
@@ -177,6 +178,8 @@ struct State {
     disk: Option<Illness>,
     /// When the disk became ill.
     disk_ill_since: Option<Instant>,
+    /// When it last became well.
+    disk_well_since: Option<Instant>,
     free_len: Option<u64>,
     programs: Failures,
     is_draining: bool,
@@ -260,6 +263,12 @@ impl Condition {
         self.state.lock().disk.is_some()
     }
 
+    /// Returns how long ago an illness of the disk has ended, if one has in this run.
+    #[must_use]
+    pub fn disk_well_for(&self) -> Option<Duration> {
+        Some(self.state.lock().disk_well_since?.elapsed())
+    }
+
     /// Returns how many bytes were free on the disk at the last look.
     #[must_use]
     pub fn free_len(&self) -> Option<u64> {
@@ -271,6 +280,9 @@ impl Condition {
         let mut state = self.state.lock();
         if illness.is_none() {
             state.primary_url = None;
+            if state.disk.is_some() {
+                state.disk_well_since = Some(Instant::now());
+            }
         }
         let since = state.disk_ill_since.unwrap_or_else(Instant::now);
         state.disk_ill_since = illness.is_some().then_some(since);

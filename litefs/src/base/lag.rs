@@ -31,6 +31,8 @@ struct Times {
     followed_at_ms: Option<i64>,
     /// Whether it was the primary at that moment.
     has_led: bool,
+    /// For how long its commits had then been waiting for a majority.
+    stalled_ms: i64,
 }
 
 impl Times {
@@ -57,8 +59,10 @@ impl Lag {
     }
 
     /// Notes that this node is the primary right now. Its lag counts from the last such moment.
-    pub fn led(&self) {
+    /// For the last `stalled_ms`, it could acknowledge no write although it had its lease.
+    pub fn led(&self, stalled_ms: u32) {
         let mut times = self.times.lock();
+        times.stalled_ms = stalled_ms.into();
         times.current_at_ms = Some(clock::boot_ms());
         times.current_primary_ms = None;
         (times.heard_at_ms, times.has_led) = (times.current_at_ms, true);
@@ -76,7 +80,7 @@ impl Lag {
     pub fn quiet_ms(&self, commit_ms: i64) -> Option<i64> {
         let times = self.times.lock();
         let later_ms = match times.has_led {
-            true => 0,
+            true => -times.stalled_ms,
             false => commit_ms.saturating_sub(times.primary_ms).max(0),
         };
         Some(
@@ -174,7 +178,7 @@ mod tests {
     fn the_lag_of_a_former_primary_counts_from_the_end_of_its_role() {
         let lag = Lag::default();
         lag.heard(1000, true);
-        lag.led();
+        lag.led(0);
         lag.heard(9_000_000, false);
         assert_eq!(after(&lag, 2500), Some(2500));
     }

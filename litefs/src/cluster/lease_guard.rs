@@ -8,10 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use consensus::{Durability, Lease};
+
 use super::decide::timing::GUARD_GRACE;
 use super::decide::{doubts, epochs};
 use super::election::{Election, LOOK, POLL};
 use crate::base::complaint::is_news;
+use crate::base::observations::span_ms;
 use crate::db::{CommitGate, DbError};
 
 /// A replica sleeps longer after so many looks without a lease and without writers. The thread that
@@ -82,7 +85,8 @@ impl Election {
                         "no majority has renewed the lease in time, so writes stop: this node has \
                          stalled, or the other voters are silent"
                     );
-                    (node.hooks.observations).note(incident::What::LeaseEnded { epoch });
+                    let quiet_ms = self.ports.quiet_ms();
+                    (node.hooks.observations).note(incident::What::LeaseEnded { epoch, quiet_ms });
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left);
@@ -111,8 +115,8 @@ impl Election {
                 .open_left(epoch, || self.lease().map(|lease| lease.epoch));
             let lease = self.cluster.checked_lease();
             let leads = node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed);
-            if leads {
-                self.ports.lag.led();
+            if let Some(lease) = lease.filter(|_| leads) {
+                self.ports.lag.led(self.stalled_ms(lease));
             }
             let commit_count = leads.then(|| node.role.commit_count.load(Ordering::Relaxed));
             let is_resting = rest.look(commit_count, Instant::now());
@@ -139,6 +143,18 @@ impl Election {
                 return;
             }
         }
+    }
+
+    /// Returns the time since a majority renewed the lease or confirmed a commit, if writes need
+    /// a majority.
+    fn stalled_ms(&self, lease: Lease) -> u32 {
+        let durability = self.cluster.watch().borrow().state.durability;
+        if !matches!(durability, Durability::Quorum | Durability::Gated) {
+            return 0;
+        }
+        let left = lease.until.saturating_duration_since(Instant::now());
+        span_ms(self.cluster.timing().lease.saturating_sub(left).as_millis())
+            .min(self.ports.node.hooks.observations.unconfirmed_ms())
     }
 
     /// Settles commits that did not get their quorum in time. Blocks.

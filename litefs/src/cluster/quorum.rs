@@ -332,7 +332,9 @@ impl CommitGate for Quorum {
         span.text("db.namespace", db.name());
         span.text("litefs.txid", pos.txid);
         let has_majority = self.wait_for_majority(db, pos);
-        if !has_majority {
+        if has_majority {
+            self.node.hooks.observations.note_confirmation();
+        } else {
             span.fail("the commit is in doubt");
         }
         self.waits.add(began.elapsed(), has_majority);

@@ -168,7 +168,7 @@ impl Roles {
         let has_unconfirmed =
             |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
         let is_settling = self.ports.store.all().iter().any(has_unconfirmed);
-        self.ports.lag.led();
+        self.ports.lag.led(0);
         node.role.standing.set(match is_settling {
             true => Standing::Settling,
             false => Standing::Primary,

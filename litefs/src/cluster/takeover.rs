@@ -196,9 +196,10 @@ impl Attempt<'_> {
             Action::Open => {
                 let promotion = self.promotion.take().context("the epoch is not accepted")?;
                 let state = &self.view.state;
-                let mut levels = state.databases.values().chain([&state.durability]);
-                let is_quorum = levels.all(|level| *level == consensus::Durability::Quorum);
-                election.ports.begin_opening(self.is_handed, is_quorum);
+                let levels = state.databases.values().chain([&state.durability]);
+                election
+                    .ports
+                    .begin_opening(self.is_handed, levels.copied());
                 let is_open = election
                     .roles
                     .open_writes(promotion, |seen| election.leased_epoch(seen))?;

@@ -108,6 +108,7 @@ impl Gate {
             is_news = known.told_in(epoch) != before;
         });
         if is_news {
+            self.files.node.hooks.observations.note_confirmation();
             self.gates().news.publish(&self.files.name);
         }
     }

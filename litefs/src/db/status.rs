@@ -226,7 +226,9 @@ impl Status {
         commit_count.fetch_add(commits, Ordering::Relaxed);
         (self.files.node.role.commit_count).fetch_add(commits, Ordering::AcqRel);
         if commits > 0 {
-            self.files.node.hooks.observations.note_commit();
+            let DbFiles { node, name, .. } = &self.files;
+            (node.hooks.observations)
+                .note_commit(|| self.gate.is_on() || node.gate_of(name).is_some());
         }
         lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
         on_position(&self.files.name, now);

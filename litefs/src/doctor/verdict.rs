@@ -102,7 +102,7 @@ fn availability(status: &Status) -> Vec<Problem> {
         let text = format!(
             "this node reaches {there_count} of the {voter_count} members that vote, and a primary \
              needs a majority: start the others, or mend the network. If they are gone for good, \
-             run `litefs cluster recover`"
+             run `litefs cluster recover`, which loses the commits that only they have"
         );
         return vec![down(problem("no-majority", &silent, text))];
     }

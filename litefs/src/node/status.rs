@@ -316,7 +316,22 @@ impl Desk {
         };
         let view = cluster.view();
         let ids = view.voters.keys().chain(view.learners.keys());
-        ids.filter_map(|id| Some((show_id(*id), millis(cluster.silence_of(*id)?))))
+        // A new primary has never heard the former one. The records of incidents have.
+        let recorded = self
+            .ports
+            .node
+            .hooks
+            .observations
+            .silent_since_ms
+            .lock()
+            .clone();
+        let ago_ms = |id: u64| match cluster.silence_of(id) {
+            Some(silence) => Some(millis(silence)),
+            None => (clock::wall_ms() - recorded.get(&show_id(id))?)
+                .try_into()
+                .ok(),
+        };
+        ids.filter_map(|id| Some((show_id(*id), ago_ms(*id)?)))
             .collect()
     }
 

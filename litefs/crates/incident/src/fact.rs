@@ -28,19 +28,26 @@ pub struct Fact {
 )]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum What {
-    /// The node has started. Its last run had this `ending`.
-    Started { ending: Ending },
+    /// The node has started. Its last run had this `ending`, at most `down_ms` earlier.
+    Started {
+        ending: Ending,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        down_ms: Option<u32>,
+    },
     /// The node was told to stop.
     Stopping,
     /// The node has opened writes. `former` is the host name of the primary that it knew before.
     /// `is_planned` holds for a handoff and for a first start. `is_seen` says that the node ran
-    /// when the writes stopped; otherwise `quiet_ms` is only an upper bound.
+    /// when the writes stopped; otherwise `quiet_ms` is only an upper bound. `is_quorum` and
+    /// `is_gated` name the weakest durability of all databases.
     Opened {
         epoch: u64,
         former: Option<String>,
         is_planned: bool,
         is_seen: bool,
         is_quorum: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_gated: bool,
         quiet_ms: u32,
     },
     /// The node has made its first commit after a failover. The newest commit that it took over is
@@ -49,7 +56,11 @@ pub enum What {
     /// An operator has let the cluster go on without its majority.
     Recovered,
     /// No majority has renewed the lease of this primary.
-    LeaseEnded { epoch: u64 },
+    LeaseEnded {
+        epoch: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        quiet_ms: Option<u32>,
+    },
     /// The node has caught up with a primary, and has saved any diverged transactions. Its
     /// databases had been behind for `stale_ms`, if it had caught up before in this run.
     Followed {
@@ -82,15 +93,29 @@ pub enum What {
     },
     /// It works again.
     Mended { topic: Topic },
-    /// The node at `url` has saved diverged transactions. It lists only the first entries.
+    /// The node at `url` has saved diverged transactions. It lists only the first entries. The
+    /// others have `unlisted_tx_count` transactions, if that is known exactly.
     Diverged {
         url: String,
         entries: Vec<LostEntry>,
         unlisted_count: u32,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unlisted_tx_count: Option<u64>,
     },
     /// A fact of a later release.
     #[serde(other)]
     Unknown,
+}
+
+/// Which commits a failover keeps, from the weakest promise to the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Promise {
+    /// Any of the last commits may be lost.
+    Nothing,
+    /// It keeps all that clients of the proxy have seen.
+    Gated,
+    /// It keeps all that were acknowledged to programs.
+    Quorum,
 }
 
 /// How a run of a node has ended.
@@ -171,7 +196,9 @@ impl Fact {
     pub(crate) fn quiet_since(&self) -> Option<i64> {
         match self.what {
             What::Opened { quiet_ms, .. } => Some(quiet_ms),
-            What::Followed { stale_ms: ms, .. } | What::Cut { quiet_ms: ms, .. } => ms,
+            What::Followed { stale_ms: ms, .. }
+            | What::Cut { quiet_ms: ms, .. }
+            | What::LeaseEnded { quiet_ms: ms, .. } => ms,
             _ => None,
         }
         .map(|ms| self.time_ms - i64::from(ms))

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::derive::drafts;
-use crate::{Fact, Incident, Topic, What, silences, troubles};
+use crate::{Fact, Incident, Kind, Topic, What, silences, troubles};
 
 const VERSION: u32 = 1;
 /// The bytes of JSON for the facts of incidents, and for all others.
@@ -198,6 +198,13 @@ impl Journal {
             .iter()
             .map(|draft| draft.began_ms)
             .collect()
+    }
+
+    /// Returns the id of each node that is silent now, and since when it is.
+    pub fn silences(&self) -> impl Iterator<Item = (String, i64)> {
+        (drafts(&self.facts).into_iter())
+            .filter(|draft| draft.kind == Kind::SilentNode && draft.end.is_none())
+            .map(|draft| (draft.facts[0].subject().to_owned(), draft.began_ms))
     }
 
     /// Returns the incidents, newest first.

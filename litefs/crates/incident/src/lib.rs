@@ -23,7 +23,7 @@ mod tests;
 mod troubles;
 mod words;
 
-pub use fact::{Ending, Fact, LostEntry, Topic, What};
+pub use fact::{Ending, Fact, LostEntry, Promise, Topic, What};
 pub use journal::{Journal, Pending};
 pub use record::{Incident, Kind, Line, Lost};
 pub use words::{plain, show_duration, show_time};

@@ -2,7 +2,7 @@
 
 use crate::derive::Draft;
 use crate::words::{count_of, list};
-use crate::{Fact, Kind, Lost, LostEntry, What};
+use crate::{Fact, Kind, Lost, LostEntry, Promise, What};
 
 /// Reports of one node that follow each other so closely are one incident.
 const SAME_MS: i64 = 10_000;
@@ -33,22 +33,34 @@ fn cause<'a>(all: &'a [Fact], report: &Fact, entry: &LostEntry) -> Option<&'a Fa
     (first.time_ms <= report.time_ms + SAME_MS).then_some(first)
 }
 
-/// Returns whether a takeover has kept every acknowledged commit. After a recovery it has not asked
-/// a majority.
-pub(crate) fn is_quorum(all: &[Fact], opened: &Fact) -> bool {
+/// Returns which commits a takeover has kept. After a recovery it has not asked a majority.
+pub(crate) fn promise(all: &[Fact], opened: &Fact) -> Promise {
     let earlier = all
         .iter()
         .rev()
         .skip_while(|fact| fact.id != opened.id)
         .skip(1);
     let mut since_last = earlier.take_while(|fact| !matches!(fact.what, What::Opened { .. }));
-    matches!(
-        opened.what,
+    match opened.what {
+        _ if since_last.any(|fact| fact.what == What::Recovered) => Promise::Nothing,
         What::Opened {
-            is_quorum: true,
+            is_quorum: true, ..
+        } => Promise::Quorum,
+        What::Opened { is_gated: true, .. } => Promise::Gated,
+        _ => Promise::Nothing,
+    }
+}
+
+/// Returns the number of transactions in the entries that a report does not list, if it is known.
+fn unlisted_tx_count(report: &Fact) -> Option<u64> {
+    match report.what {
+        What::Diverged {
+            unlisted_count: 1..,
+            unlisted_tx_count,
             ..
-        }
-    ) && !since_last.any(|fact| fact.what == What::Recovered)
+        } => unlisted_tx_count,
+        _ => Some(0),
+    }
 }
 
 pub(crate) fn of_failover<'a>(all: &'a [Fact], opened: &Fact) -> Losses<'a> {
@@ -105,7 +117,7 @@ impl<'a> Losses<'a> {
             first.name,
             self.count()
         );
-        draft.impact = self.impact(cause.is_some_and(|opened| is_quorum(all, opened)));
+        draft.impact = self.impact(cause.map_or(Promise::Nothing, |opened| promise(all, opened)));
         (draft.advice, draft.lost) = (self.advice(), self.lost());
         draft.evidence.extend(cause);
         draft
@@ -125,33 +137,31 @@ impl<'a> Losses<'a> {
         let mut entries = Vec::from_iter(self.entries.iter().map(|(_, entry)| *entry));
         entries.sort_by_key(|entry| (&entry.database, entry.epoch, std::cmp::Reverse(&entry.last)));
         entries.dedup_by_key(|entry| (entry.database.clone(), entry.epoch));
-        let counts = entries.iter().filter_map(|entry| entry.count);
-        let sum = counts.fold(0, u64::saturating_add);
-        let has_unlisted = |f: &Fact| {
-            matches!(
-                f.what,
-                What::Diverged {
-                    unlisted_count: 1..,
-                    ..
-                }
-            )
-        };
-        if self.facts().any(has_unlisted) || entries.iter().any(|entry| entry.count.is_none()) {
-            return "an unknown number of transactions".to_owned();
-        }
-        match entries.iter().all(|entry| entry.is_exact) {
-            true => count_of(sum, "transaction"),
-            false => format!("up to {}", count_of(sum, "transaction")),
+        let counts = entries.iter().map(|entry| entry.count);
+        let unlisted = Vec::from_iter(self.facts().map(unlisted_tx_count));
+        // Unlisted entries of two nodes may hold the same transactions.
+        let may_overlap = unlisted.iter().any(|count| *count != Some(0))
+            && self.facts().any(|fact| fact.node != self.entries[0].0.node);
+        let sum = (counts.chain(unlisted)).try_fold(0, |sum: u64, count| sum.checked_add(count?));
+        let exact = entries.iter().filter(|entry| entry.is_exact);
+        let least = (exact.clone().filter_map(|entry| entry.count)).fold(0, u64::saturating_add);
+        match sum.map(|sum| count_of(sum, "transaction")) {
+            Some(text) if exact.count() == entries.len() && !may_overlap => text,
+            Some(text) => format!("up to {text}"),
+            None if least > 0 => format!("at least {}", count_of(least, "transaction")),
+            None => "an unknown number of transactions".to_owned(),
         }
     }
 
-    pub(crate) fn impact(&self, is_quorum: bool) -> String {
+    pub(crate) fn impact(&self, promise: Promise) -> String {
         let dbs = Vec::from_iter(self.entries.iter().map(|(_, e)| e.database.as_str()));
         let nodes = Vec::from_iter(self.facts().map(|fact| fact.name.as_str()));
-        let told = match is_quorum {
-            true => "With `quorum`, no program was told that they had succeeded.",
-            false => {
-                "Programs may have been told that they had succeeded; `durability: quorum` prevents that."
+        let told = match promise {
+            Promise::Quorum => "With `quorum`, no program was told that they had succeeded.",
+            Promise::Gated => "With `gated`, no client of the proxy has learned of them.",
+            Promise::Nothing => {
+                "Programs may have been told that they had succeeded; `durability: quorum` \
+                 prevents that, and `gated` hides such commits from the proxy's clients."
             }
         };
         let (count, dbs, nodes) = (self.count(), list(&dbs), list(&nodes));

@@ -7,7 +7,7 @@
 use crate::derive::Draft;
 use crate::silences::Span;
 use crate::words::{list, show_duration};
-use crate::{Ending, Fact, Kind, What, losses};
+use crate::{Ending, Fact, Kind, Promise, What, losses};
 
 /// A node may report that it follows a primary so long before that one reports its takeover,
 /// because their clocks differ.
@@ -65,9 +65,11 @@ fn lasting<'a>(before: Option<&'a Fact>, cuts: Vec<&'a Fact>) -> Draft<'a> {
     );
     if let Some((cut, missing)) = lacking {
         draft.kind = Kind::LostMajority;
+        draft.impact += " What the missing voters have on their volumes is not lost yet.";
         draft.title = format!("{} has no majority: it does not reach {missing}", cut.name);
         draft.advice = "Start the missing voters, or repair the network. If they are gone for \
-                        good, run `litefs cluster recover`."
+                        good, run `litefs cluster recover`, which loses the commits that only \
+                        they have."
             .to_owned();
     } else {
         draft.title = format!("No primary responds to {}", list(&names));
@@ -135,24 +137,30 @@ fn ended<'a>(
 
     let seen_ms = began_ms(&[&facts[..], &followers[..]].concat());
     let seen_ms = seen_ms.filter(|ms| *ms <= opened.time_ms);
-    let stop = before.and_then(|before| {
+    let last_words = |is_meant: fn(&What) -> bool| {
+        let before = before?;
         let mut between =
             (all.iter()).filter(|f| (before.time_ms..opened.time_ms).contains(&f.time_ms));
-        between.rfind(|fact| fact.node == before.node && fact.what == What::Stopping)
-    });
+        between.rfind(|fact| fact.node == before.node && is_meant(&fact.what))
+    };
+    let stop = last_words(|what| *what == What::Stopping);
+    let lease_end = last_words(|what| matches!(what, What::LeaseEnded { .. }));
     // A node that has started in order takes its win for planned. A replica may know better.
     if is_unnoticed && (stop.is_some() || before.is_none() || seen_ms.is_none()) {
         return None;
     }
-    // A winner that has restarted knows only its last commit, or its start.
-    let own_ms = opened.quiet_since().unwrap_or(opened.time_ms);
+    let own_ms = winners_sign_ms(all, opened);
     let began_ms = match seen_ms {
         Some(ms) if facts.len() == 1 && !is_planned => ms.max(own_ms),
         Some(ms) => ms,
         None => own_ms.min(facts[0].time_ms),
     };
     let mut draft = Draft::new(Kind::Failover, facts, Some(opened));
-    draft.began_ms = began_ms;
+    // A network that heals delivers old heartbeats, so the former primary knows better.
+    let known_ms = lease_end.and_then(Fact::quiet_since).unwrap_or(began_ms);
+    draft.began_ms = began_ms
+        .min(known_ms)
+        .max(before.map_or(0, |it| it.time_ms));
     let stopped_ms = opened.time_ms - draft.began_ms;
     draft.writes_stopped_ms = Some(stopped_ms);
     draft.nodes = former.into_iter().chain([opened.name.as_str()]).collect();
@@ -177,7 +185,7 @@ fn ended<'a>(
             show_duration(stopped_ms)
         ),
     };
-    add_commit_gap(&mut draft, later, opened, stopped_ms);
+    add_commit_gap(&mut draft, all, opened, stopped_ms);
     draft.impact += &reads(&followers);
     let crashed = add_crashes(&mut draft, all, opened);
     let suspects = match (lacking, former) {
@@ -186,25 +194,56 @@ fn ended<'a>(
     };
     add_losses(&mut draft, all, opened, former, returned, &suspects);
     draft.evidence.extend(followers.into_iter().take(8));
-    draft.evidence.extend(returned.into_iter().chain(stop));
+    draft
+        .evidence
+        .extend(returned.into_iter().chain(stop).chain(lease_end));
     Some(draft)
 }
 
+/// Returns the winner's last sign of a primary. After crashes that is the end of the last run in
+/// which it had one.
+fn winners_sign_ms(all: &[Fact], opened: &Fact) -> i64 {
+    let told_ms = opened.quiet_since().unwrap_or(opened.time_ms);
+    let earlier =
+        (all.iter().rev()).filter(|f| f.node == opened.node && f.time_ms < opened.time_ms);
+    let lonely = earlier.take_while(|fact| !fact.ends_cut() && fact.what != What::Stopping);
+    let ends_ms = Vec::from_iter(lonely.filter_map(|fact| match fact.what {
+        What::Started { down_ms, .. } => Some(fact.time_ms - i64::from(down_ms?)),
+        _ => None,
+    }));
+    match (&opened.what, &ends_ms[..]) {
+        (What::Opened { is_seen: false, .. }, [_, .., first_ms]) => {
+            let commit_ms = first_commit(all, opened).map_or(0, |(fact, ms)| fact.time_ms - ms);
+            commit_ms.max(*first_ms).min(told_ms)
+        }
+        _ => told_ms,
+    }
+}
+
+/// Returns the first commit after a takeover, and its distance from the commit before it.
+fn first_commit<'a>(all: &'a [Fact], opened: &Fact) -> Option<(&'a Fact, i64)> {
+    let later = &all[all.partition_point(|fact| fact.time_ms < opened.time_ms)..];
+    (later
+        .iter()
+        .filter(|fact| fact.node == opened.node && fact.id != opened.id))
+    .take_while(|fact| !matches!(fact.what, What::Opened { .. }))
+    .find_map(|fact| match fact.what {
+        What::Committed { gap_ms } => Some((fact, gap_ms.into())),
+        _ => None,
+    })
+}
+
 /// Adds the time from the last commit before an outage to the first one after it.
-fn add_commit_gap<'a>(draft: &mut Draft<'a>, later: &'a [Fact], opened: &Fact, stopped_ms: i64) {
-    let its_facts = later.iter().filter(|fact| fact.node == opened.node);
-    let first_commit = its_facts
-        .filter(|fact| fact.time_ms >= opened.time_ms && fact.id != opened.id)
-        .take_while(|fact| !matches!(fact.what, What::Opened { .. }))
-        .find_map(|fact| match fact.what {
-            What::Committed { gap_ms } => Some((fact, i64::from(gap_ms))),
-            _ => None,
-        });
-    let Some((fact, gap_ms)) = first_commit.filter(|(_, ms)| *ms < stopped_ms + IDLE_MS) else {
+fn add_commit_gap<'a>(draft: &mut Draft<'a>, all: &'a [Fact], opened: &Fact, stopped_ms: i64) {
+    let Some((fact, gap_ms)) = first_commit(all, opened) else {
         return;
     };
-    // A commit has the time of its capture, which a stalled or killed node makes late.
-    draft.commit_gap_ms = Some(gap_ms.max(stopped_ms));
+    // A commit that is dated within the outage was captured late, or had no majority.
+    let gap_ms = gap_ms.max(fact.time_ms - draft.began_ms);
+    if gap_ms >= stopped_ms + IDLE_MS {
+        return;
+    }
+    draft.commit_gap_ms = Some(gap_ms);
     draft.evidence.push(fact);
     if gap_ms > stopped_ms + NOTABLE_MS {
         let gap = show_duration(gap_ms);
@@ -215,8 +254,8 @@ fn add_commit_gap<'a>(draft: &mut Draft<'a>, later: &'a [Fact], opened: &Fact, s
 /// Names the nodes that started after a crash during an outage, and returns them.
 fn add_crashes<'a>(draft: &mut Draft<'a>, all: &'a [Fact], opened: &Fact) -> Vec<&'a str> {
     let during = (all.iter()).filter(|f| (draft.began_ms..=opened.time_ms).contains(&f.time_ms));
-    let starts =
-        during.filter(|f| matches!(f.what, What::Started { ending } if ending != Ending::Clean));
+    let starts = during
+        .filter(|f| matches!(f.what, What::Started { ending, .. } if ending != Ending::Clean));
     let names = Vec::from_iter(starts.map(|fact| fact.name.as_str()));
     let mut others = names.clone();
     others.retain(|name| draft.nodes.first() != Some(name));
@@ -250,15 +289,16 @@ fn add_losses<'a>(
     returned: Option<&'a Fact>,
     suspects: &str,
 ) {
-    let (losses, is_quorum) = (
+    let (losses, promise) = (
         losses::of_failover(all, opened),
-        losses::is_quorum(all, opened),
+        losses::promise(all, opened),
     );
     let name = former.unwrap_or("the former primary");
     // A node of the same name may have come with an empty volume.
     let proof = returned.and_then(|back| {
         all.iter().rfind(|fact| {
-            let is_crash = matches!(fact.what, What::Started { ending } if ending != Ending::Clean);
+            let is_crash =
+                matches!(fact.what, What::Started { ending, .. } if ending != Ending::Clean);
             let has_run_on = fact.id == back.id && back.quiet_since().is_some();
             let is_earlier =
                 fact.time_ms < draft.began_ms || is_crash && fact.time_ms < back.time_ms;
@@ -272,39 +312,55 @@ fn add_losses<'a>(
             (all.iter()).filter(|f| (draft.began_ms..=back.time_ms).contains(&f.time_ms));
         since.rfind(|fact| fact.node == back.node && matches!(fact.what, What::Started { .. }))
     });
-    let ending = Ending::PowerCut;
-    let lost_power = start.is_some_and(|start| start.what == What::Started { ending });
+    let lost_power = start.is_some_and(|start| {
+        matches!(
+            start.what,
+            What::Started {
+                ending: Ending::PowerCut,
+                ..
+            }
+        )
+    });
     let cause = match suspects {
         "" => "Find the cause in the logs of the nodes and of their machines.".to_owned(),
         names => format!("Find the cause in the logs of litefs and of the machine, on {names}."),
     };
-    let unknown = format!(
-        "Commits that only {name} had may be lost; it reports them when it is back with its volume."
-    );
-    let keep = format!("Start {name} with its volume, and keep that volume until then.");
-    let (impact, advice) = match (losses.is_empty(), back) {
-        (false, None) if !is_quorum && !losses.facts().any(|fact| fact.name == name) => (
-            format!(
-                "{} {}",
-                losses.impact(false),
-                unknown.replacen("Commits", "Further commits", 1)
-            ),
-            format!("{keep} {}", losses.advice()),
-        ),
-        (false, _) => (losses.impact(is_quorum), losses.advice()),
-        (true, _) if is_quorum => ("No acknowledged commit was lost.".to_owned(), cause),
-        (true, Some(_)) if lost_power => (
-            format!(
-                "No node keeps diverged transactions. If the machine of {name} lost its power, \
-                 commits that it had neither synced nor replicated are gone."
-            ),
-            cause,
-        ),
-        (true, Some(_)) => ("Nothing was lost.".to_owned(), cause),
-        (true, None) => (unknown, format!("{keep} {cause}")),
+    let may_lose = promise != Promise::Quorum;
+    let is_awaited = may_lose
+        && back.is_none()
+        && !losses
+            .facts()
+            .any(|fact| former.is_none_or(|name| fact.name == name));
+    draft.impact += &match promise {
+        _ if !losses.is_empty() => losses.impact(promise) + " ",
+        Promise::Quorum => "No acknowledged commit was lost.".to_owned(),
+        _ if !is_awaited && !lost_power => "Nothing was lost.".to_owned(),
+        Promise::Gated => "Nothing that a client of the proxy has seen was lost. ".to_owned(),
+        Promise::Nothing if is_awaited => String::new(),
+        Promise::Nothing => "No node keeps diverged transactions. ".to_owned(),
     };
-    draft.impact += &impact;
-    draft.advice = advice;
+    if is_awaited {
+        let commits = if losses.is_empty() {
+            "Commits"
+        } else {
+            "Further commits"
+        };
+        draft.impact += &format!(
+            "{commits} that only {name} had may be lost; it reports them when it is back with its \
+             volume."
+        );
+        draft.advice = format!("Start {name} with its volume, and keep that volume until then. ");
+    } else if may_lose && lost_power {
+        draft.impact += &format!(
+            "If the machine of {name} lost its power, commits that it had neither synced nor \
+             replicated are gone without a trace."
+        );
+    }
+    draft.advice += &if losses.is_empty() {
+        cause
+    } else {
+        losses.advice()
+    };
     draft.lost = losses.lost();
     draft
         .evidence

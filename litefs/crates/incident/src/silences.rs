@@ -29,7 +29,7 @@ impl Span<'_> {
 
     fn ending(&self) -> Option<Ending> {
         self.facts.iter().rev().find_map(|fact| match fact.what {
-            What::Started { ending } => Some(ending),
+            What::Started { ending, .. } => Some(ending),
             _ => None,
         })
     }
@@ -39,7 +39,7 @@ pub(crate) fn spans(facts: &[Fact]) -> Vec<Span<'_>> {
     let mut spans: Vec<Span<'_>> = Vec::new();
     for fact in facts {
         let last = (spans.iter_mut()).rfind(|span| span.facts[0].subject() == fact.subject());
-        let is_crash = matches!(fact.what, What::Started { ending } if ending != Ending::Clean);
+        let is_crash = matches!(fact.what, What::Started { ending, .. } if ending != Ending::Clean);
         let begins = matches!(fact.what, What::Silent { .. } | What::Cut { .. });
         match last {
             Some(span) if span.end.is_none() => {

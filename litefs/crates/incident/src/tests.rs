@@ -25,6 +25,7 @@ fn opened(epoch: u64, former: Option<&str>, is_planned: bool, quiet_ms: u32) -> 
         is_planned,
         is_seen: former.is_some(),
         is_quorum: false,
+        is_gated: false,
         quiet_ms,
     }
 }
@@ -64,7 +65,10 @@ fn gone(name: &str) -> What {
 }
 
 fn started(ending: Ending) -> What {
-    What::Started { ending }
+    What::Started {
+        ending,
+        down_ms: None,
+    }
 }
 
 fn trouble(topic: Topic, why: &str, stops_writes: bool) -> What {
@@ -90,6 +94,7 @@ fn diverged(database: &str, epoch: u64, count: u64) -> What {
         url: "http://a:20202".to_owned(),
         entries,
         unlisted_count: 0,
+        unlisted_tx_count: None,
     }
 }
 
@@ -121,17 +126,119 @@ fn failover() -> Vec<(i64, &'static str, What)> {
 
 #[test]
 fn a_longer_pause_of_the_commits_is_named_unless_the_programs_were_idle() {
-    for (gap_ms, want, is_named) in [
-        (20, Some(1500), false),
-        (1600, Some(1600), false),
-        (4900, Some(4900), true),
-        (60_000, None, false),
+    for (second, gap_ms, want, is_named) in [
+        (102, 20, Some(1500), false),
+        (102, 1600, Some(1600), false),
+        (104, 20, Some(3500), true),
+        (104, 4900, Some(4900), true),
+        (104, 60_000, None, false),
     ] {
         let mut facts = failover();
-        facts.push((104, "b", What::Committed { gap_ms }));
+        facts.push((second, "b", What::Committed { gap_ms }));
         let incident = only(&story(facts), Kind::Failover);
         assert_eq!(incident.commit_gap_ms, want);
         assert_eq!(incident.impact.contains("apart"), is_named, "{gap_ms}");
+    }
+}
+
+#[test]
+fn a_late_heartbeat_does_not_shorten_an_outage_and_two_outages_never_overlap() {
+    let (epoch, quiet_ms) = (1, Some(1000));
+    let journal = story(vec![
+        first(),
+        (91, "a", What::LeaseEnded { epoch, quiet_ms }),
+        (102, "b", opened(2, Some("a"), false, 1500)),
+        (104, "b", opened(2, Some("b"), false, 3000)),
+    ]);
+    let stopped = journal
+        .incidents()
+        .into_iter()
+        .map(|it| it.writes_stopped_ms);
+    assert_eq!(Vec::from_iter(stopped), [Some(2000), Some(12_000)]);
+}
+
+#[test]
+fn an_outage_with_two_power_cuts_begins_at_the_first() {
+    let cut = |ms| What::Started {
+        ending: Ending::PowerCut,
+        down_ms: Some(ms),
+    };
+    let journal = story(vec![
+        first(),
+        (1, "b", followed(1, "a", None)),
+        (110, "b", cut(10_000)),
+        (130, "b", cut(18_000)),
+        (131, "b", opened(2, None, false, 19_000)),
+        (132, "b", What::Committed { gap_ms: 90_000 }),
+    ]);
+    assert_eq!(kinds(&journal), [(Kind::Failover, true)]);
+    assert_eq!(
+        only(&journal, Kind::Failover).writes_stopped_ms,
+        Some(31_000)
+    );
+}
+
+#[test]
+fn a_former_primary_is_silent_from_its_last_sign_until_it_is_back() {
+    let silences = |facts| Vec::from_iter(story(facts).silences());
+    assert_eq!(
+        silences(failover()[..4].to_vec()),
+        [("A".to_owned(), T + 100_500)]
+    );
+    assert_eq!(silences(failover()), []);
+}
+
+#[test]
+fn a_gated_failover_says_that_no_client_has_lost_anything() {
+    let mut facts = failover();
+    if let What::Opened { is_gated, .. } = &mut facts[1].2 {
+        *is_gated = true;
+    }
+    let early = only(&story(facts[..4].to_vec()), Kind::Failover).impact;
+    assert!(
+        early.contains("Nothing that a client of the proxy has seen was lost."),
+        "{early}"
+    );
+    for kind in [Kind::Failover, Kind::Divergence] {
+        let impact = only(&story(facts.clone()), kind).impact;
+        assert!(impact.contains("Lost: 3 transactions"), "{impact}");
+        assert!(
+            impact.ends_with("no client of the proxy has learned of them."),
+            "{impact}"
+        );
+    }
+}
+
+#[test]
+fn a_count_after_a_power_cut_says_what_it_leaves_out() {
+    let mut facts = failover();
+    facts[4].2 = started(Ending::PowerCut);
+    let impact = only(&story(facts), Kind::Failover).impact;
+    assert!(
+        impact.contains("Lost: 3 transactions") && impact.ends_with("without a trace."),
+        "{impact}"
+    );
+}
+
+#[test]
+fn the_count_covers_databases_that_are_not_listed() {
+    for (more, other, want) in [
+        (Some(40), None, "Lost: 43 transactions"),
+        (Some(40), Some("c"), "Lost: up to 45 transactions"),
+        (None, None, "Lost: at least 3 transactions"),
+    ] {
+        let mut facts = failover();
+        if let What::Diverged {
+            unlisted_count,
+            unlisted_tx_count,
+            ..
+        } = &mut facts[5].2
+        {
+            (*unlisted_count, *unlisted_tx_count) = (20, more);
+        }
+        facts.extend(other.map(|node| (104, node, diverged("other.db", 1, 2))));
+        let impact = only(&story(facts), Kind::Failover).impact;
+        assert!(impact.contains(want), "{impact}");
     }
 }
 

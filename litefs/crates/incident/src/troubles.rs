@@ -85,7 +85,7 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>) -> Option<Draft<'a>> {
         draft.evidence.extend(relief);
         draft.impact = match draft.writes_stopped_ms {
             Some(ms) => format!(
-                "It was the primary, so writes failed for {}. ",
+                "It was the primary, so some or all writes failed for {}. ",
                 show_duration(ms)
             ),
             None => "It is the primary, so writes fail. ".to_owned(),

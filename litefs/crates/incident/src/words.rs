@@ -46,7 +46,7 @@ pub(crate) fn list(names: &[&str]) -> String {
 /// Returns the rest of a sentence that begins with the name of the observing node.
 pub(crate) fn describe(what: &What) -> String {
     match what {
-        What::Started { ending } => match ending {
+        What::Started { ending, .. } => match ending {
             Ending::Clean => "starts",
             Ending::Killed => "starts after it was killed or had crashed",
             Ending::PowerCut => "starts after its machine or container went down abruptly",

@@ -1,6 +1,7 @@
 //! When a node last had a sign of a working primary, for the records of incidents.
 
-use incident::{Ending, What};
+use consensus::Durability;
+use incident::{Ending, Promise, What};
 
 use super::Ports;
 use crate::base::clock;
@@ -21,7 +22,7 @@ pub(crate) struct Opening {
     former: Option<String>,
     is_seen: bool,
     is_planned: bool,
-    is_quorum: bool,
+    promise: Promise,
     /// The time of the last sign of that primary, by [`clock::boot_ms`].
     sign_ms: i64,
     /// The time of its newest commit by that clock, unless it has handed the role over.
@@ -41,7 +42,17 @@ impl Ports {
     }
 
     /// Remembers the last sign of the former primary, right before this node opens writes.
-    pub(crate) fn begin_opening(&self, is_handed: bool, is_quorum: bool) {
+    /// `levels` has each durability that is in use.
+    pub(crate) fn begin_opening(
+        &self,
+        is_handed: bool,
+        levels: impl IntoIterator<Item = Durability>,
+    ) {
+        let promises = levels.into_iter().map(|level| match level {
+            Durability::Quorum => Promise::Quorum,
+            Durability::Gated => Promise::Gated,
+            Durability::Async | Durability::Bounded { .. } => Promise::Nothing,
+        });
         let commit_ms = self.newest_commit_ms();
         let seen_ms = self.lag.quiet_ms(commit_ms).map(span_ms);
         let alive_ms = || self.last_run.alive_ms.max(commit_ms);
@@ -54,7 +65,7 @@ impl Ports {
             },
             is_seen: seen_ms.is_some(),
             is_planned: is_handed || seen_ms.is_none() && self.last_run.ending == Ending::Clean,
-            is_quorum,
+            promise: promises.min().unwrap_or(Promise::Nothing),
             sign_ms: clock::boot_ms() - i64::from(quiet_ms),
             commit_ms: (commit_ms > 0 && !is_handed).then(|| self.lag.boot_ms_of(commit_ms)),
         };
@@ -72,9 +83,10 @@ impl Ports {
             former: opening.former,
             is_planned: opening.is_planned,
             is_seen: opening.is_seen,
-            is_quorum: opening.is_quorum,
+            is_quorum: opening.promise == Promise::Quorum,
+            is_gated: opening.promise == Promise::Gated,
             quiet_ms: span_ms(clock::boot_ms() - opening.sign_ms),
         });
-        *observations.last_commit_ms.lock() = opening.commit_ms;
+        observations.await_commit(opening.commit_ms);
     }
 }

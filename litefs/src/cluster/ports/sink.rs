@@ -452,7 +452,7 @@ impl Sink for StoreSink {
         self.has_own.store(false, Ordering::Release);
         self.ports.node.gates().told.lock().clear();
         *self.ports.opening.lock() = None;
-        *self.ports.node.hooks.observations.last_commit_ms.lock() = None;
+        self.ports.node.hooks.observations.await_commit(None);
         *self.behind.lock() = Some(primary.hostname.clone());
         self.ports
             .epochs

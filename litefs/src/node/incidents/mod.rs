@@ -27,6 +27,7 @@ use super::backups::Backups;
 use crate::api::cluster::Peer;
 use crate::base::clock;
 use crate::base::complaint::is_news;
+use crate::base::observations::span_ms;
 use crate::cluster::election::Election;
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::{LastRun, Ports, STATIC_EPOCH};
@@ -86,10 +87,15 @@ pub(super) fn last_run(data_dir: &DataDir, session: &LastSession) -> LastRun {
 
 /// Notes the start of this node. A fixed primary has opened writes with it.
 pub(super) fn observe_start(ports: &Ports) {
-    let ending = ports.last_run.ending;
-    ports.node.hooks.observations.note(What::Started { ending });
+    let LastRun { ending, alive_ms } = ports.last_run;
+    let down_ms = (ending != Ending::Clean).then(|| span_ms(clock::wall_ms() - alive_ms));
+    ports
+        .node
+        .hooks
+        .observations
+        .note(What::Started { ending, down_ms });
     if ports.node.is_primary() {
-        ports.begin_opening(false, false);
+        ports.begin_opening(false, [consensus::Durability::Async]);
         ports.observe_opening(STATIC_EPOCH);
     }
 }
@@ -240,7 +246,9 @@ impl Recorder {
 
     fn note_change(&self, state: &mut State) {
         state.pending = state.journal.pending();
-        *self.ports.node.hooks.observations.incidents_ms.lock() = state.journal.incident_times();
+        let observations = &self.ports.node.hooks.observations;
+        *observations.incidents_ms.lock() = state.journal.incident_times();
+        *observations.silent_since_ms.lock() = state.journal.silences().collect();
         self.changed.notify_one();
     }
 

@@ -28,8 +28,10 @@ const SETTLING: Duration = Duration::from_secs(10);
 /// A node was heard just now if it was heard within this time.
 const JUST_NOW: Duration = Duration::from_millis(2500);
 /// A disk has failed about this long before its node counts as ill (`node::disk_watch`).
-const DISK_NOTICE_MS: i64 = 2000;
-const HUNG_NOTICE_MS: i64 = 11_000;
+const DISK_NOTICE_MS: i64 = 1500;
+const HUNG_NOTICE_MS: i64 = 10_500;
+/// It has worked for about this long before its node counts as well.
+const DISK_PROOF: Duration = Duration::from_millis(4500);
 
 struct Watch {
     recorder: Arc<Recorder>,
@@ -188,10 +190,10 @@ impl Watch {
             Topic::Program => age >= STEADY && ports.condition().program_failure().is_none(),
         };
         if has_ended {
-            let ago = if topic == Topic::Program {
-                STEADY
-            } else {
-                Duration::ZERO
+            let ago = match (&topic, ports.condition().disk_well_for()) {
+                (Topic::Program, _) => STEADY,
+                (Topic::Disk, Some(well_for)) => well_for + DISK_PROOF,
+                _ => Duration::ZERO,
             };
             self.note(span_ms(ago.as_millis()), What::Mended { topic });
         }
