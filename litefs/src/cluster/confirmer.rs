@@ -18,7 +18,7 @@ use crate::base::complaint::is_news;
 use crate::base::{Changes, DbName, chain, parallel};
 use crate::db::{CommitGate, Db, DbError};
 
-/// When a database is tried again whose disk has failed.
+/// When a database is tried again whose disk has failed, or whose gate is on its way off.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// The facts whose change makes the confirmer look at all databases.
@@ -54,6 +54,7 @@ pub(super) async fn run(election: Arc<Election>) {
     let (mut views, mut roles) = (election.cluster.watch(), election.ports.role.subscribe());
     let (mut known, mut changes) = (Circumstances::default(), None::<Changes>);
     let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
+    let mut retry_at = Instant::now();
     loop {
         let now = Circumstances::of(&views.borrow_and_update(), election.ports.primary_epoch());
         let is_needed =
@@ -82,9 +83,10 @@ pub(super) async fn run(election: Arc<Election>) {
             changed = views.changed() => if changed.is_err() { return },
             // The role may have gone and come back.
             _ = roles.changed() => known = Circumstances::default(),
-            () = tokio::time::sleep(RETRY), if !failed.is_empty() => {}
+            () = tokio::time::sleep_until(retry_at.into()), if !failed.is_empty() => {
+                (due, retry_at) = (std::mem::take(&mut failed), Instant::now() + RETRY);
+            }
         }
-        due.append(&mut failed);
     }
 }
 
@@ -105,14 +107,16 @@ impl Election {
         }
     }
 
-    /// Returns whether a database has become `quorum` while some of its commits are not confirmed.
+    /// Returns whether a database has become `quorum` while some of its commits are not confirmed,
+    /// or while its programs still commit without waiting.
     fn owes_confirmation(&self, db: &Db) -> bool {
         let is_captured = || {
             db.primary()
                 .capture_visible(Instant::now())
                 .unwrap_or(false)
         };
-        self.quorum.hides(db.name()) && (!is_captured() || db.gate().is_ahead())
+        self.quorum.hides(db.name())
+            && (self.ports.is_unheld(db.name()) || !is_captured() || db.gate().is_ahead())
     }
 
     /// Refuses `gated` unless every member and every replica knows it. An older node would show

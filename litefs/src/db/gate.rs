@@ -167,6 +167,12 @@ impl Gate {
         self.gates().news.publish(&self.files.name);
     }
 
+    /// Returns whether programs see an unconfirmed commit that the primary of an epoch may lack.
+    #[must_use]
+    pub fn may_differ_from(&self, epoch: u64) -> bool {
+        self.read(|state| state.known.may_differ_from(epoch)) == Some(true)
+    }
+
     /// Switches the gate off, and lets all output go.
     ///
     /// # Errors

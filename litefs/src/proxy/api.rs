@@ -161,7 +161,7 @@ async fn wait(
             parsed.positive().unwrap_or_default().min(MAX_TIMEOUT)
         }
     };
-    // The proxy passes no number while no database is gated. Otherwise an empty one is a mistake.
+    // An empty number is a mistake, which matters only while a database is gated.
     let history = (query.history.as_deref().map(str::trim))
         .filter(|text| !text.is_empty() || desk.positions.node.is_gating());
     if query.confirmed {

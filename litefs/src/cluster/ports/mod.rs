@@ -24,7 +24,7 @@ use crate::base::files::with_suffix;
 use crate::base::illness::Condition;
 use crate::base::lag::Lag;
 use crate::base::{DatabaseFilter, DbName};
-use crate::db::{Db, NodeContext};
+use crate::db::NodeContext;
 use crate::replication::SinkError;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
@@ -198,12 +198,18 @@ impl Ports {
     /// Returns the databases whose commits should wait and do not: programs opened their WALs
     /// before that was decided, and have kept them open since.
     pub(crate) fn unheld(&self) -> Vec<String> {
-        let is_unheld = |db: &Arc<Db>| {
-            let wal = with_suffix(std::path::Path::new(db.name().as_str()), "-wal");
-            self.node.gate_of(db.name()).is_some() && self.node.is_served_by_kernel(&wal)
-        };
-        let unheld = self.store.all().into_iter().filter(is_unheld);
+        let unheld = self
+            .store
+            .all()
+            .into_iter()
+            .filter(|db| self.is_unheld(db.name()));
         unheld.map(|db| db.name().to_string()).collect()
+    }
+
+    /// Returns whether [`Ports::unheld`] has a database.
+    pub(crate) fn is_unheld(&self, db: &DbName) -> bool {
+        let wal = with_suffix(std::path::Path::new(db.as_str()), "-wal");
+        self.node.gate_of(db).is_some() && self.node.is_served_by_kernel(&wal)
     }
 
     /// Returns how many databases have a transaction. It waits for none of them.

@@ -1,6 +1,6 @@
 //! The replica's side: applies a stream to the store, unless its epoch is over.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -31,6 +31,9 @@ pub(crate) struct StoreSink {
     behind: Mutex<Option<String>>,
     /// The epoch with which this node has last caught up.
     caught_up_epoch: AtomicU64,
+    /// The databases that the primary no longer gates, while they may show a lost commit here.
+    /// Their gates stay on until they have its history. Order: before the locks of a database.
+    ungated: Mutex<HashSet<DbName>>,
 }
 
 /// The kind of node that a stream comes from.
@@ -70,6 +73,7 @@ impl StoreSink {
             has_own: AtomicBool::new(false),
             behind: Mutex::default(),
             caught_up_epoch: AtomicU64::new(0),
+            ungated: Mutex::default(),
         })
     }
 
@@ -86,6 +90,16 @@ impl StoreSink {
             };
             self.ports.node.hooks.observations.note(what);
         }
+    }
+
+    /// Switches off the gates of those `ungated` databases that have the primary's history now.
+    fn end_gates(&self, has_history: impl Fn(&DbName) -> bool) {
+        let end = |name: &DbName| {
+            let db = self.ports.store.get(name.as_str());
+            // After a failure of the disk, the next heartbeat tries again.
+            db.is_none_or(|db| db.replica().set_gated(false).is_ok())
+        };
+        (self.ungated.lock()).retain(|name| !(has_history(name) && end(name)));
     }
 
     /// Returns a sink for the fetch of a takeover. Its sender is no primary.
@@ -201,6 +215,13 @@ impl Sink for StoreSink {
             return Ok(self.applied(name));
         }
         let db = self.db(name)?;
+        let mut ungated = self.ungated.lock();
+        if !is_on && db.gate().may_differ_from(sender_epoch) {
+            ungated.insert(name.clone());
+            return Ok(db.status().applied());
+        }
+        ungated.remove(name);
+        drop(ungated);
         (db.replica().set_gated(is_on)).map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
@@ -255,6 +276,9 @@ impl Sink for StoreSink {
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
+        if db.gate().is_on() && !db.gate().may_differ_from(batch.sender_epoch) {
+            self.end_gates(|it| it == name);
+        }
         Ok(db.status().applied())
     }
 
@@ -424,6 +448,7 @@ impl Sink for StoreSink {
         }
         self.ports.lag.heard(primary_ms, caught_up);
         if caught_up {
+            self.end_gates(|_| true);
             // The primary may later create a database with the name of one that only this node has.
             if !self.has_own.load(Ordering::Acquire)
                 && self
@@ -451,6 +476,7 @@ impl Sink for StoreSink {
     fn connected(&self, primary: &PrimaryInfo) {
         self.has_own.store(false, Ordering::Release);
         self.ports.node.gates().told.lock().clear();
+        self.ungated.lock().clear();
         *self.ports.opening.lock() = None;
         self.ports.node.hooks.observations.await_commit(None);
         *self.behind.lock() = Some(primary.hostname.clone());

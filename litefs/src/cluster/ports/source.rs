@@ -185,12 +185,18 @@ impl Source for StoreSource {
 
     fn wants(&self, db: &DbName) -> Wants {
         let gate = self.ports.node.gate_of(db);
+        // Its commits do not wait yet, so a record does not confirm the one before it.
+        let stays_gated = || {
+            self.ports.node.gates().is_any_on()
+                && (self.ports.store.get(db.as_str())).is_some_and(|db| db.gate().is_on())
+                && self.ports.is_unheld(db)
+        };
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
             sync: gate.is_some()
                 || self.ports.node.is_gated(db)
                 || self.ports.node.role.has_doubts.load(Ordering::Acquire),
-            hides_last: gate.is_some_and(|gate| gate.hides(db)),
+            hides_last: gate.is_some_and(|gate| gate.hides(db)) && !stays_gated(),
         }
     }
 

@@ -66,6 +66,11 @@ impl Confirmation {
         }
     }
 
+    /// Returns whether programs see an unconfirmed commit that the primary of an epoch may lack.
+    pub(crate) fn may_differ_from(&self, epoch: u64) -> bool {
+        self.mark().is_some() && self.joined.is_none_or(|(of, _)| of != epoch)
+    }
+
     /// Returns whether a range of this history ends at a position that is not before `confirmed`.
     pub(crate) fn has(&self, pos: Pos) -> bool {
         let found = self.ends.binary_search_by_key(&pos.txid, |end| end.txid);

@@ -29,13 +29,11 @@ impl HeldAnswer {
 }
 
 impl Proxy {
-    /// Returns the history number, and passes it to the program for `/v1/wait`.
+    /// Returns the history number, and passes it to the program for `/v1/wait`. It does so with
+    /// every durability, because the request may create the first gated database.
     pub(super) fn note_history(&self, inbound: &mut Inbound) -> u64 {
         let history = self.node.history();
-        match self.node.is_gating() {
-            true => inbound.headers.insert(HISTORY, HeaderValue::from(history)),
-            false => inbound.headers.remove(HISTORY),
-        };
+        inbound.headers.insert(HISTORY, HeaderValue::from(history));
         history
     }
 

@@ -37,6 +37,11 @@ impl Gated {
         programs.into_iter().for_each(wait_for_proxy);
         let cluster = Cluster { nodes };
         cluster.wait_until_all_vote();
+        let history = get(proxies[cluster.primary()], "/history", "").body;
+        assert!(
+            history.parse::<u64>().is_ok(),
+            "before the first database: {history:?}"
+        );
         let db = cluster.nodes[cluster.primary()].open("a.db");
         db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(v); INSERT INTO t VALUES('old')")
             .unwrap();
@@ -81,6 +86,17 @@ impl Gated {
     fn wait(&self, node: usize, query: &str) -> u16 {
         let path = format!("/v1/wait?confirmed=true&{query}");
         get(self.cluster.nodes[node].port, &path, "").status
+    }
+
+    fn is_gating(&self, node: usize) -> bool {
+        let answer = get(self.cluster.nodes[node].port, "/v1/wait?confirmed=true", "");
+        !answer.body.contains(r#""isGated":false"#)
+    }
+
+    fn set_durability(&self, primary: usize, level: &str) {
+        let path = format!("/v1/cluster/durability?value={level}");
+        let answer = self.cluster.nodes[primary].ask("POST", &path).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
 
     fn signal(&self, nodes: &[usize], signal: Signal) {
@@ -280,13 +296,11 @@ fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
     std::fs::write(nodes[primary].path("copied.db"), &bytes).unwrap();
     settle("a whole copy");
     for level in ["quorum", "gated", "async", "gated"] {
-        let path = format!("/v1/cluster/durability?value={level}");
-        let answer = nodes[primary].ask("POST", &path).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        world.set_durability(primary, level);
         world.add(replica, "a.db", level);
         settle(level);
         wait_for("the replica's gate", || {
-            world.read(replica, "/history").is_empty() != (level == "gated")
+            world.is_gating(replica) == (level == "gated")
         });
     }
     world.cluster.promote(replica);
@@ -343,4 +357,65 @@ fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
         std::fs::remove_file(world.cluster.nodes[primary].path("b.db")).unwrap();
         wait_for("the replica to forget the database", || !meta.exists());
     }
+}
+
+#[test]
+fn output_waits_after_a_switch_to_quorum_while_a_program_has_the_wal_open() {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
+    let open = node.open("a.db");
+    open.execute_batch("INSERT INTO t VALUES('open')").unwrap();
+    world.add(primary, "closed.db", "row");
+    world.set_durability(primary, "quorum");
+    wait_for("the gate of the closed database to go", || {
+        !node.meta("closed.db").join("gated").exists()
+    });
+
+    world.signal(&others, Signal::STOP);
+    let mut write = world.send(primary, "POST /?a.db", "new");
+    let patience = write.read_timeout().unwrap();
+    write
+        .set_read_timeout(Some(Duration::from_millis(700)))
+        .unwrap();
+    assert!(
+        write.peek(&mut [0]).is_err(),
+        "a response without a majority"
+    );
+    write.set_read_timeout(patience).unwrap();
+    world.signal(&others, Signal::CONT);
+    assert_eq!(read_answer(&mut write).unwrap().body, "added");
+    wait_for("a replica to show it", || {
+        world.read(others[0], "/?a.db") == "old;open;new;"
+    });
+
+    drop(open);
+    wait_for("the last gate to go", || !world.is_gating(primary));
+    world.add(others[0], "a.db", "last");
+    world.cluster.assert_same("a.db");
+}
+
+#[test]
+fn a_lost_commit_is_not_confirmed_by_a_primary_that_is_no_longer_gated() {
+    let dir = testkit::fixture!();
+    let mut world = Gated::start(dir.path(), 3, "", "");
+    let old = world.cluster.primary();
+    let (others, history) = (world.cluster.others(old), world.read(old, "/history"));
+    others.iter().for_each(|i| world.cluster.nodes[*i].kill());
+    let _write = world.send(old, "POST /?a.db", "lost");
+    world.wait_for_row(old, "a.db", "lost");
+    world.signal(&[old], Signal::STOP);
+    let next = world.elect(&others, &others);
+    world.set_durability(next, "quorum");
+    world.add(next, "a.db", "kept");
+    wait_for("the gate to go", || !world.is_gating(next));
+    world.signal(&[old], Signal::CONT);
+    assert_eq!(world.wait(old, &format!("history={history}")), 409);
+    wait_for("the former primary's gate to go", || {
+        let answer = get(world.proxies[old], "/?a.db", "");
+        assert!(!answer.body.contains("lost"), "{answer:?}");
+        !world.cluster.nodes[old].meta("a.db").join("gated").exists()
+    });
+    world.cluster.assert_same("a.db");
 }
