@@ -14,6 +14,7 @@
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
 # make jepsen-regions  thirty runs of 60 s across regions, four at a time
 # make jepsen-gated  a hundred runs of 60 s with `durability: gated`
+# make jepsen-incidents  each fault alone, against the records of incidents
 # make jepsen-platform  fifty runs of 60 s in which a platform clones, restores and replaces machines
 # make jepsen-small  24 runs of 60 s on small machines: 128 MiB of memory, a sixteenth of a core
 # make kernels       integration tests on Linux 5.10, 6.1, 6.12 and the newest, in QEMU: an hour
@@ -37,7 +38,7 @@ FUZZ_SECONDS := 60
 AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
 BENCH := all --floor
-.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
+.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
 RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
 
 setup:
@@ -196,7 +197,7 @@ test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup
 	@scripts/kernels
 
-test jepsen jepsen-regions jepsen-gated jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test jepsen jepsen-regions jepsen-gated jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	@rm -f target/jepsen-runs.tsv
@@ -211,6 +212,10 @@ jepsen-regions: setup
 jepsen-gated: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	target/release/litefs-jepsen --litefs target/release/litefs gated --seconds 60 --jobs 3 --pace-ms 20
+
+jepsen-incidents: setup
+	cargo build --release -p litefs -p litefs-jepsen
+	target/release/litefs-jepsen --litefs target/release/litefs incidents --jobs 3 --pace-ms 100
 
 jepsen-platform: setup
 	cargo build --release -p litefs -p litefs-jepsen

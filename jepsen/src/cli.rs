@@ -74,6 +74,9 @@ struct Common {
     /// Sets lease.ttl, as 2s.
     #[arg(long, value_name = "DURATION")]
     lease_ttl: Option<String>,
+    /// Requires the right incident for each fault, and its gap in writes within so many milliseconds.
+    #[arg(long, value_name = "MS")]
+    gap_tolerance_ms: Option<u64>,
     /// Daemons say what they decide.
     #[arg(long)]
     debug: bool,
@@ -143,6 +146,16 @@ enum Command {
         /// How many runs; the first 20 have failovers, power cuts and distance.
         #[arg(long, default_value_t = 100)]
         runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Each fault alone. The records of incidents must agree with what the clients saw.
+    Incidents {
+        /// Only those whose "WORKLOAD FAULT DURABILITY" contains this.
+        #[arg(long)]
+        only: Option<String>,
         #[command(flatten)]
         jobs: Jobs,
         #[command(flatten)]
@@ -263,13 +276,16 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             }
             return repeat(plan, *times);
         }
-        Command::Matrix { only, jobs, common } => {
+        Command::Matrix { only, jobs, common } | Command::Incidents { only, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
                 println!("skipped: {why}");
                 return Ok(true);
             }
-            return matrix::run(&base, only.as_deref(), jobs.jobs);
+            return match cli.command {
+                Command::Incidents { .. } => matrix::incidents(base, only.as_deref(), jobs.jobs),
+                _ => matrix::run(&base, only.as_deref(), jobs.jobs),
+            };
         }
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
@@ -382,6 +398,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             regions: common.regions.clone(),
             links: common.links,
             is_small: common.small,
+            gap_tolerance_ms: common.gap_tolerance_ms,
         },
         keep: common.keep,
         record: cli.record.as_ref().map(std::path::absolute).transpose()?,

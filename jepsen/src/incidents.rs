@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::checker::{Incident, Incidents};
+use crate::checker::{Entry, Incident, Incidents};
 use crate::cluster::Cluster;
 use crate::history::now;
 
 /// Returns `None` if a node does not tell, such as one of an older release.
-pub(crate) fn read(cluster: &Cluster) -> Result<Option<Incidents>> {
+pub(crate) fn read(cluster: &Cluster, tolerance: Option<Duration>) -> Result<Option<Incidents>> {
     let nodes = Vec::from_iter(cluster.nodes.iter().filter(|node| node.is_running()));
     // Each node passes its facts on when it is asked, so the last one has them all.
     let ask = |node: &&crate::cluster::Node| {
@@ -40,7 +40,9 @@ pub(crate) fn read(cluster: &Cluster) -> Result<Option<Incidents>> {
     let incident = |it: &Value| Incident {
         kind: text(&it["kind"]),
         title: text(&it["title"]),
+        impact: text(&it["impact"]),
         began: moment(&it["beganMs"]),
+        ended: moment(&it["endedMs"]),
         stopped: it["writesStoppedMs"].as_u64().map(Duration::from_millis),
         commit_gap: it["commitGapMs"].as_u64().map(Duration::from_millis),
         lost: it["lost"]
@@ -67,10 +69,14 @@ pub(crate) fn read(cluster: &Cluster) -> Result<Option<Incidents>> {
                 let json = serde_json::Deserializer::from_slice(&file)
                     .into_iter::<Value>()
                     .next();
-                entries.extend(
-                    json.and_then(Result::ok)
-                        .map(|it| (text(&it["id"]), it["lostCount"].as_u64())),
-                );
+                let copy =
+                    tolerance.and_then(|_| cluster.content(&entry.path().join("database.db")).ok());
+                entries.extend(json.and_then(Result::ok).map(|it| Entry {
+                    id: text(&it["id"]),
+                    db: text(&it["database"]),
+                    count: it["lostCount"].as_u64(),
+                    rows: copy.map(|copy| copy.ids.into_iter().collect()),
+                }));
             }
         }
     }
@@ -80,7 +86,12 @@ pub(crate) fn read(cluster: &Cluster) -> Result<Option<Incidents>> {
         .flatten()
         .map(incident)
         .collect();
-    Ok(Some(Incidents { all, entries }))
+    Ok(Some(Incidents {
+        all,
+        entries,
+        faults: cluster.injected.spans.clone(),
+        tolerance,
+    }))
 }
 
 fn text(value: &Value) -> String {

@@ -11,6 +11,7 @@ use crate::checker::alive::GUARANTEE as ALIVE;
 use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
 use crate::durability::Durability::{self, Async, Gated, Quorum};
 use crate::nemesis::FAULTS;
+use crate::nemesis::platform::MOVES;
 use crate::run::{self, Outcomes, Plan};
 
 /// What meets all faults, pairs of them, and both durabilities.
@@ -86,6 +87,18 @@ const BOUNDED: [&str; 8] = [
     "disk-lost",
     "handoff",
 ];
+
+/// Those after which the records of incidents must count lost transactions.
+const LOSING: [&str; 6] = [
+    "partition-primary",
+    "kill-primary",
+    "pause-primary",
+    "power-primary",
+    "shatter",
+    "disk-lost",
+];
+/// The interval of an idle primary's heartbeats, by which nodes date an outage.
+const GAP_TOLERANCE_MS: u64 = 1000;
 
 /// What ordinary machines, disks, programs and habits do. Fifty runs are each of them twice.
 const EVERYDAY: [(&str, &str, Durability); 25] = [
@@ -527,9 +540,26 @@ fn print(head: &str, plan: &Plan, outcomes: &Outcomes, took: Duration) {
 
 /// Runs all, or those whose `WORKLOAD FAULT DURABILITY` contains a text, so many at the same time. Returns whether all was well.
 pub(crate) fn run(base: &Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
+    run_chosen(base, cells(), only, jobs)
+}
+
+/// Runs each fault alone, and judges the times in its records. Returns whether all was well.
+pub(crate) fn incidents(mut base: Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
+    base.asked.gap_tolerance_ms.get_or_insert(GAP_TOLERANCE_MS);
+    // An older version records nothing, and a restored majority has its older records.
+    let names = FAULTS.iter().chain(MOVES).map(|fault| fault.name);
+    let names = names.filter(|name| !["versions", "restore-majority", "platform"].contains(name));
+    let each = names.map(|name| cell("set", name, Quorum));
+    let losing = LOSING
+        .into_iter()
+        .flat_map(|name| [Async, Gated].map(|level| cell("http", name, level)));
+    run_chosen(&base, losing.chain(each).collect(), only, jobs)
+}
+
+fn run_chosen(base: &Plan, cells: Vec<Cell>, only: Option<&str>, jobs: u8) -> Result<bool> {
     let is_meant =
         |(_, cell): &(u64, Cell)| only.is_none_or(|only| cell.to_string().contains(only));
-    let cells: Vec<(u64, Cell)> = (0..).zip(cells()).filter(is_meant).collect();
+    let cells: Vec<(u64, Cell)> = (0..).zip(cells).filter(is_meant).collect();
     anyhow::ensure!(!cells.is_empty(), "no cell contains {only:?}");
     println!(
         "{} cells of {} s each, and about 20 s to begin and end one; {jobs} at the same time",
@@ -655,7 +685,7 @@ mod tests {
 
     #[test]
     fn every_move_of_a_platform_has_a_run() {
-        for fault in crate::nemesis::platform::MOVES {
+        for fault in MOVES {
             assert!(PLATFORM.iter().any(|cell| cell.fault == fault.name));
         }
     }

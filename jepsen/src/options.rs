@@ -18,6 +18,8 @@ pub(crate) struct Asked {
     pub(crate) regions: Vec<Region>,
     pub(crate) links: Option<Links>,
     pub(crate) is_small: bool,
+    /// Makes the checkers judge the times in the records of incidents.
+    pub(crate) gap_tolerance_ms: Option<u64>,
 }
 
 /// How the nodes of a run are set up.

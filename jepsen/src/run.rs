@@ -150,10 +150,11 @@ impl Plan {
             .as_ref()
             .filter(|_| self.fault.contains("versions"));
         let other = other.map(|path| format!(" --other {}", path.display()));
+        let tolerance = (self.asked.gap_tolerance_ms).map(|ms| format!(" --gap-tolerance-ms {ms}"));
         let ttl = self.daemon.lease_ttl.as_ref();
         let ttl = ttl.map(|ttl| format!(" --lease-ttl {ttl}"));
         format!(
-            "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}{}",
+            "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}{}{}",
             self.daemon.litefs.display(),
             self.workload,
             self.fault,
@@ -164,6 +165,7 @@ impl Plan {
             self.pace_ms,
             self.options().map(|o| format!(" {o}")).unwrap_or_default(),
             ttl.unwrap_or_default(),
+            tolerance.unwrap_or_default(),
             mutant.unwrap_or_default(),
             other.unwrap_or_default()
         )
@@ -421,7 +423,10 @@ impl Plan {
             kept_apart,
             copies,
             backup,
-            incidents: crate::incidents::read(cluster)?,
+            incidents: crate::incidents::read(
+                cluster,
+                self.asked.gap_tolerance_ms.map(Duration::from_millis),
+            )?,
             durability: self.durability,
             faults: Faults {
                 idle: idle(&cluster.injected.effects),
@@ -539,6 +544,7 @@ impl Plan {
             db: self.workload.names().concat(),
             seed: self.seed,
             pace_ms: self.pace_ms,
+            is_measured: self.asked.gap_tolerance_ms.is_some(),
             events: cluster.events.clone(),
         }
     }

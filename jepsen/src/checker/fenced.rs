@@ -14,6 +14,8 @@ use crate::history::{Micros, Op, Operation, Outcome};
 const GUARANTEE: &str = "fenced";
 /// So long after another node took over, nothing is acknowledged any more.
 const LATE: Micros = 5_000_000;
+/// Two clients may note their commits in the wrong order within this time.
+const NOTING: Micros = 200_000;
 
 /// Checks all databases: the first row of each that was acknowledged too late.
 #[must_use]
@@ -29,7 +31,9 @@ pub fn fenced(evidence: &Evidence) -> Vec<Anomaly> {
     }
     survivors.sort_by_key(|o| o.end);
     let took_over = |late: &Operation| {
-        let before = survivors.iter().rev().filter(|o| o.end < Some(late.begin));
+        // A write may wait for the lock until its node is the primary again. So its end counts.
+        let until = late.end.map(|end| end + NOTING);
+        let before = survivors.iter().rev().filter(|o| o.end < until);
         // The last that the cluster kept: by another node, since long.
         let mut since = before.take_while(|o| o.node != late.node);
         since
@@ -102,6 +106,21 @@ mod tests {
     fn a_commit_long_after_another_node_took_over_is_found() {
         assert_eq!(run(2_000, &[]), 0);
         assert_eq!(run(LATE + 2_000, &[]), 1);
+    }
+
+    #[test]
+    fn a_write_that_waited_until_its_node_was_the_primary_again_is_not_late() {
+        let ok = Outcome::Ok;
+        let waited = Operation {
+            end: Some(3 * LATE),
+            ..write(3, 0, 2 * LATE, ok)
+        };
+        let history = vec![write(1, 1, 10, ok), waited, write(2, 0, 3 * LATE - 9, ok)];
+        let mut run = evidence(history, vec![holding(&[1, 2]); 2]);
+        run.durability = Durability::Async;
+        run.kept_apart
+            .insert("a.db".into(), vec![BTreeSet::from([1, 2, 3])]);
+        assert_eq!(fenced(&run), []);
     }
 
     #[test]

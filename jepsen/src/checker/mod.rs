@@ -1,8 +1,8 @@
 //! Checkers: each names a guarantee, and reads only the history and the final state.
 //!
-//! Only `backup`, `one_primary`, `recorded` and `small` ask litefs about events. A checker excuses
-//! nothing that it cannot see: a missing acknowledged row is lost, unless a rule in this module
-//! accounts for it.
+//! Only `backup`, `gaps`, `one_primary`, `recorded` and `small` ask litefs about events. A checker
+//! excuses nothing that it cannot see: a missing acknowledged row is lost, unless a rule in this
+//! module accounts for it.
 
 pub(crate) mod alive;
 mod backup;
@@ -13,6 +13,7 @@ mod dependencies;
 mod dirty;
 mod durable;
 mod fenced;
+mod gaps;
 mod graph;
 mod kept;
 mod linearizable;
@@ -48,13 +49,14 @@ pub use dependencies::{Dependencies, Flaw, infer};
 pub use dirty::dirty;
 pub use durable::{durable, missing};
 pub use fenced::fenced;
+pub use gaps::{gaps, gaps_compared};
 pub use graph::{Cycle, Graph, Kind, Kinds};
 pub use kept::kept;
 pub use linearizable::{Verdict, linearizable, search, unknown};
 pub use long_fork::{GROUP, long_fork};
 pub use monotonic::monotonic;
 pub use one_primary::{Claim, one_primary};
-pub use recorded::{Incident, Incidents, gaps_compared, recorded};
+pub use recorded::{Entry, Incident, Incidents, recorded};
 pub use refused::refused;
 pub(crate) use replaced::SOON;
 pub use replaced::replaced;
@@ -229,6 +231,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
         return all;
     }
     all.extend(recorded(evidence));
+    all.extend(gaps(evidence));
     all.extend(durable(evidence));
     all.extend(shown(evidence));
     all.extend(same(evidence));

@@ -1,39 +1,82 @@
-//! The records of incidents are true: faults leave them, their gaps in writes are those that the
-//! clients saw, and they name every diverged transaction.
+//! The records of incidents are true: each fault leaves its kind, and they count every lost
+//! transaction. `gaps` checks their gaps in writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::durable::{held, missing};
 use super::{Anomaly, Evidence, anomaly};
-use crate::durability::Durability;
-use crate::history::{Micros, Op, Outcome};
+use crate::history::{Micros, Operation};
 
-/// A record may be off by this much at each end: idle primaries send one heartbeat a second, and a
-/// client may be slow to note its commit.
-const TOLERANCE: Micros = 1_500_000;
-const OUTAGE: &[&str] = &["failover", "lost-majority"];
-/// Faults that always leave an incident, and its possible kinds.
-const EXPECTED: &[(&str, &[&str])] = &[
-    ("kill-primary", OUTAGE),
-    ("kill-all", OUTAGE),
-    ("power-primary", OUTAGE),
-    ("power-all", OUTAGE),
-    ("power-disk-primary", OUTAGE),
-    ("kill-one", &["failover", "lost-majority", "silent-node"]),
-    ("power-one", &["failover", "lost-majority", "silent-node"]),
-    // A start after a crash restores pages from the log, and cannot tell rot from a broken write.
-    ("rot", &["ill-node", "failover", "silent-node"]),
-    ("disk-hangs", &["ill-node", "failover", "silent-node"]),
-    ("disk-read-only", &["ill-node", "failover", "silent-node"]),
-];
+const SECOND: Micros = 1_000_000;
+/// A crashed node reports itself so long after its fault has ended, at most.
+const LATE: Micros = 10 * SECOND;
+pub(super) const OUTAGE: &[&str] = &["failover", "lost-majority"];
+const ABSENCE: &[&str] = &["failover", "lost-majority", "silent-node"];
+const ILLNESS: &[&str] = &["ill-node"];
+/// A start after a crash restores pages from the log, and cannot tell rot from a broken write.
+const ILLNESS_OR_CRASH: &[&str] = &["ill-node", "failover", "silent-node"];
+
+/// What a kind of fault must leave.
+#[derive(Debug, PartialEq, Eq)]
+enum Expected {
+    /// One of these kinds, if the fault lasts so many seconds.
+    After(u64, &'static [&'static str]),
+    /// No record: it is planned, or harms no node.
+    Nothing,
+    /// A record only if writes stop, which `gaps` checks.
+    IfNoticed,
+}
+
+fn expected(fault: &str) -> Expected {
+    use Expected::{After, IfNoticed, Nothing};
+    match fault {
+        "kill-primary" | "kill-all" | "power-primary" | "power-all" | "power-disk-primary"
+        | "slow-disk-failover" => After(0, OUTAGE),
+        "kill-one" | "power-one" | "disk-damaged" | "clock-monotonic" => After(0, ABSENCE),
+        "pause-primary"
+        | "pause-all"
+        | "suspend-primary"
+        | "suspend-all"
+        | "partition-primary"
+        | "partition-half"
+        | "shatter"
+        | "oneway-from-primary"
+        | "oneway-to-primary" => After(4, OUTAGE),
+        "pause-one" | "suspend-one" | "partition-one" | "disk-lost" => After(8, ABSENCE),
+        "disk-full-primary" | "disk-full-one" | "disk-full-all" => After(8, ILLNESS),
+        "rot" | "disk-hangs" | "disk-read-only" => After(0, ILLNESS_OR_CRASH),
+        "none" | "handoff" | "rolling" | "secrets" | "client-kill" | "copies" | "clock-jump"
+        | "member-back" => Nothing,
+        _ => IfNoticed,
+    }
+}
 
 /// The incidents of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Incidents {
     /// The records.
     pub all: Vec<Incident>,
-    /// The id and the count of each entry of diverged transactions on the nodes' disks.
-    pub entries: Vec<(String, Option<u64>)>,
+    /// The entries of diverged transactions on the nodes' disks.
+    pub entries: Vec<Entry>,
+    /// Each fault, and from when to when it held.
+    pub faults: Vec<(&'static str, Micros, Micros)>,
+    /// How far a recorded gap may be from the clients'. Without it, the run may be too busy to
+    /// judge times, and to rule out incidents that the load has caused.
+    pub tolerance: Option<Duration>,
+}
+
+/// One entry of diverged transactions.
+#[derive(Debug, Clone, Default)]
+pub struct Entry {
+    /// Its id.
+    pub id: String,
+    /// The name of its database.
+    pub db: String,
+    /// The number of transactions that it states.
+    pub count: Option<u64>,
+    /// The rows in its copy of the database, if it has one.
+    pub rows: Option<BTreeSet<i64>>,
 }
 
 /// One record.
@@ -43,8 +86,12 @@ pub struct Incident {
     pub kind: String,
     /// What happened.
     pub title: String,
+    /// How reads and writes suffered, and what was lost.
+    pub impact: String,
     /// When it began, by the suite's clock.
     pub began: Option<Micros>,
+    /// When it ended.
+    pub ended: Option<Micros>,
     /// For how long writes stopped.
     pub stopped: Option<Duration>,
     /// How far apart the commits before and after it were.
@@ -90,113 +137,156 @@ impl std::fmt::Display for Incidents {
 /// Checks the records against the faults, the history and the disks.
 #[must_use]
 pub fn recorded(evidence: &Evidence) -> Vec<Anomaly> {
-    let (Some(incidents), faults) = (&evidence.incidents, &evidence.faults) else {
+    let Some(incidents) = &evidence.incidents else {
         return Vec::new();
     };
-    let has_fault = |name: &str| faults.windows.iter().any(|window| window.fault == name);
-    let mut texts = Vec::new();
-    for (fault, kinds) in EXPECTED.iter().filter(|(fault, _)| has_fault(fault)) {
-        if !incidents
-            .all
-            .iter()
-            .any(|it| kinds.contains(&it.kind.as_str()))
-        {
-            texts.push(format!("{fault} left no incident of the kinds {kinds:?}"));
-        }
-    }
-    for (id, count) in &incidents.entries {
-        let mut named = incidents.all.iter().flat_map(|it| &it.lost);
-        if !named.any(|lost| (&lost.0, &lost.1) == (id, count)) {
-            texts.push(format!(
-                "no incident names the entry {id} with {count:?} transactions"
-            ));
-        }
-    }
-    // With `async`, a primary that is cut off acknowledges writes which the cluster never gets.
-    if evidence.durability == Durability::Quorum && !has_fault("clock-jump") {
-        let outages = incidents
-            .all
-            .iter()
-            .filter(|it| OUTAGE.contains(&it.kind.as_str()));
-        texts.extend(outages.filter_map(|it| contradiction(evidence, it)));
-    }
-    Vec::from_iter(texts.into_iter().map(|text| anomaly("recorded", "", text)))
+    let entries = incidents.entries.iter();
+    let texts = (wrong_kinds(incidents).into_iter())
+        .chain(entries.filter_map(|entry| wrong_count(evidence, incidents, entry)))
+        .chain(unnamed_loss(evidence, incidents));
+    texts.map(|text| anomaly("recorded", "", text)).collect()
 }
 
-/// Compares each outage's gap between commits with the longest pause of the acknowledged writes at
-/// that time, and describes the pair that differs most.
-#[must_use]
-pub fn gaps_compared(evidence: &Evidence) -> Option<String> {
-    let writes = (evidence.operations.iter())
-        .filter(|it| it.outcome == Outcome::Ok && matches!(it.op, Op::Write(_)));
-    let mut ends = Vec::from_iter(writes.filter_map(|it| it.end));
-    ends.sort_unstable();
-    let pair = |it: &Incident| {
-        let from = it.began?;
-        let until = from + Micros::try_from(it.stopped?.as_micros()).ok()?;
-        let pauses = ends
-            .windows(2)
-            .filter(|ends| ends[0] < until && ends[1] > from);
-        let longest = pauses.map(|ends| ends[1] - ends[0]).max()?;
-        Some((it.commit_gap?, Duration::from_micros(longest)))
+fn wrong_kinds(incidents: &Incidents) -> BTreeSet<String> {
+    let (is_timed, mut texts) = (incidents.tolerance.is_some(), BTreeSet::new());
+    // One fault can hide another.
+    let is_alone = (incidents.faults.iter()).all(|it| it.0 == incidents.faults[0].0);
+    for &(fault, from, to) in &incidents.faults {
+        let is_then = |it: &&Incident| {
+            !is_timed || it.began < Some(to + LATE) && it.ended.is_none_or(|ended| ended > from)
+        };
+        let mut then = incidents.all.iter().filter(is_then);
+        let wanted = match expected(fault) {
+            wanted if is_alone => wanted,
+            Expected::After(0, _) => Expected::After(0, ABSENCE),
+            _ => Expected::IfNoticed,
+        };
+        match wanted {
+            Expected::After(seconds, kinds)
+                if (seconds == 0 || is_timed && to - from >= seconds * SECOND)
+                    && !then.any(|it| kinds.contains(&it.kind.as_str())) =>
+            {
+                texts.insert(format!(
+                    "{fault} at {from} left no incident of the kinds {kinds:?}"
+                ));
+            }
+            Expected::Nothing if is_timed => {
+                texts.extend(then.map(|it| format!("{fault} left the incident \"{}\"", it.title)));
+            }
+            _ => {}
+        }
+    }
+    texts
+}
+
+/// Compares the count of an entry with its rows that the cluster lacks.
+fn wrong_count(evidence: &Evidence, incidents: &Incidents, entry: &Entry) -> Option<String> {
+    let Entry {
+        id,
+        db,
+        count,
+        rows,
+    } = entry;
+    let mut named = incidents.all.iter().flat_map(|it| &it.lost);
+    let Some((.., is_exact)) = named.find(|lost| (&lost.0, &lost.1) == (id, count)) else {
+        return Some(format!(
+            "no incident names the entry {id} with {count:?} transactions"
+        ));
     };
-    let pairs = Vec::from_iter(evidence.incidents.as_ref()?.all.iter().filter_map(pair));
-    let (recorded, seen) = pairs.iter().max_by_key(|(a, b)| a.abs_diff(*b))?;
-    Some(format!(
-        "gaps: {} compared; the worst is recorded as {:.2} s, and clients saw {:.2} s",
-        pairs.len(),
-        recorded.as_secs_f64(),
-        seen.as_secs_f64()
-    ))
+    // Only through the proxy does each transaction add one row.
+    incidents.tolerance.and(evidence.of(db).next()?.level)?;
+    let (rows, count) = (rows.as_ref()?, (*count)?);
+    let lost_count = rows.difference(&held(evidence, db)[0]).count() as u64;
+    (lost_count > count || *is_exact && lost_count < count)
+        .then(|| format!("the entry {id} counts {count} transactions, and has lost {lost_count}"))
 }
 
-/// Finds a write that began and succeeded while the record says that writes had stopped.
-fn contradiction(evidence: &Evidence, incident: &Incident) -> Option<String> {
-    let (began, stopped) = (incident.began?, incident.stopped?);
-    let until = (began + Micros::try_from(stopped.as_micros()).ok()?).saturating_sub(TOLERANCE);
-    let write = evidence.operations.iter().find(|it| {
-        let is_inside = it.begin > began + TOLERANCE && it.end.is_some_and(|end| end < until);
-        is_inside && it.outcome == Outcome::Ok && matches!(it.op, Op::Write(_))
-    })?;
-    let after = Duration::from_micros(write.begin - began);
-    Some(format!(
-        "\"{}\" stopped writes for {stopped:?}, but one succeeded after {after:?}",
-        incident.title
-    ))
+/// Finds an acknowledged row that is gone, although the records rule a loss out.
+fn unnamed_loss(evidence: &Evidence, incidents: &Incidents) -> Option<String> {
+    let admits = |it: &Incident, write: &Operation| {
+        let is_then = |ended: Micros| ended.abs_diff(write.begin) < 3 * LATE;
+        let mut texts = ["may be lost", "without a trace"].into_iter();
+        (!it.lost.is_empty() || texts.any(|text| it.impact.contains(text)))
+            && (incidents.tolerance.is_none() || it.ended.is_none_or(is_then))
+    };
+    let mut gone = evidence.finals.keys().flat_map(|db| missing(evidence, db));
+    let (write, _) = gone.find(|(write, _)| !incidents.all.iter().any(|it| admits(it, write)))?;
+    Some(format!("{:?} is lost, and no incident says so", write.op))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::Window;
+    use crate::checker::tests::{evidence, holding, write};
+    use crate::history::{Level, Outcome};
+
+    fn failover(second: Micros) -> Incident {
+        Incident {
+            kind: "failover".to_owned(),
+            began: Some(second * SECOND),
+            ended: Some((second + 1) * SECOND),
+            ..Incident::default()
+        }
+    }
 
     #[test]
-    fn a_killed_primary_without_a_record_and_an_entry_that_none_names_are_anomalies() {
-        let mut evidence = Evidence::default();
-        evidence.faults.windows.push(Window {
-            fault: "kill-primary".to_owned(),
-            begin: 0,
-            end: 1,
-            slowest_sync: Duration::ZERO,
-            travel: Duration::ZERO,
-        });
-        let entries = vec![("3fa9".to_owned(), Some(2))];
-        evidence.incidents = Some(Incidents {
-            all: Vec::new(),
-            entries: entries.clone(),
-        });
-        assert_eq!(recorded(&evidence).len(), 2);
-        for (count, anomaly_count) in [(3, 1), (2, 0)] {
-            let all = vec![Incident {
-                kind: "failover".to_owned(),
-                lost: vec![("3fa9".to_owned(), Some(count), true)],
-                ..Incident::default()
-            }];
-            evidence.incidents = Some(Incidents {
-                all,
-                entries: entries.clone(),
+    fn each_fault_needs_a_record_of_its_kind_and_time() {
+        for (fault, seconds, at, anomaly_count) in [
+            ("kill-all", 1, 100, 0),
+            ("kill-all", 1, 50, 1),
+            ("shatter", 1, 50, 0),
+            ("shatter", 9, 50, 1),
+            ("disk-full-one", 9, 100, 1),
+            ("handoff", 9, 100, 1),
+        ] {
+            let incidents = Incidents {
+                all: vec![failover(at)],
+                faults: vec![(fault, 100 * SECOND, (100 + seconds) * SECOND)],
+                tolerance: Some(Duration::ZERO),
+                ..Incidents::default()
+            };
+            assert_eq!(
+                wrong_kinds(&incidents).len(),
+                anomaly_count,
+                "{fault} {seconds} {at}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_loss_must_be_named_with_the_number_of_its_rows() {
+        let mut lost = write(2, 0, 1, Outcome::Ok);
+        lost.level = Some(Level::Session);
+        let mut run = evidence(vec![lost], vec![holding(&[1])]);
+        for (count, is_exact, anomaly_count) in [
+            (2, Some(true), 0),
+            (3, Some(true), 1),
+            (3, Some(false), 0),
+            (1, Some(false), 1),
+            (2, None, 2),
+        ] {
+            let (id, db, count) = ("3fa9".to_owned(), "a.db".to_owned(), Some(count));
+            let lost = Vec::from_iter(is_exact.map(|is_exact| (id.clone(), count, is_exact)));
+            let rows = Some([1, 2, 3].into());
+            run.incidents = Some(Incidents {
+                all: vec![Incident {
+                    lost,
+                    ..failover(1)
+                }],
+                entries: vec![Entry {
+                    id,
+                    db,
+                    count,
+                    rows,
+                }],
+                tolerance: Some(Duration::ZERO),
+                ..Incidents::default()
             });
-            assert_eq!(recorded(&evidence).len(), anomaly_count);
+            assert_eq!(
+                recorded(&run).len(),
+                anomaly_count,
+                "{count:?} {is_exact:?}"
+            );
         }
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct Injected {
     pub(crate) lost_majority: Option<Micros>,
     /// Times inside a move in which a majority was well.
     pub(crate) windows: Vec<Window>,
+    /// Each fault, and from when to when it held.
+    pub(crate) spans: Vec<(&'static str, Micros, Micros)>,
     /// How many faults were injected.
     pub(crate) count: u64,
     /// Their kinds, and whether any of each had an effect.

@@ -160,6 +160,7 @@ impl Program {
     }
 
     fn write(&self, path: &str) -> Result<String, String> {
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let Some(Ok(id)) = path.strip_prefix('/').map(str::parse::<i64>) else {
             return Err("fail no such row".into());
         };
@@ -177,7 +178,7 @@ impl Program {
         let mut dice = Dice::new(id.unsigned_abs());
         // Programs do more than one transaction for a request. If this one is refused, the row is
         // not written.
-        if dice.below(2) == 0 {
+        if dice.below(2) == 0 && query != "alone" {
             let _ = db.query_row("PRAGMA wal_checkpoint", [], |_| Ok(()));
             turns::take(&db, turns::next(&mut dice)).map_err(fail)?;
         }

@@ -31,6 +31,7 @@ const EACH: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(6);
 /// One of so many requests writes.
 const WRITES: u64 = 10;
+const NEWCOMER_PACE: Duration = Duration::from_millis(150);
 
 /// All clients of a run.
 #[derive(Debug)]
@@ -47,6 +48,8 @@ pub(crate) struct Setup {
     pub(crate) db: String,
     pub(crate) seed: u64,
     pub(crate) pace_ms: u64,
+    /// The run measures the gaps in writes, and counts transactions by their rows.
+    pub(crate) is_measured: bool,
     pub(crate) events: Events,
 }
 
@@ -92,22 +95,12 @@ impl Sessions {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         for number in 0..EACH * LEVELS.len() as u64 {
-            let mut dice = Dice::new(setup.seed ^ (number + 1) << 32);
-            let level = LEVELS[usize::try_from(number).unwrap_or(0) % LEVELS.len()];
-            let mut client = Client {
-                setup: setup.clone(),
-                stop: stop.clone(),
-                level,
-                name: format!("c{number}"),
-                number,
-                node: usize::try_from(dice.below(setup.node_count as u64)).unwrap_or(0),
-                dice,
-                open: HashMap::new(),
-                token: None,
-                cookies: BTreeMap::new(),
-                is_cookie: (number / LEVELS.len() as u64).is_multiple_of(2),
-            };
+            let mut client = Client::new(setup, &stop, number);
             threads.push(net.spawn(move || client.run()));
+        }
+        if setup.is_measured {
+            let (setup, stop) = (setup.clone(), stop.clone());
+            threads.push(net.spawn(move || send_newcomers(&setup, &stop)));
         }
         let (ask, nodes) = (stop.clone(), setup.node_count);
         let mut dice = Dice::new(setup.seed ^ 0xde1a);
@@ -131,9 +124,62 @@ impl Sessions {
     }
 }
 
+/// Sends a new client with one write to each node in turn, while no write succeeds. All regular
+/// clients may be waiting for a dead node, and would notice the next primary late.
+fn send_newcomers(setup: &Setup, stop: &Arc<AtomicBool>) {
+    let has_written = |since| {
+        setup.events.lock().is_ok_and(|events| {
+            let mut recent = events.iter().rev().take_while(|event| event.time > since);
+            recent.any(|it| it.outcome == Some(Outcome::Ok) && it.op != Op::Read)
+        })
+    };
+    let turns = (EACH * LEVELS.len() as u64..).zip((0..setup.node_count).cycle());
+    std::thread::scope(|scope| {
+        for (number, node) in turns.take_while(|_| !stop.load(Ordering::Acquire)) {
+            let since = now();
+            std::thread::sleep(NEWCOMER_PACE);
+            if !has_written(since) {
+                let mut client = Client {
+                    node,
+                    ..Client::new(setup, stop, number)
+                };
+                scope.spawn(move || client.perform(Op::Write(client.first_id())));
+            }
+        }
+    });
+}
+
 impl Client {
+    fn new(setup: &Setup, stop: &Arc<AtomicBool>, number: u64) -> Client {
+        let mut dice = Dice::new(setup.seed ^ (number + 1) << 32);
+        Client {
+            setup: setup.clone(),
+            stop: stop.clone(),
+            level: LEVELS[usize::try_from(number).unwrap_or(0) % LEVELS.len()],
+            name: format!("c{number}"),
+            number,
+            node: usize::try_from(dice.below(setup.node_count as u64)).unwrap_or(0),
+            dice,
+            open: HashMap::new(),
+            token: None,
+            cookies: BTreeMap::new(),
+            is_cookie: (number / LEVELS.len() as u64).is_multiple_of(2),
+        }
+    }
+
+    fn first_id(&self) -> i64 {
+        i64::try_from((self.number + 1) * 1_000_000_000).unwrap_or(0)
+    }
+
+    fn perform(&mut self, op: Op) -> Outcome {
+        self.say(op, None, &[], None);
+        let (outcome, said, error) = self.judge(op);
+        self.say(op, Some(outcome), &said, error);
+        outcome
+    }
+
     fn run(&mut self) {
-        let mut id = i64::try_from((self.number + 1) * 1_000_000_000).unwrap_or(0);
+        let mut id = self.first_id();
         while !self.stop.load(Ordering::Acquire) {
             let pause = self.dice.below(2000 * self.setup.pace_ms);
             std::thread::sleep(Duration::from_micros(pause));
@@ -147,10 +193,7 @@ impl Client {
                 }
                 _ => Op::Read,
             };
-            self.say(op, None, &[], None);
-            let (outcome, said, error) = self.judge(op);
-            self.say(op, Some(outcome), &said, error);
-            if outcome != Outcome::Ok {
+            if self.perform(op) != Outcome::Ok {
                 self.hop();
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -205,6 +248,7 @@ impl Client {
             None => self.setup.connect(self.node).map_err(Lost::Unsent)?,
         };
         let head = match op {
+            Op::Write(id) if self.setup.is_measured => format!("POST /{id}?alone"),
             Op::Write(id) => format!("POST /{id}"),
             Op::Turn(..) | Op::Read => "GET /".to_owned(),
         };

@@ -283,6 +283,7 @@ pub(crate) fn run(
     while now() < end {
         let mut order = faults.to_vec();
         dice.shuffle(&mut order);
+        let first_at = now();
         for (number, fault) in order.iter().enumerate() {
             if number > 0 {
                 cluster.sleep(Duration::from_millis(dice.between(50, 1500)))?;
@@ -324,6 +325,8 @@ pub(crate) fn run(
                 travel,
             });
         }
+        let spans = order.iter().map(|fault| (fault.name, first_at, now()));
+        cluster.injected.spans.extend(spans);
         cluster.heal()?;
         cluster.note("healed");
         if order[0].is_platform && cluster.injected.lost_majority.is_none() {
