@@ -119,11 +119,11 @@ class Client:
     def __init__(self, group: Clients, scene: Scene) -> None:
         self.group, self.sent, self.head, self.unread = group, 0.0, b"", 0
         self.socket = scene.connect(group.node)
+        self.request = f"{group.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode()
 
     def send(self) -> None:
         self.sent, self.head, self.unread = time.monotonic(), b"", 0
-        request = f"{self.group.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"
-        self.socket.sendall(request.encode())
+        self.socket.sendall(self.request)
 
     def receive(self) -> bool:
         """Reads what has arrived, and returns whether the response is complete."""

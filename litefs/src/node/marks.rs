@@ -56,8 +56,7 @@ impl Marks {
         if !self.node.gates().is_any_on() {
             return None;
         }
-        let written = self.written();
-        if written.len() <= FEW && written.iter().all(|db| db.primary().has_no_news()) {
+        if self.is_all_captured() {
             let mark = Some(self.node.gates().mark()).filter(|mark| !mark.is_clear())?;
             return Some(Box::pin(std::future::ready(confirming(Some(mark)))));
         }
@@ -68,6 +67,16 @@ impl Marks {
         }
         asked.get_or_insert_default().push(sender);
         Some(Box::pin(marked.map(|mark| confirming(mark.ok()))))
+    }
+
+    /// Returns whether a quick check shows that no capture is needed.
+    fn is_all_captured(&self) -> bool {
+        // The check takes system calls, and a request that waits has just failed it.
+        if (self.asked.lock().as_ref()).is_some_and(|waiting| !waiting.is_empty()) {
+            return false;
+        }
+        let written = self.written();
+        written.len() <= FEW && written.iter().all(|db| db.primary().has_no_news())
     }
 
     /// Returns the gated databases that may have commits which are not captured.
@@ -91,9 +100,14 @@ impl Marks {
     }
 
     async fn serve(self: Arc<Self>) {
-        while let Some(waiting) = self.take_asked() {
+        while let Some(mut waiting) = self.take_asked() {
             let this = self.clone();
-            if let Ok(mark) = tokio::task::spawn_blocking(move || this.mark_for(waiting)).await {
+            let marking = move || (this.mark_for(&mut waiting), waiting);
+            if let Ok((mark, waiting)) = tokio::task::spawn_blocking(marking).await {
+                // From the other thread, each request would cost the wake-up of a worker.
+                for sender in waiting {
+                    let _ = sender.send(mark.clone());
+                }
                 let _ = tokio::time::timeout(GATHER, mark.confirmed()).await;
             }
         }
@@ -106,8 +120,8 @@ impl Marks {
         Some(waiting)
     }
 
-    /// Captures, and gives the mark to these requests. Blocks.
-    fn mark_for(&self, mut waiting: Vec<oneshot::Sender<Mark>>) -> Mark {
+    /// Captures, and returns the mark for those requests that still wait. Blocks.
+    fn mark_for(&self, waiting: &mut Vec<oneshot::Sender<Mark>>) -> Mark {
         let (began, mut left) = (Instant::now(), self.written());
         loop {
             left.retain(|db| !capture(db, began));
@@ -118,11 +132,7 @@ impl Marks {
             }
             std::thread::sleep(RETRY);
         }
-        let mark = self.node.gates().mark();
-        for sender in waiting {
-            let _ = sender.send(mark.clone());
-        }
-        mark
+        self.node.gates().mark()
     }
 }
 
