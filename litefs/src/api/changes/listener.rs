@@ -24,12 +24,16 @@ const BATCH_LEN: usize = 16 << 10;
 /// The listeners of a feed may be behind by equal shares of this many bytes. More would take the
 /// processor from replication, and each stalled listener would keep a large event in memory.
 const MAX_BEHIND_LEN: usize = 8 << 20;
+/// A listener that has fallen behind rests so long for each other listener. Under heavy writes they
+/// would all be told "everything" again before they have read it.
+const REST_PER_LISTENER: Duration = Duration::from_millis(1);
 
 pub(super) struct Listener {
     subscription: Subscription,
     tables: Vec<String>,
     place: Place,
     heartbeat_at: Instant,
+    has_fallen_behind: bool,
     /// A listener that resumes may have read any commit up to this time, on a node that was ahead.
     /// `None` once its events have passed that time.
     read_until_ms: Option<i64>,
@@ -55,12 +59,17 @@ impl Listener {
             tables,
             place: Place::Sought(since, Instant::now() + CATCH_UP),
             heartbeat_at: Instant::now() + HEARTBEAT,
+            has_fallen_behind: false,
             read_until_ms: since.map(|_| now_ms + SKEW_MS),
         }
     }
 
     /// Waits for the next text of the stream. Returns `None` once the feed has ended.
     pub(super) async fn next(&mut self) -> Option<Vec<Bytes>> {
+        if std::mem::take(&mut self.has_fallen_behind) {
+            let others = u32::try_from(self.subscription.backlog.listener_count() - 1);
+            tokio::time::sleep(REST_PER_LISTENER * others.unwrap_or(u32::MAX)).await;
+        }
         loop {
             if *self.subscription.news.borrow_and_update() {
                 return None;
@@ -143,6 +152,7 @@ impl Listener {
                 }
             }
             place => {
+                self.has_fallen_behind = matches!(place, Place::Found { .. });
                 newest.as_everything().write(&[], false, out);
                 (*place, self.read_until_ms) = (found(end_index, newest.pos), None);
             }

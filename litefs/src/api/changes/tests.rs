@@ -192,3 +192,19 @@ async fn an_idle_backlog_gives_up_room_and_its_listeners_miss_nothing() {
     assert_eq!(backlog.events.read().kept.len(), 1);
     assert_eq!(next(&mut listener).await, json!(["everything"]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_of_many_listeners_rests_once_after_it_has_fallen_behind() {
+    let backlog = backlog_up_to(1);
+    let _others = Vec::from_iter((0..500).map(|_| backlog.subscribe()));
+    let mut listener = Listener::new(backlog.subscribe(), Vec::new(), None, 0);
+    let began = Instant::now();
+    next(&mut listener).await;
+    (2..100).for_each(|txid| push(&backlog, txid, "t", Between::Nothing));
+    assert_eq!(next(&mut listener).await, json!(["everything"]));
+    for txid in [100, 101] {
+        push(&backlog, txid, "t", Between::Nothing);
+        assert_eq!(next(&mut listener).await, json!([txid]));
+        assert!((500..510).contains(&began.elapsed().as_millis()));
+    }
+}
