@@ -26,7 +26,11 @@ fn add_node(cluster: &mut Cluster, dir: &Path, options: Options) {
 
 /// Returns the numbers of the voters and of the standbys, unless they are being changed.
 fn members(cluster: &Cluster) -> Option<[Vec<usize>; 2]> {
-    let answer = cluster.nodes[cluster.primary()].ask("GET", "/v1/cluster")?;
+    members_on(&cluster.nodes[cluster.primary()])
+}
+
+fn members_on(node: &Node) -> Option<[Vec<usize>; 2]> {
+    let answer = node.ask("GET", "/v1/cluster")?;
     let overview: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
     let numbers = |key: &str| {
         let number = |node: &Value| node["hostname"].as_str().unwrap()[4..].parse().unwrap();
@@ -76,6 +80,14 @@ fn three_new_machines_go_on_when_the_three_old_ones_stop_or_are_killed_at_once()
             add_node(&mut cluster, dir.path(), quorum());
         }
         assert!(standby_beside(&cluster, 5) < 3);
+        // The primary shows new members before it has replicated them.
+        wait_for("the new nodes to know the members", || {
+            let seats = members(&cluster);
+            seats.is_some()
+                && cluster.nodes[3..]
+                    .iter()
+                    .all(|node| members_on(node) == seats)
+        });
         std::thread::scope(|scope| {
             for node in &mut cluster.nodes[..3] {
                 scope.spawn(move || node.signal(signal));

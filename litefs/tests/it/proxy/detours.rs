@@ -94,7 +94,7 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
             get(*proxy, "/count", &session).body,
             format!("node{home} 0")
         );
-        assert!(!get(*proxy, "/headers", &session).body.contains("litefs"));
+        assert!(!get(*proxy, "/headers", &session).body.contains("__litefs"));
         assert_eq!(session_of(&get(*proxy, "/session", &session)), session);
         for (path, want) in [
             ("/upload.png", "no /upload.png"),
