@@ -15,6 +15,7 @@ mod damaged_pages;
 mod doubts;
 mod election;
 mod encryption;
+mod exclusive;
 mod failover;
 mod far_replicas;
 mod faults;

@@ -32,10 +32,13 @@ pub(in crate::db) enum Marker {
     Private,
     /// Programs may see commits that are not confirmed. Holds a confirmed position, or nothing.
     Gated,
+    /// A program has committed through a journal that it keeps open and that the kernel serves. Its
+    /// later commits may have left no trace, and changed no counter.
+    Uncounted,
 }
 
 /// The markers with the names of their files, in the order of the enum.
-const FILES: [(Marker, &str); 9] = [
+const FILES: [(Marker, &str); 10] = [
     (Marker::Healing, "healing"),
     (Marker::Lent, "lent"),
     (Marker::HidesLast, "hides-last"),
@@ -45,6 +48,7 @@ const FILES: [(Marker, &str); 9] = [
     (Marker::Traced, "traced"),
     (Marker::Private, "permissions"),
     (Marker::Gated, "gated"),
+    (Marker::Uncounted, "uncounted"),
 ];
 
 impl Marker {

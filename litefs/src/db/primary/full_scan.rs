@@ -102,7 +102,8 @@ impl Primary<'_> {
             JournalState::None if !nobody_writes.is_some_and(|ask| ask()) => {
                 return Ok(Scanned::Busy);
             }
-            _ => {}
+            JournalState::Zeroed(_) => self.note_kept_journal()?,
+            JournalState::None => {}
         }
         let found = self.find(&inner, false)?;
         let seen = match &found {
@@ -138,6 +139,7 @@ impl Primary<'_> {
         self.commit_seen(&mut inner, view, seen, None)?;
         self.forget_provisional(&mut inner)?;
         inner.stamp = Some(stamp);
+        self.forget_kept_journal(&inner)?;
         Ok(Scanned::Clean)
     }
 
@@ -251,7 +253,8 @@ impl Primary<'_> {
             Ok(_) => self.capture_view(&mut inner, false).map(drop),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
             Err(e) => Err(DbError::io("stat", &self.paths.main)(e)),
-        }
+        }?;
+        self.forget_kept_journal(&inner)
     }
 
     /// Compares all pages as readers see them, and captures those that changed. Returns `false` if

@@ -90,6 +90,17 @@ impl Primary<'_> {
         {
             return self.capture_view(inner, false).map(drop);
         }
+        if self.files.is_marked(Marker::Uncounted) && !self.status.is_borrowed() {
+            self.capture_view(inner, false)?;
+            self.history.sync()?;
+            // After a commit over several databases, the program goes on with the same journal.
+            if self.files.is_journal_open()
+                && matches!(journal::super_journal(&journal), Ok(Some(_)))
+            {
+                return Ok(());
+            }
+            return self.files.unmark(Marker::Uncounted);
+        }
         let Ok(changed) = journal::changed_pages(&journal, page_count) else {
             return Ok(());
         };

@@ -6,7 +6,7 @@
 //! | the writer | how litefs knows of it |
 //! |---|---|
 //! | a rollback, which leaves new bytes in the leaves of the free list | it reads that list |
-//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays, or a commit left no trace |
+//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays or has stayed open (`Marker::Uncounted`), or a commit left no trace |
 //! | a checkpoint of a WAL that was unlinked | that WAL is open |
 //! | a program other than SQLite | the flags of its `open` |
 //!
@@ -51,6 +51,29 @@ impl Primary<'_> {
         Ok(())
     }
 
+    /// Notes a program that keeps its journal open between transactions, before a scan captures its
+    /// first commit. If it dies in a transaction, the rollback removes that journal. The commits
+    /// since the last scan would then look like damage.
+    pub(super) fn note_kept_journal(&self) -> Result<(), DbError> {
+        match self.files.is_journal_open() && !self.files.is_marked(Marker::Uncounted) {
+            true => self.files.mark(Marker::Uncounted),
+            false => Ok(()),
+        }
+    }
+
+    /// Ends that note once the journal is gone and its commits are captured. Otherwise later damage
+    /// would count as a commit.
+    pub(in crate::db) fn forget_kept_journal(&self, inner: &Writable) -> Result<(), DbError> {
+        if !self.files.is_marked(Marker::Uncounted)
+            || self.paths.journal.exists()
+            || inner.stamp != self.files.stamp()
+        {
+            return Ok(());
+        }
+        self.history.sync()?;
+        self.files.unmark(Marker::Uncounted)
+    }
+
     /// Returns whether a journal shows, at a start, that the files may have commits which changed no
     /// counter and which the log lacks.
     ///
@@ -58,8 +81,9 @@ impl Primary<'_> {
     /// serves, and those that truncate the journal. A damaged log may have lost any of them.
     pub(in crate::db) fn may_have_uncounted_commits(&self, is_log_damaged: bool) -> bool {
         let is_traced = self.programs.is_traced.load(Ordering::Acquire);
-        (self.paths.journal.metadata())
-            .is_ok_and(|journal| is_log_damaged || journal.len() > 0 && !is_traced)
+        self.files.is_marked(Marker::Uncounted)
+            || (self.paths.journal.metadata())
+                .is_ok_and(|journal| is_log_damaged || journal.len() > 0 && !is_traced)
     }
 
     /// Returns whether each write since the last capture has changed the counter.
@@ -68,6 +92,7 @@ impl Primary<'_> {
             && inner.file == FileState::Captured
             && inner.trouble.is_none()
             && !self.paths.journal.exists()
+            && !self.files.is_marked(Marker::Uncounted)
             && !self.programs.has_unlinked_wal()
     }
 

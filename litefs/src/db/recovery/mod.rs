@@ -134,7 +134,9 @@ impl Recovery<'_> {
                 trust,
                 is_log_right,
             } => {
-                self.recover_primary(inner.writable()?, trust, restored, is_log_right, *journal)?
+                let inner = inner.writable()?;
+                self.recover_primary(inner, trust, restored, is_log_right, *journal)?;
+                self.primary.forget_kept_journal(inner)?;
             }
             Step::SyncFiles => self.files.sync()?,
             Step::KeepChangedFile => self.keep_changed_by_hand(inner, restored.end_stamp)?,

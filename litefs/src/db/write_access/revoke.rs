@@ -407,6 +407,7 @@ impl WriteAccess<'_> {
             }
             inner.trouble = None;
         }
+        self.primary.forget_kept_journal(inner)?;
         crash_point(steps::role::FENCE_CAPTURED);
         Ok(true)
     }
