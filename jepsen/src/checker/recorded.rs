@@ -45,7 +45,8 @@ fn expected(fault: &str) -> Expected {
         | "oneway-to-primary" => After(4, OUTAGE),
         "pause-one" | "suspend-one" | "partition-one" | "disk-lost" => After(8, ABSENCE),
         "disk-full-primary" | "disk-full-one" | "disk-full-all" => After(8, ILLNESS),
-        "rot" | "disk-hangs" | "disk-read-only" => After(0, ILLNESS_OR_CRASH),
+        "disk-hangs" => After(12, ILLNESS),
+        "rot" | "disk-read-only" => After(0, ILLNESS_OR_CRASH),
         "none" | "handoff" | "rolling" | "secrets" | "client-kill" | "copies" | "clock-jump"
         | "member-back" => Nothing,
         _ => IfNoticed,

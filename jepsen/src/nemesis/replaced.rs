@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use crate::checker::SOON;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Node};
 use crate::dice::Dice;
 use crate::history::{Micros, now};
 use crate::os;
@@ -61,7 +61,8 @@ pub(super) fn replace(cluster: &mut Cluster, dice: &mut Dice) -> Result<(String,
     }
     let put = done.iter().filter(|is_done| **is_done).count();
     let mut said = format!("n{primary}: {put} of {} versions", done.len());
-    if dice.below(2) == 0 {
+    // That step waits for all nodes.
+    if dice.below(2) == 0 && cluster.nodes.iter().all(Node::is_running) {
         said += &encrypt(cluster, primary, dice)?;
     }
     Ok((said, put > 0))
