@@ -77,7 +77,13 @@ pub(crate) fn drafts<'a>(
         let (first, name) = (span.facts[0], span.facts[0].subject_name());
         outages.iter().find(|outage| {
             let until = outage.end.map_or(i64::MAX, |end| end.time_ms);
-            let grace_ms = if outage.nodes.contains(&name) {
+            let is_start = |fact: &Fact| matches!(fact.what, What::Started { .. });
+            let is_earlier_start = |fact: &Fact| {
+                let is_then = (outage.began_ms..first.time_ms).contains(&fact.time_ms);
+                is_then && fact.node == first.node && is_start(fact)
+            };
+            let is_second_crash = || is_start(first) && facts.iter().any(is_earlier_start);
+            let grace_ms = if outage.nodes.contains(&name) && !is_second_crash() {
                 LATE_MS
             } else {
                 0

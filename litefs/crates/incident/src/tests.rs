@@ -189,6 +189,13 @@ fn a_former_primary_is_silent_from_its_last_sign_until_it_is_back() {
 }
 
 #[test]
+fn a_second_crash_soon_after_a_failover_has_its_own_record() {
+    let mut facts = failover()[..3].to_vec();
+    facts.extend([103, 110].map(|second| (second, "a", started(Ending::Killed))));
+    assert_eq!(only(&story(facts), Kind::SilentNode).began_ms, T + 110_000);
+}
+
+#[test]
 fn a_gated_failover_says_that_no_client_has_lost_anything() {
     let mut facts = failover();
     if let What::Opened { is_gated, .. } = &mut facts[1].2 {
