@@ -196,32 +196,3 @@ fn a_change_to_async_ends_the_wait_of_pending_commits_and_of_those_in_doubt() {
     writer.join().unwrap().unwrap();
     wait_for_a_row(&cluster, "old.db");
 }
-
-#[test]
-fn a_primary_that_stops_with_a_commit_in_doubt_reports_no_pages_beyond_its_log() {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(mut cluster) = cluster(dir.path(), "wal") else {
-        return;
-    };
-    let old = cluster.primary();
-    let others = cluster.others(old);
-    let db = cluster.nodes[old].open("old.db");
-    db.execute_batch("BEGIN IMMEDIATE; INSERT INTO t(v) VALUES('in doubt')")
-        .unwrap();
-    others.iter().for_each(|i| cluster.nodes[*i].kill());
-    db.execute_batch("COMMIT").unwrap_err();
-    drop(db);
-    cluster.nodes[old].stop();
-    others.iter().for_each(|i| cluster.nodes[*i].spawn());
-    others
-        .iter()
-        .for_each(|i| cluster.nodes[*i].wait_until_ready());
-    wait_for_a_row(&cluster, "old.db");
-    cluster.nodes[old].launch();
-    cluster.assert_same("old.db");
-    let lost = cluster.nodes[old].ask("GET", "/v1/lost").unwrap();
-    assert!(
-        lost.starts_with("HTTP/1.1 200") && !lost.contains("not-in-log"),
-        "{lost}"
-    );
-}

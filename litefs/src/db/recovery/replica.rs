@@ -89,10 +89,7 @@ impl Recovery<'_> {
         let page_size = view.page_size;
         drop(view);
         let was_primary = self.node.role.was_primary.load(Ordering::Acquire);
-        // Files that only lack the last commit, as one in doubt leaves them, have nothing to save.
-        let is_behind =
-            (self.log.end()).is_some_and(|end| end.pre_apply_checksum == actual.total());
-        if was_primary && !is_behind && !self.history.diverged().is_diverged_saved() {
+        if was_primary && !self.history.diverged().is_diverged_saved() {
             // This former primary has pages that its log lacks.
             let last = Pos {
                 post_apply_checksum: actual.total(),
