@@ -85,7 +85,8 @@ impl Election {
                         "no majority has renewed the lease in time, so writes stop: this node has \
                          stalled, or the other voters are silent"
                     );
-                    let quiet_ms = self.ports.quiet_ms();
+                    // A primary needs no commit for this, so no database delays the demotion.
+                    let quiet_ms = self.ports.lag.quiet_ms(0).map(span_ms);
                     (node.hooks.observations).note(incident::What::LeaseEnded { epoch, quiet_ms });
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
