@@ -74,7 +74,7 @@ struct Common {
     /// Sets lease.ttl, as 2s.
     #[arg(long, value_name = "DURATION")]
     lease_ttl: Option<String>,
-    /// Requires the right incident for each fault, and its gap in writes within so many milliseconds.
+    /// Requires the right incident for each fault, and its gap in writes within this time.
     #[arg(long, value_name = "MS")]
     gap_tolerance_ms: Option<u64>,
     /// Daemons say what they decide.

@@ -17,7 +17,7 @@ const ILLNESS: &[&str] = &["ill-node"];
 /// A start after a crash restores pages from the log, and cannot tell rot from a broken write.
 const ILLNESS_OR_CRASH: &[&str] = &["ill-node", "failover", "silent-node"];
 
-/// What a kind of fault must leave.
+/// The incident that a kind of fault must leave.
 #[derive(Debug, PartialEq, Eq)]
 enum Expected {
     /// One of these kinds, if the fault lasts so many seconds.

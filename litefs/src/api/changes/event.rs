@@ -26,7 +26,7 @@ pub struct Event {
     pub(super) between: Between,
 }
 
-/// What readers of other nodes may have seen between the two ends of an event.
+/// The states inside an event that readers of other nodes may have seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Between {
     /// No other state.

@@ -6,12 +6,12 @@
 //! | the writer | how litefs knows of it |
 //! |---|---|
 //! | a rollback, which leaves new bytes in the leaves of the free list | it reads that list |
-//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays or has stayed open (`Marker::Uncounted`), or a commit left no trace |
+//! | `locking_mode=EXCLUSIVE`, which counts its first commit only | a journal stays, or a commit left no trace |
 //! | a checkpoint of a WAL that was unlinked | that WAL is open |
 //! | a program other than SQLite | the flags of its `open` |
 //!
 //! Once a database has had one of the last three, its changes count as commits until the node
-//! stops.
+//! stops. A rollback removes the journal, so `Marker::Uncounted` records one that has stayed open.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
