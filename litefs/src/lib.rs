@@ -61,6 +61,7 @@ pub fn steps() -> Vec<base::disk::Step> {
         db::damage::steps::ALL,
         db::diverged::steps::ALL,
         db::history::ancestors::steps::ALL,
+        db::history::epochs::steps::ALL,
         db::diverged::discard_steps::ALL,
         store::steps::ALL,
         store::removed_steps::ALL,

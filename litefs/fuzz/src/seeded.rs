@@ -96,6 +96,7 @@ properties! {
     a_position_token_is_refused_or_survives_a_round_trip: POSITION_TOKEN,
     no_header_removes_the_cookies_of_a_request: HEADERS,
     a_configuration_is_accepted_or_refused_with_its_name: CONFIG,
+    an_epoch_table_is_accepted_or_refused: EPOCHS,
     a_price_file_is_accepted_or_refused: PRICES,
     no_file_of_a_project_stops_init: PROJECT,
     files_of_credentials_mean_the_same_with_any_line_ends: CREDENTIALS,

@@ -1,6 +1,7 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
+use litefs::db::epoch_table::EpochTable;
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
 use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
@@ -23,6 +24,30 @@ pub const PACKED: Target = Target {
     seeds: || vec![include_bytes!("../../testdata/stream/packed-v1.bin").to_vec()],
     fixed_bytes: MIB,
 };
+
+/// An accepted table survives a round trip, and can be continued at any of its TXIDs.
+pub const EPOCHS: Target = Target {
+    check: check_epochs,
+    seeds: || vec![include_bytes!("../../testdata/epochs-v1.bin").to_vec()],
+    fixed_bytes: MIB,
+};
+
+fn check_epochs(input: &[u8]) -> Option<()> {
+    let (body, _) = input.split_last_chunk::<4>()?;
+    let (table, covers) =
+        EpochTable::decode(&[body, &crc32fast::hash(body).to_be_bytes()].concat())?;
+    assert_eq!(
+        EpochTable::decode(&table.encode(covers)),
+        Some((table.clone(), covers))
+    );
+    for start in table.starts() {
+        let mut next = table.clone();
+        next.begin(start.first, Some(covers));
+        assert_eq!(next.epoch_at(start.first), table.epoch_at(start.first));
+        EpochTable::new(next.starts().to_vec()).unwrap();
+    }
+    Some(())
+}
 
 /// An accepted request or response is accepted again after it was encoded.
 pub const RAFT: Target = Target {

@@ -208,6 +208,12 @@ pub struct Standing {
     pub pos: String,
     /// Epoch of its last transaction.
     pub epoch: u64,
+    /// The epoch in which that transaction was committed, if the node knows. `epoch` may be later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_in: Option<u64>,
+    /// The transactions after this TXID are a borrower's, and no primary has accepted them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disowned_after: Option<u64>,
     /// When that transaction was committed, if the node knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed_ms: Option<i64>,

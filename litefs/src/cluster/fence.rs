@@ -61,6 +61,7 @@ impl Election {
         let databases = self.ports.store.all().into_iter().filter_map(|db| {
             // The winner may need a snapshot with the queue. If this fails, the log still has it.
             let _ = db.replica().show_all();
+            db.history().disown_loans_before(self.ports.newest_epoch());
             let pos = db.sound_pos();
             is_damaged |= pos.is_none();
             let epoch = db
@@ -71,12 +72,14 @@ impl Election {
                     // The log belongs to a snapshot that is not in the files.
                     false => end.epoch.min(accepted),
                 });
-            let committed_ms = Origin::in_log(db.log(), pos?).map(|it| it.timestamp_ms);
+            let pos = pos?;
             let standing = Standing {
-                pos: pos?,
+                pos,
                 epoch,
-                committed_ms,
-                is_twin: db.replica().is_twin(),
+                made_in: db.history().epoch_at(pos.txid),
+                disowned_after: db.history().disowned_after(pos.txid),
+                is_awaited: db.gate().is_ahead(),
+                committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
             };
             (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
         });
@@ -104,10 +107,9 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
     );
     let databases = reply.databases.iter().map(|db| {
         let standing = Standing {
-            pos: db.pos.parse()?,
-            epoch: db.epoch,
-            committed_ms: db.committed_ms,
-            is_twin: false,
+            made_in: db.made_in,
+            disowned_after: db.disowned_after.map(ltx::Txid),
+            ..Standing::new(db.pos.parse()?, db.epoch)
         };
         Ok((db.name.parse()?, standing))
     });
@@ -130,6 +132,8 @@ pub(crate) fn write_reply(report: &Report) -> FenceReply {
                 name: name.to_string(),
                 pos: standing.pos.to_string(),
                 epoch: standing.epoch,
+                made_in: standing.made_in,
+                disowned_after: standing.disowned_after.map(|txid| txid.0),
                 committed_ms: standing.committed_ms,
             })
             .collect(),

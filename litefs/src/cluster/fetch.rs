@@ -8,6 +8,8 @@ use tokio::sync::watch;
 use super::decide::takeover::{Positions, Stream};
 use super::ports::{StoreSink, StoreSource};
 use crate::base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
+use crate::db::epoch_table::EpochTable;
+use crate::db::history::epochs::Upstream;
 use crate::db::packed::Packing;
 use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 use crate::replication::{
@@ -64,6 +66,10 @@ impl Source for FetchSource {
             hides_last,
             ..Wants::default()
         }
+    }
+
+    fn epochs(&self, db: &DbName, _epoch: u64) -> Option<EpochTable> {
+        self.0.epoch_table(db, None)
     }
 
     fn origin(&self, db: &DbName, pos: Pos) -> Option<Origin> {
@@ -165,8 +171,8 @@ impl Sink for FetchSink {
 
     fn unknown_to_primary(&self, _db: &DbName) {}
 
-    fn is_twin(&self, db: &DbName, theirs: Origin) -> bool {
-        self.wanted.contains_key(db) && self.sink.is_twin(db, theirs)
+    fn is_twin(&self, db: &DbName, upstream: &Arc<Upstream>) -> Result<bool, SinkError> {
+        Ok(self.wanted.contains_key(db) && self.sink.is_twin(db, upstream)?)
     }
 
     fn page_checksums(&self, db: &DbName) -> Result<Option<Vec<u64>>, SinkError> {

@@ -183,6 +183,7 @@ impl Roles {
         *self.closed.lock() = None;
         for_grant(self.ports.store.all(), |db| {
             db.write_access().loan_ended();
+            db.history().disown_loans_before(epoch);
             if has_unconfirmed(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
                 return node.role.has_doubts.store(true, Ordering::Release);

@@ -85,7 +85,7 @@ impl Gate {
     /// Returns whether programs see a captured commit that is not confirmed.
     #[must_use]
     pub fn is_ahead(&self) -> bool {
-        self.read(|state| state.known.mark().is_some()) == Some(true)
+        self.read(|state| state.known.is_ahead()) == Some(true)
     }
 
     /// Returns whether programs see commits, and no majority is known to have had any of them.
@@ -104,7 +104,7 @@ impl Gate {
         let mut is_news = false;
         self.change(|known| {
             let (before, newest) = (known.told_in(epoch), newest(&|pos| known.has(pos)));
-            newest.inspect(|pos| known.tell(epoch, *pos));
+            newest.inspect(|pos| known.confirm(epoch, *pos));
             is_news = known.told_in(epoch) != before;
         });
         if is_news {
@@ -123,6 +123,25 @@ impl Gate {
         }
     }
 
+    /// Tells the decisions something. If they count the unconfirmed commits as lost, the history
+    /// number changes, and no mark so far is released.
+    pub(in crate::db) fn give_up_if(&self, is_lost: impl FnOnce(&mut Confirmation) -> bool) {
+        if self.is_on()
+            && let Some(state) = &mut *self.state.lock()
+        {
+            if is_lost(&mut state.known) {
+                self.give_up(state);
+            }
+            self.release(state);
+        }
+    }
+
+    fn give_up(&self, state: &mut State) {
+        // The number changes before any mark of the new history can be taken.
+        self.gates().history.send_modify(|number| *number += 1);
+        state.marks.clear();
+    }
+
     /// Notes the position that the files have.
     pub(in crate::db) fn shows(&self, pos: Pos) {
         if !self.is_on() {
@@ -132,9 +151,7 @@ impl Gate {
             return;
         };
         if state.known.shows(pos) {
-            // The number changes before any mark of the new history can be taken.
-            self.gates().history.send_modify(|number| *number += 1);
-            state.marks.clear();
+            self.give_up(state);
         }
         // A mark from the time of a replacement waits for its result.
         if let Some((mark @ Txid(u64::MAX), _)) = state.marks.back_mut() {
@@ -155,7 +172,7 @@ impl Gate {
         }
         let mut known = Confirmation::at(pos());
         if let Saved::Gated(Some(pos)) = saved {
-            known.tell(0, pos);
+            known.confirm(0, pos);
         }
         self.release(locked.insert(State {
             known,

@@ -31,6 +31,7 @@
 //! | `context` | the state that a node's databases share |
 //! | `gating` | the marks for which the output of programs waits |
 //! | `packed`, `diverged_entry` | ranges in few bytes, for far replicas; the file `lost.json` |
+//! | `epoch_table` | where each epoch began; it tells commits apart |
 //! | `page_checksums`, `log` | the checksum of each page; the crate `txlog` |
 //! | `range`, `error`, `steps` | shared types, errors, and labels of disk writes |
 //!
@@ -57,6 +58,7 @@ mod database;
 pub mod diverged;
 mod diverged_entry;
 mod drop;
+pub mod epoch_table;
 mod error;
 pub mod files;
 mod gate;

@@ -14,7 +14,8 @@ pub(super) fn with_wrong_checksum(pos: Pos) -> Pos {
     }
 }
 
-/// When the commit was made that ends at a position. It tells twins apart (`db::replica::twin`).
+/// When the commit was made that ends at a position. Nodes of release 0.3 have no epoch table, and
+/// ask for this in its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// The position after the commit.
@@ -35,16 +36,6 @@ impl Origin {
             epoch: meta.epoch,
             timestamp_ms: meta.timestamp_ms,
         })
-    }
-
-    /// Returns whether the cluster's commit is not this one. Neither sign suffices alone: records
-    /// after a snapshot are logged with a later epoch, and a commit that is captured again after a
-    /// power cut gets a new time.
-    #[must_use]
-    pub fn is_twin_of(self, theirs: Origin) -> bool {
-        self.pos == theirs.pos
-            && self.epoch < theirs.epoch
-            && self.timestamp_ms != theirs.timestamp_ms
     }
 }
 

@@ -94,11 +94,13 @@ pub enum Kind {
     Confirmed = 49,
     /// When the commit was made that the replica is at.
     Origin = 50,
+    /// Where each epoch began in the sender's history of a database.
+    Epochs = 51,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 28] = [
+    pub const ALL: [Kind; 29] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -127,6 +129,7 @@ impl Kind {
         Kind::PackedPages,
         Kind::Confirmed,
         Kind::Origin,
+        Kind::Epochs,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

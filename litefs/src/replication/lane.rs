@@ -24,7 +24,8 @@ use super::message::{Message, PackedPages};
 use super::receive_error::ReceiveError;
 use super::{Batch, Milestone, Sink, SinkError, SnapshotWriter};
 use crate::base::{DbName, Permissions, chain};
-use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
+use crate::db::history::epochs::Upstream;
+use crate::db::range::{Applied, LtxRange, SnapshotStart, Wants};
 
 /// Bytes of records handed to `apply` as one.
 const MAX_BATCH_LEN: u64 = 8 << 20;
@@ -49,7 +50,7 @@ pub(super) struct Item {
 #[derive(Debug)]
 pub(super) enum What {
     Opened,
-    Origin(Origin),
+    Upstream(Arc<Upstream>),
     LtxRange {
         sender_epoch: u64,
         wants: Wants,
@@ -90,6 +91,7 @@ impl What {
         matches!(
             self,
             What::Opened
+                | What::Upstream(_)
                 | What::Unknown
                 | What::Unfinished
                 | What::Permissions(..)
@@ -489,8 +491,8 @@ impl Lane {
             Job::Skip | Job::Single(What::Unfinished | What::SnapshotEnd(_)) => {}
             Job::Single(What::LtxRange { .. }) => unreachable!("ranges are gathered into batches"),
             Job::Single(What::Opened) => work.applied = sink.applied(&self.db),
-            Job::Single(What::Origin(theirs)) => {
-                if sink.is_twin(&self.db, *theirs) {
+            Job::Single(What::Upstream(upstream)) => {
+                if sink.is_twin(&self.db, upstream)? {
                     work.applied = sink.applied(&self.db);
                     self.nak(work, work.applied.pos);
                 }
@@ -562,6 +564,8 @@ impl Lane {
                 job,
                 Job::Single(
                     What::Opened
+                        // The primary must not count a copy that is removed by now.
+                        | What::Unknown
                         | What::Drop { .. }
                         | What::Decided { .. }
                         | What::Gated(..)

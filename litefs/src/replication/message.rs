@@ -14,6 +14,7 @@ use wincode::{SchemaRead, SchemaWrite};
 use super::Milestone;
 use super::frame::{Frame, FrameError, Kind, WireBuf};
 use crate::base::{DbName, DbPattern, Permissions};
+use crate::db::epoch_table::{EpochTable, Start};
 use crate::db::range::{Applied, MAX_MILESTONES, Origin, RangeMeta, SnapshotStart, Wants};
 
 pub use bulk::{PackedPages, PagePacker};
@@ -37,6 +38,7 @@ const FLAG_TAKES_PACKED: u8 = 2;
 const FLAG_TAKES_GATES: u8 = 4;
 const FLAG_HAS_GATED: u8 = 8;
 const FLAG_TAKES_ORIGINS: u8 = 16;
+const FLAG_TAKES_EPOCHS: u8 = 32;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +68,8 @@ pub struct Hello {
     pub has_gated: bool,
     /// Whether it knows [`Message::Origin`]. This is a flag of the frame.
     pub takes_origins: bool,
+    /// Whether it knows [`Message::Epochs`]. This is a flag of the frame.
+    pub takes_epochs: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -260,8 +264,10 @@ pub enum Message {
         /// The newest position that a majority has, which may be zero; `None` unless it is gated.
         pos: Option<Pos>,
     },
-    /// The sender's commit at the position in `Hello`. It comes right before `Open`.
+    /// For a replica of release 0.3: the sender's commit at the position in `Hello`.
     Origin(Origin),
+    /// The sender's epochs. They come right before `Open`, or else once it has the database.
+    Epochs(EpochTable),
 }
 
 type WirePos = (u64, u64);
@@ -304,6 +310,7 @@ impl Message {
                             | (u8::from(h.takes_gates) * FLAG_TAKES_GATES)
                             | (u8::from(h.has_gated) * FLAG_HAS_GATED)
                             | (u8::from(h.takes_origins) * FLAG_TAKES_ORIGINS)
+                            | (u8::from(h.takes_epochs) * FLAG_TAKES_EPOCHS)
                     }
                     _ => 0,
                 };
@@ -345,6 +352,7 @@ impl Message {
             Message::PackedPages(_) => Kind::PackedPages,
             Message::Confirmed { .. } => Kind::Confirmed,
             Message::Origin(_) => Kind::Origin,
+            Message::Epochs(_) => Kind::Epochs,
         }
     }
 
@@ -441,17 +449,14 @@ impl Message {
             Message::History {
                 generation,
                 milestones,
-            } => {
-                let entry = |m: &Milestone| (pos_out(m.pos), m.epoch);
-                let list: Vec<_> = milestones.iter().map(entry).collect();
-                body(&(*generation, list))
-            }
+            } => history_body(*generation, milestones),
             Message::Permissions {
                 sender_epoch,
                 permissions: p,
             } => body(&(*sender_epoch, p.mode, p.owner, p.directory_owner)),
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
+            Message::Epochs(table) => epochs_body(table),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -552,6 +557,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         },
         Kind::Bye => Message::Bye { why: f.read()? },
         Kind::History => decode_history(f)?,
+        Kind::Epochs => decode_epochs(f)?,
         Kind::Origin => Message::Origin(Origin {
             pos: pos_in(f.read()?)?,
             epoch: f.read()?,
@@ -603,7 +609,26 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
         takes_gates: flags & FLAG_TAKES_GATES != 0,
         has_gated: flags & FLAG_HAS_GATED != 0,
         takes_origins: flags & FLAG_TAKES_ORIGINS != 0,
+        takes_epochs: flags & FLAG_TAKES_EPOCHS != 0,
     })
+}
+
+fn history_body(generation: u32, milestones: &[Milestone]) -> Vec<u8> {
+    let list = milestones.iter().map(|it| (pos_out(it.pos), it.epoch));
+    body(&(generation, Vec::from_iter(list)))
+}
+
+fn epochs_body(table: &EpochTable) -> Vec<u8> {
+    let list = table.starts().iter().map(|it| (it.first.0, it.epoch));
+    body(&Vec::from_iter(list))
+}
+
+fn decode_epochs(f: &mut Fields<'_>) -> Result<Message, String> {
+    let start = |(first, epoch): (u64, u64)| {
+        let first = ltx::Txid(first);
+        Ok(Start { first, epoch })
+    };
+    EpochTable::new(f.list(start)?).map(Message::Epochs)
 }
 
 fn decode_history(f: &mut Fields<'_>) -> Result<Message, String> {

@@ -40,6 +40,7 @@ fn one_of_each() -> Vec<Message> {
             takes_gates: false,
             has_gated: false,
             takes_origins: false,
+            takes_epochs: false,
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),
@@ -167,6 +168,13 @@ fn one_of_each() -> Vec<Message> {
             epoch: 3,
             timestamp_ms: 5,
         }),
+        Message::Epochs(
+            EpochTable::new(vec![Start {
+                first: Txid(4),
+                epoch: 3,
+            }])
+            .unwrap(),
+        ),
     ]
 }
 

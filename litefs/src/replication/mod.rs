@@ -21,11 +21,14 @@
 //! Format of the stream: docs/internals/formats/stream.md.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ltx::{Pgno, Pos};
 
 use crate::base::{Changes, DatabaseFilter, DbName, Permissions};
+use crate::db::epoch_table::EpochTable;
+use crate::db::history::epochs::Upstream;
 use crate::db::packed::Packing;
 use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 
@@ -170,7 +173,13 @@ pub trait Source: Send + Sync + 'static {
         None
     }
 
-    /// Returns when the commit was made that ends at a position, if that is known.
+    /// Returns where each epoch began in the history of a database. Returns `None` if this node
+    /// has never heard of it. The stream sends in `epoch`.
+    fn epochs(&self, _db: &DbName, _epoch: u64) -> Option<EpochTable> {
+        None
+    }
+
+    /// Returns when the commit was made that ends at a position, for a replica of release 0.3.
     fn origin(&self, _db: &DbName, _pos: Pos) -> Option<Origin> {
         None
     }
@@ -367,10 +376,14 @@ pub trait Sink: Send + Sync + 'static {
         Ok(self.applied(db))
     }
 
-    /// Returns whether the database has another commit than the primary at the same position.
-    /// [`Sink::applied`] then gives a position that only a snapshot can follow.
-    fn is_twin(&self, _db: &DbName, _theirs: Origin) -> bool {
-        false
+    /// Learns the sender's history of a database, which may not exist here yet. Returns whether its
+    /// last commit here is not the sender's. [`Sink::applied`] then gives a position that only a
+    /// snapshot can follow.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn is_twin(&self, _db: &DbName, _upstream: &Arc<Upstream>) -> Result<bool, SinkError> {
+        Ok(false)
     }
 
     /// Takes the mode and the owner of a database, which may not exist here yet.

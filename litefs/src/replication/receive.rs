@@ -201,6 +201,7 @@ impl Receiver {
             .retain(|_, lane| Arc::strong_count(lane) > 1 || !lane.is_idle());
         let inbound = Inbound {
             receiver: Arc::clone(self),
+            sender_epoch: primary.epoch,
             conn: Arc::clone(&conn),
             filter: self.sink.filter(),
             streams: Vec::new(),
@@ -246,7 +247,8 @@ impl Receiver {
             takes_permissions: true,
             takes_packed: true,
             takes_gates: true,
-            takes_origins: true,
+            takes_origins: false,
+            takes_epochs: true,
             has_gated: self.sink.has_gated(),
         });
         let mut wire = WireBuf::default();

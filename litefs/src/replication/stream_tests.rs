@@ -655,6 +655,7 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         takes_gates: false,
         has_gated: false,
         takes_origins: false,
+        takes_epochs: false,
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

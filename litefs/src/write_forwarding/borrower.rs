@@ -348,7 +348,11 @@ impl Borrower {
 
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
         let deadline = Instant::now() + CATCH_UP;
-        while borrowed.db.logged_pos() != pos || borrowed.db.replica().is_twin() {
+        let db = &borrowed.db;
+        // An equal position counts only once the stream has compared the histories (INV-LOST-5).
+        let is_compared =
+            || pos == Pos::ZERO || db.history().upstream_epoch() == Some(borrowed.epoch);
+        while !is_compared() || db.logged_pos() != pos || db.replica().is_twin() {
             ensure!(
                 Instant::now() < deadline && !borrowed.ended.is_cancelled(),
                 "this node has not reached the primary's position {pos}"
@@ -506,6 +510,7 @@ impl Borrower {
         {
             tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
         }
+        (borrowed.db.history()).disown_loans_before(borrowed.epoch + 1);
         if *borrowed.sent.lock() != borrowed.db.log().end_pos() {
             // A new stream begins with where each side is. In this one, its next commits could pass
             // for some that are here.
@@ -588,6 +593,7 @@ impl Borrower {
                 match answer {
                     Ok(response) => {
                         *sent = pos;
+                        borrowed.db.primary().lender_has(borrowed.epoch, pos);
                         let taken = serde_json::from_slice::<Taken>(&response);
                         borrowed.heard(taken.is_ok_and(|taken| taken.is_wanted));
                     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode};
 
-use crate::election::create;
+use crate::election::{create, signal};
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 use crate::roles::far_away;
 
@@ -476,6 +476,35 @@ fn a_connection_from_before_the_lock_commits_on_the_primary_too() {
     drop(lock);
     insert(&on_primary, "after").unwrap();
     assert_same(&nodes[0], &nodes[1], "a.db");
+}
+
+/// The kernel takes such a commit while the borrower's daemon stands still, and its loan expires.
+#[test]
+fn a_commit_that_the_lender_never_got_is_kept_although_it_made_an_equal_one() {
+    const STEP: &str = "INSERT INTO t(v) VALUES('same')";
+    testkit::require_mount!();
+    let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
+    let (db, on_primary) = (nodes[1].open("a.db"), nodes[0].open("a.db"));
+    db.pragma_update(None, "synchronous", "off").unwrap();
+    assert_eq!(count(&db), 0);
+    let _lock = HaltLock::take(&nodes[1], "a.db");
+    insert(&db, "first").unwrap();
+    wait_for("the first row", || count(&on_primary) == 1);
+
+    signal(&nodes[1], libc::SIGSTOP);
+    let is_committed = std::thread::scope(|scope| {
+        let there = scope.spawn(move || db.execute(STEP, []));
+        wait_for("the end of the loan", || {
+            on_primary.execute(STEP, []).is_ok()
+        });
+        signal(&nodes[1], libc::SIGCONT);
+        there.join().unwrap().is_ok()
+    });
+
+    let lost = nodes[1].meta("a.db").join("lost");
+    wait_for("the diverged transaction", || lost.exists() == is_committed);
+    assert_same(&nodes[0], &nodes[1], "a.db");
+    assert_eq!(count(&on_primary), 2);
 }
 
 /// The first asks for the loan and then sends its transaction; those that follow at once only send theirs.

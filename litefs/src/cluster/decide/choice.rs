@@ -11,15 +11,16 @@
 //!   least that state. A compacted range that ends the sender's history carries the epoch that the
 //!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
 //!   has it.
+//!   A borrower's commits that no primary has accepted count only between equal copies.
 //! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
 use crate::base::DbName;
 use crate::base::mutation::mutated;
-use crate::db::range::Origin;
+use crate::db::epoch_table::Descent;
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,10 +28,14 @@ pub(crate) struct Standing {
     pub(crate) pos: Pos,
     /// Epoch of its last transaction, or a later one which had it when it began.
     pub(crate) epoch: u64,
-    /// When its last transaction was committed, if the log has that record.
+    /// The epoch in which its last transaction was committed, if the node knows it.
+    pub(crate) made_in: Option<u64>,
+    /// The transactions after this one are a borrower's, and no primary has accepted them.
+    pub(crate) disowned_after: Option<Txid>,
+    /// Whether responses wait for its last transaction. Only the winner's own report has it.
+    pub(crate) is_awaited: bool,
+    /// When its last transaction was committed. Only a winner of release 0.3 reads it.
     pub(crate) committed_ms: Option<i64>,
-    /// Whether a primary had another commit at this position. Only the winner's own report has it.
-    pub(crate) is_twin: bool,
 }
 
 impl Standing {
@@ -38,31 +43,30 @@ impl Standing {
         Standing {
             pos,
             epoch,
+            made_in: None,
+            disowned_after: None,
+            is_awaited: false,
             committed_ms: None,
-            is_twin: false,
         }
     }
 
-    /// Returns whether this copy has the contents of a winning one (INV-LOST-5).
+    /// Returns whether this copy may stand for a winning one (INV-LOST-5).
     fn is_same_as(&self, winner: &Standing) -> bool {
-        let origin = |it: &Standing| {
-            Some(Origin {
-                pos: it.pos,
-                epoch: it.epoch,
-                timestamp_ms: it.committed_ms?,
-            })
-        };
-        let origins = origin(self).zip(origin(winner));
-        let is_twin = origins.is_some_and(|(ours, theirs)| ours.is_twin_of(theirs))
-            || self.is_twin && self.epoch < winner.epoch;
-        self.pos == winner.pos && !is_twin
+        self.pos == winner.pos
+            && match Descent::between(self.made_in, winner.made_in) {
+                Descent::Shared => true,
+                Descent::Parted => false,
+                // The winner would confirm its own commit, which may be a lost one.
+                Descent::Unknown => !self.is_awaited || self.epoch == winner.epoch,
+            }
     }
 
-    fn rank(&self) -> (u64, u64, u64) {
+    fn rank(&self) -> (u64, Txid, Txid, u64) {
         let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
+        let accepted = self.disowned_after.unwrap_or(self.pos.txid);
         // For two histories of equal length any order will do, if all nodes use the same.
         let checksum = self.pos.post_apply_checksum.get();
-        (epoch, self.pos.txid.0, checksum)
+        (epoch, accepted, self.pos.txid, checksum)
     }
 }
 
@@ -140,9 +144,8 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     for report in all().filter(has_say) {
         for (db, standing) in &report.databases {
             let entry = best.entry(db).or_insert((*standing, report.node));
-            // Among equals, prefer ours, which needs no fetch, and then one with a commit time.
-            let order =
-                |it: &Standing, node| (it.rank(), node == own.node, it.committed_ms.is_some());
+            // Among equals, prefer ours, which needs no fetch, and then one with a known epoch.
+            let order = |it: &Standing, node| (it.rank(), node == own.node, it.made_in.is_some());
             let is_better = order(standing, report.node) > order(&entry.0, entry.1);
             if is_better && !mutated!(FirstReport) {
                 *entry = (*standing, report.node);
@@ -164,7 +167,7 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ltx::{Checksum, Txid};
+    use ltx::Checksum;
 
     fn standing(epoch: u64, txid: u64) -> Standing {
         let pos = Pos {
@@ -238,22 +241,34 @@ mod tests {
 
     #[test]
     fn another_commit_at_the_same_position_is_fetched() {
-        let at = |node, epoch, committed_ms| {
+        let at = |node, epoch, made_in, is_awaited| {
             let mut report = report(node, epoch, &[("a", 3, 10)]);
-            for standing in report.databases.values_mut() {
-                (standing.epoch, standing.committed_ms) = (epoch, committed_ms);
+            for it in report.databases.values_mut() {
+                (it.epoch, it.made_in, it.is_awaited) = (epoch, made_in, is_awaited);
             }
             report
         };
-        for (theirs, count) in [(Some(9), 1), (Some(5), 0), (None, 0)] {
-            let fetched = fetched(&at(1, 3, Some(5)), &[at(2, 4, theirs)]);
-            assert_eq!(fetched.len(), count, "{theirs:?}");
+        for (theirs, is_awaited, count) in [
+            (Some(4), false, 1),
+            (Some(3), true, 0),
+            (None, false, 0),
+            (None, true, 1),
+        ] {
+            let fetched = fetched(&at(1, 3, Some(3), is_awaited), &[at(2, 4, theirs, false)]);
+            assert_eq!(fetched.len(), count, "{theirs:?} {is_awaited}");
         }
-        let mut own = at(1, 3, Some(5));
-        let others = [at(2, 4, None), at(3, 4, Some(9))];
+        let others = [at(2, 4, None, false), at(3, 4, Some(4), false)];
+        let own = at(1, 3, Some(3), false);
         assert_eq!(fetched(&own, &others), [("a".into(), 3, 10)]);
-        own.databases.values_mut().for_each(|it| it.is_twin = true);
-        assert_eq!(fetched(&own, &others[..1]), [("a".into(), 2, 10)]);
+    }
+
+    #[test]
+    fn commits_that_no_primary_has_accepted_win_only_between_equal_copies() {
+        let mut own = report(1, 3, &[("a", 3, 13)]);
+        (own.databases.values_mut()).for_each(|it| it.disowned_after = Some(Txid(10)));
+        assert_eq!(fetched(&own, &[report(2, 3, &[("a", 3, 10)])]), []);
+        let other = report(2, 3, &[("a", 3, 11)]);
+        assert_eq!(fetched(&own, &[other]), [("a".into(), 2, 11)]);
     }
 
     #[test]

@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use super::{Epochs, Ports};
 use crate::base::observations::span_ms;
 use crate::base::{DatabaseFilter, DbName, Permissions, chain};
+use crate::db::history::epochs::Upstream;
 use crate::db::log::Error as LogError;
 use crate::db::packed::unpack_alone;
-use crate::db::range::{Applied, LtxRange, Origin, SnapshotStart};
+use crate::db::range::{Applied, LtxRange, SnapshotStart};
 use crate::db::{Db, DbError, Ended, IncomingSnapshot};
 use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
@@ -21,6 +22,8 @@ use crate::replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, Snapsho
 pub(crate) struct StoreSink {
     ports: Arc<Ports>,
     sender: Sender,
+    /// The sender's epochs of each database. A leaf lock.
+    upstreams: Mutex<HashMap<DbName, Arc<Upstream>>>,
     /// Where the primary's histories have been, as it said before the snapshots that are to come.
     histories: Mutex<HashMap<DbName, Vec<Milestone>>>,
     /// Snapshots that were broken off.
@@ -68,6 +71,7 @@ impl StoreSink {
         Arc::new(StoreSink {
             ports,
             sender,
+            upstreams: Mutex::default(),
             histories: Mutex::default(),
             paused,
             has_own: AtomicBool::new(false),
@@ -120,6 +124,8 @@ impl StoreSink {
         }
         let (node, store) = (&self.ports.node, &self.ports.store);
         let db = store.get_or_create(name).map_err(|e| sink_error(name, e))?;
+        let upstream = self.upstreams.lock().get(name).cloned();
+        upstream.inspect(|it| db.history().set_upstream(it.clone()));
         let told = match self.sender {
             Sender::Primary => node.gates().told.lock().get(name).copied(),
             Sender::Fenced => node.is_gated(name).then_some((0, Pos::ZERO)),
@@ -231,17 +237,24 @@ impl Sink for StoreSink {
         let told = &self.ports.node.gates().told;
         told.lock().insert(name.clone(), (sender_epoch, pos));
         let db = self.db(name)?;
+        db.replica().tell_descent();
         (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }
 
-    fn is_twin(&self, name: &DbName, theirs: Origin) -> bool {
+    fn is_twin(&self, name: &DbName, upstream: &Arc<Upstream>) -> Result<bool, SinkError> {
+        let _epoch = self.ports.epochs.check(upstream.epoch)?;
+        (self.upstreams.lock()).insert(name.clone(), upstream.clone());
         let db = self.ports.store.get(name.as_str());
-        let is_twin = db.is_some_and(|db| db.replica().check_origin(theirs));
+        let Some(db) = db.filter(|_| !self.ports.node.is_primary()) else {
+            return Ok(false);
+        };
+        db.history().set_upstream(upstream.clone());
+        let is_twin = db.replica().check_descent();
         if is_twin {
-            tracing::info!(db = %name, pos = %theirs.pos, "the primary has another commit at this position");
+            tracing::info!(db = %name, pos = %db.pos(), "the last commit of this node is not in the sender's history");
         }
-        is_twin
+        Ok(is_twin)
     }
 
     fn take_new_damage(&self) -> bool {

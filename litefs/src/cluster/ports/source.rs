@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::Ports;
 use crate::base::{Changes, DbName, Permissions, chain};
 use crate::cluster::decide::history::{self, Lead};
+use crate::db::epoch_table::EpochTable;
 use crate::db::log::ReadAfter;
 use crate::db::packed::Packing;
 use crate::db::range::{LtxRange, Origin, Wants};
@@ -39,6 +40,18 @@ impl StoreSource {
     pub(crate) fn new(ports: Arc<Ports>) -> Arc<StoreSource> {
         let expelled = Mutex::default();
         Arc::new(StoreSource { ports, expelled })
+    }
+
+    /// Returns the epochs of a database. The commits that follow will be of the epoch `next`.
+    pub(crate) fn epoch_table(&self, name: &DbName, next: Option<u64>) -> Option<EpochTable> {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            let mut table = EpochTable::default();
+            table.begin(self.ports.store.ended(name)?.pos.txid, next);
+            return Some(table);
+        };
+        // A log that is being opened again may lack its end for a moment.
+        let end = db.log().end_pos().txid.max(db.logged_pos().txid);
+        (end.0 > 0).then(|| db.history().epoch_table(end, next))
     }
 
     /// Makes this node refuse streams to these nodes.
@@ -220,6 +233,10 @@ impl Source for StoreSource {
             // A database leaves the store only once its removal is confirmed.
             None => Some(store.ended(name)?.pos).filter(|_| self.ports.node.is_gated(name)),
         }
+    }
+
+    fn epochs(&self, name: &DbName, epoch: u64) -> Option<EpochTable> {
+        self.epoch_table(name, Some(epoch))
     }
 
     fn origin(&self, name: &DbName, pos: Pos) -> Option<Origin> {

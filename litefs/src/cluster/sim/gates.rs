@@ -222,7 +222,7 @@ impl World {
             |nodes| is_commit_quorum(&sets, coming, nodes),
         )?;
         let before = known.told_in(epoch);
-        known.tell(epoch, pos);
+        known.confirm(epoch, pos);
         if before != Some(pos) {
             self.moment(id, Moment::Committed);
             if pos.txid.0 == 1 {

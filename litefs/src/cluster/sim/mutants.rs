@@ -112,10 +112,18 @@ pub(crate) enum Mutant {
     NumberSurvivesSnapshot,
     /// The proxy takes the mark without a capture.
     MarkWithoutCapture,
+    /// Two commits count as one if they have the same position.
+    KnownByPosition,
+    /// A commit of an unknown epoch counts as the sender's.
+    UnknownDescentCounts,
+    /// A gate believes a confirmed position that it has, whatever its descent.
+    BelievesByPosition,
+    /// The first primary opens writes before the other founders vote.
+    OpensAlone,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 47] = [
+pub(crate) const ALL: [Mutant; 51] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -163,6 +171,10 @@ pub(crate) const ALL: [Mutant; 47] = [
     Mutant::ReplacementUnnoticed,
     Mutant::NumberSurvivesSnapshot,
     Mutant::MarkWithoutCapture,
+    Mutant::KnownByPosition,
+    Mutant::UnknownDescentCounts,
+    Mutant::BelievesByPosition,
+    Mutant::OpensAlone,
 ];
 
 thread_local! {

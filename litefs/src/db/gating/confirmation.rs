@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - INV-GATE-1: no failover can lose a transaction of this node's history up to `confirmed`. So
-//!   a node believes a primary only about positions that both of them have.
+//!   a node believes a primary only about commits that both of them have. An equal position does
+//!   not show that (INV-LOST-5).
 //! - INV-GATE-2: a node confirms nothing while another history replaces its files. Afterwards it
 //!   reports whether programs can have seen a commit that is gone.
 
@@ -11,6 +12,7 @@ use std::collections::VecDeque;
 use ltx::{Pos, Txid};
 
 use crate::base::mutation::mutated;
+use crate::db::epoch_table::Descent;
 
 /// The most positions that are kept. A majority that is further behind confirms nothing.
 const MAX_ENDS: usize = 1 << 14;
@@ -23,10 +25,15 @@ pub(crate) struct Confirmation {
     /// The newest transaction that programs can have seen.
     shown: Txid,
     confirmed: Txid,
+    /// The transaction that programs saw when the gate began. No request waits for its own commit
+    /// up to here.
+    began: Txid,
     /// The newest position that a primary has confirmed, and its epoch. It may be ahead of `ends`.
     told: Option<(u64, Pos)>,
     /// This history is that of the primary of an epoch, up to a transaction.
     joined: Option<(u64, Txid)>,
+    /// Up to a transaction, an equal position of the primary of an epoch is the same commit.
+    shared: Option<(u64, Txid)>,
     is_replacing: bool,
 }
 
@@ -37,7 +44,9 @@ impl Confirmation {
             ends: VecDeque::from([pos]),
             shown: pos.txid,
             confirmed: Txid::ZERO,
+            began: pos.txid,
             told: None,
+            shared: None,
             joined: None,
             is_replacing: false,
         }
@@ -64,6 +73,11 @@ impl Confirmation {
             true => Some(Txid(u64::MAX)),
             false => (self.shown > self.confirmed).then_some(self.shown),
         }
+    }
+
+    /// Returns whether programs see a commit that is not confirmed.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.mark().is_some()
     }
 
     /// Returns whether programs see an unconfirmed commit that the primary of an epoch may lack.
@@ -137,6 +151,34 @@ impl Confirmation {
         }
     }
 
+    /// Notes how this history compares with that of the primary of an epoch, at the transaction
+    /// `end`. Returns whether unconfirmed commits count as lost because their descent cannot be
+    /// shown: the history number must change then, before any mark is released.
+    #[must_use]
+    pub(crate) fn descends(&mut self, epoch: u64, end: Txid, descent: Descent) -> bool {
+        let covers =
+            |known: Option<(u64, Txid)>| known.is_some_and(|it| it.0 == epoch && it.1 >= end);
+        if descent == Descent::Parted || self.is_replacing || covers(self.shared) {
+            return false;
+        }
+        let is_lost = descent == Descent::Unknown
+            && !covers(self.joined)
+            && self.shown > self.confirmed.max(self.began);
+        self.shared = Some((epoch, end));
+        self.settle();
+        is_lost
+    }
+
+    /// Notes that a majority has a position of this history, and this node is its primary in an
+    /// epoch. An earlier run of this node passes zero for the epoch.
+    pub(crate) fn confirm(&mut self, epoch: u64, pos: Pos) {
+        if self.has(pos) {
+            self.shared = self.shared.max(Some((epoch, pos.txid)));
+        }
+        self.tell(epoch, pos);
+        self.settle();
+    }
+
     /// Notes that a majority has a position of the primary of an epoch.
     pub(crate) fn tell(&mut self, epoch: u64, pos: Pos) {
         if (self.told).is_none_or(|(known, at)| (known, at.txid) < (epoch, pos.txid)) {
@@ -149,8 +191,9 @@ impl Confirmation {
         let Some((epoch, told)) = self.told.filter(|_| !self.is_replacing) else {
             return;
         };
+        let is_shared = (self.shared).is_some_and(|(of, end)| of == epoch && told.txid <= end);
         let common = match self.joined {
-            _ if self.has(told) => told.txid,
+            _ if self.has(told) && (is_shared || mutated!(BelievesByPosition)) => told.txid,
             Some((of, end)) if of == epoch || mutated!(BelievesAcrossEpochs) => told.txid.min(end),
             _ => return,
         };
@@ -185,9 +228,9 @@ mod tests {
     #[test]
     fn the_end_of_any_range_confirms_what_came_before() {
         let mut known = showing(1..=5);
-        known.tell(1, pos(1, 3));
+        known.confirm(1, pos(1, 3));
         assert_eq!((known.confirmed(), known.mark()), (Txid(3), Some(Txid(5))));
-        known.tell(1, pos(1, 5));
+        known.confirm(1, pos(1, 5));
         assert_eq!(
             (known.confirmed_pos(), known.mark()),
             (Some(pos(1, 5)), None)
@@ -198,9 +241,33 @@ mod tests {
     fn a_position_of_another_history_confirms_nothing() {
         let mut known = showing(1..=5);
         known.joined(1, pos(1, 5));
+        assert!(!known.descends(2, Txid(4), Descent::Shared));
         for txid in [4, 5, 9] {
             known.tell(2, pos(2, txid));
             assert_eq!(known.confirmed(), Txid::ZERO);
+        }
+    }
+
+    #[test]
+    fn an_equal_position_confirms_only_commits_whose_descent_is_shown() {
+        let mut known = showing(1..=5);
+        known.tell(2, pos(1, 5));
+        assert!(!known.descends(2, Txid(5), Descent::Parted));
+        // A program has committed the fifth after the stream began.
+        assert!(!known.descends(2, Txid(4), Descent::Shared));
+        assert_eq!(known.confirmed(), Txid::ZERO);
+        assert!(!known.descends(2, Txid(5), Descent::Shared));
+        assert_eq!(known.confirmed(), Txid(5));
+    }
+
+    #[test]
+    fn a_commit_of_unknown_descent_is_lost_once_unless_it_is_older_than_the_gate() {
+        for (last, is_lost) in [(4, false), (5, true)] {
+            let mut known = showing(4..=last);
+            known.tell(2, pos(1, last));
+            assert_eq!(known.descends(2, Txid(last), Descent::Unknown), is_lost);
+            assert!(!known.descends(2, Txid(last), Descent::Unknown));
+            assert_eq!(known.mark(), None);
         }
     }
 
@@ -220,7 +287,7 @@ mod tests {
     #[test]
     fn ranges_that_are_only_logged_hold_no_output() {
         let mut known = showing(1..=1);
-        known.tell(1, pos(1, 1));
+        known.confirm(1, pos(1, 1));
         known.logged(pos(1, 2));
         assert_eq!(known.mark(), None);
         known.will_show(pos(1, 2));
@@ -231,13 +298,14 @@ mod tests {
     fn a_replaced_history_is_lost_only_if_it_was_ahead_of_the_confirmed_position() {
         for (confirmed, is_lost) in [(4, true), (5, false)] {
             let mut known = showing(1..=5);
-            known.tell(1, pos(1, confirmed));
+            known.confirm(1, pos(1, confirmed));
             known.will_replace();
             known.will_show(pos(2, 8));
             known.tell(2, pos(2, 8));
             assert_eq!(known.confirmed(), Txid(confirmed));
             assert!(known.mark() > Some(Txid(8)));
             assert_eq!(known.shows(pos(2, 8)), is_lost);
+            known.joined(2, pos(2, 8));
             assert_eq!((known.confirmed(), known.mark()), (Txid(8), None));
         }
     }
@@ -267,6 +335,10 @@ mod tests {
         for (mutant, test) in [
             (Mutant::BelievesByTxid, believes),
             (Mutant::BelievesAcrossEpochs, believes),
+            (
+                Mutant::BelievesByPosition,
+                an_equal_position_confirms_only_commits_whose_descent_is_shown,
+            ),
             (Mutant::MarksWhileFrozen, replaces),
             (Mutant::ReplacementUnnoticed, replaces),
             (Mutant::NumberSurvivesSnapshot, replaces),

@@ -6,9 +6,11 @@
 //! | this one | encodes ranges, and answers questions about the log |
 //! | `retention` | keeps records for the readers of the log, and for the backup |
 //! | `ancestors` | the positions that the database has passed |
+//! | `epochs` | the epoch of each commit |
 //! | `merged` | the last version of each page in a series of records |
 
 pub mod ancestors;
+pub mod epochs;
 pub(super) mod merged;
 pub(super) mod retention;
 
@@ -22,6 +24,7 @@ use parking_lot::Mutex;
 use sqlite_format::header::DbHeader;
 
 use self::ancestors::Ancestors;
+use self::epochs::Epochs;
 use self::retention::{LogReaders, Spared};
 use crate::base::DbName;
 use crate::db::context::LoggedDb;
@@ -44,6 +47,8 @@ pub struct History {
     status: Arc<Status>,
     /// Lock order: take this lock after the database's lock, and before the log's locks.
     ancestors: Mutex<Ancestors>,
+    /// Lock order: after the database's lock. No other lock is taken under it.
+    epochs: Mutex<Epochs>,
     pub(super) log_readers: LogReaders,
     /// The TXID at which the backup ends, or `u64::MAX`.
     backup_at: AtomicU64,
@@ -76,6 +81,7 @@ impl History {
     pub(super) fn new(files: &DbFiles, log: Arc<Log>, status: Arc<Status>) -> History {
         History {
             files: files.clone(),
+            epochs: Mutex::new(Epochs::read(files, &log)),
             log,
             status,
             ancestors: Mutex::default(),

@@ -79,6 +79,7 @@ impl Primary<'_> {
         let old = OldPages::new(self.files, inner, WalFrames::Captured(self.programs));
         old.keep_delta(&from_log(&meta), &encoded);
         let recorded = self.record_for_feed(inner, &meta, &encoded);
+        self.note_epoch(pre.txid, &meta);
         let appended = self.history.append(&meta, &encoded);
         self.history
             .captured_bytes
@@ -92,6 +93,14 @@ impl Primary<'_> {
         Recorded::add_to_queue(recorded);
         self.advance_to_logged(inner, &meta, &sums);
         Ok(())
+    }
+
+    /// Notes the epoch of commits that have taken place here, and that are about to be logged.
+    fn note_epoch(&self, after: Txid, meta: &RecordMeta) {
+        self.history.note_own(after, meta);
+        if self.status.is_borrowed() {
+            self.history.note_unaccepted(after, meta);
+        }
     }
 
     /// Records a range that is about to be logged, if a feed of changes reads this database.
@@ -215,6 +224,7 @@ impl Primary<'_> {
             ..RecordMeta::at(pos, page_size, page_count)
         };
         self.history.spare_for_backup(meta.timestamp_ms);
+        self.note_epoch(inner.pos.txid, &meta);
         self.history
             .continue_log(inner.pos.txid, &meta, Older::Remove)?;
         inner.checksums = sums;

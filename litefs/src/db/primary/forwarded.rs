@@ -89,6 +89,12 @@ impl Primary<'_> {
         Ok(locked.content().pos == pos)
     }
 
+    /// Notes that the lender, the primary of an epoch, has accepted the commits up to `pos`.
+    pub fn lender_has(&self, epoch: u64, pos: Pos) {
+        self.history.note_accepted(pos.txid);
+        (self.status.gate).change(|known| known.joined(epoch, pos));
+    }
+
     /// Forgets the forwarded commit after `before`, which the primary did not confirm. If the
     /// stream has delivered it meanwhile, it is in doubt, because a majority may lack it.
     pub fn refuse_forwarded(&self, before: Pos) {
@@ -183,6 +189,8 @@ impl Primary<'_> {
         let Some(forwarded) = inner.forwarded.as_ref().filter(is_this) else {
             return Ok(());
         };
+        self.history.note_accepted(pos.txid);
+        self.history.note_own(before.txid, &forwarded.meta);
         self.history.append(&forwarded.meta, &forwarded.ltx)?;
         crash_point(steps::COMMIT_LOGGED);
         Recorded::add_to_queue(self.record_for_feed(inner, &forwarded.meta, &forwarded.ltx));

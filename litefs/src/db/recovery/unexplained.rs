@@ -143,6 +143,7 @@ impl Recovery<'_> {
             timestamp_ms: crate::base::clock::wall_ms(),
             ..self.history.meta_here(inner)
         };
+        self.history.note_own(inner.pos.txid.prev(), &meta);
         self.history.restart_log(&meta, older)
     }
 }

@@ -4,17 +4,20 @@
 //! the database open, `wal_writer` or `file_writer` writes them (adr/0002). Otherwise the pages go
 //! straight into the file, and opens wait meanwhile.
 
-use ltx::{Checksum, PageSize, Pgno, Pos};
+use std::sync::Arc;
+
+use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
 
 use super::pages::{Pages, write_file};
 use crate::base::disk::{OpenMode, crash_point};
 use crate::db::diverged_entry::Reason;
 use crate::db::files::overwrite::is_blank;
 
+use crate::db::history::epochs::Upstream;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Older, ReadAfter, RecordMeta};
 use crate::db::old_pages::{OldPages, WalFrames};
-use crate::db::range::{LtxRange, RANGE_LEN, Wants, to_log};
+use crate::db::range::{LtxRange, RANGE_LEN, Wants, to_log, with_wrong_checksum};
 use crate::db::role_lock::Locked;
 use crate::db::tap_recorder::{Recorded, Recorder};
 use crate::db::{Busy, DbError, ReadOnly, Replica, Stamp, View, steps};
@@ -28,6 +31,12 @@ impl Replica<'_> {
         sender_epoch: u64,
         wants: Wants,
     ) -> Result<Pos, DbError> {
+        // A program may have committed here since the stream began.
+        if self.check_descent() {
+            let want = records.first().map_or(inner.pos, |it| it.meta.pre_pos());
+            let have = with_wrong_checksum(inner.pos);
+            return Err(DbError::PosMismatch { have, want });
+        }
         let is_gated = self.status.gate.is_on() && !wants.hides_last;
         if !is_gated {
             self.show_whole_queue(inner)?;
@@ -183,13 +192,16 @@ impl Replica<'_> {
         };
         let was_primary = &self.node.role.was_primary;
         let may_be_own = was_primary.load(std::sync::atomic::Ordering::Acquire);
-        let older = if inner.pos.txid > at.txid || (may_be_own && inner.page_count > 0) {
+        let may_have_parted = may_be_own || self.is_twin();
+        let older = if inner.pos.txid > at.txid || (may_have_parted && inner.page_count > 0) {
             let (diverged, winner) = (self.history.diverged(), (sender_epoch, at));
             diverged.save_and_mark(reason, inner.pos, None, winner)?
         } else {
             Older::Remove
         };
         self.history.restart_log(&meta, older)?;
+        self.history.note_received(Txid::ZERO, &meta, 0);
+        *self.status.twin.lock() = None;
         (self.status.gate).change(|known| known.will_drop(sender_epoch, at));
         // The drop ends the history that the queue belongs to.
         (inner.unconfirmed, inner.queue) = Default::default();
@@ -239,6 +251,7 @@ impl Replica<'_> {
             let ltx =
                 self.history
                     .encode(std::mem::take(&mut inner.encoded), &meta, merged.iter())?;
+            (self.history).note_received(inner.pos.txid, &meta, last.meta.epoch);
             let appended = if is_continued {
                 self.history.append(&meta, &ltx)
             } else {
@@ -262,6 +275,7 @@ impl Replica<'_> {
             // it.
             let end = self.log.end().map_or(0, |end| end.epoch);
             meta.epoch = self.epoch_of(meta.epoch).max(end);
+            (self.history).note_received(meta.min_txid.prev(), &meta, record.meta.epoch);
             self.history.append(&meta, &record.ltx)?;
         }
         Ok(())
@@ -542,6 +556,7 @@ impl Replica<'_> {
             .role()
             .ok_or_else(|| self.files.busy(Busy::Writing))?;
         self.show_unconfirmed(inner)?;
+        (self.history).set_upstream(Arc::new(Upstream::primary_of(epoch)));
         let frames = WalFrames::Written(&|pgno| inner.frame_of(pgno));
         OldPages::new(self.files, inner, frames).keep_delta(&record.meta, &record.ltx);
         match wants.hides_last {

@@ -170,7 +170,10 @@ impl Replica<'_> {
         if !self.status.gate.is_on() {
             return Ok(());
         }
-        (self.status.gate).change(|known| known.joined(sender_epoch, pos));
+        // The primary's own commit may have the position of one that it has not accepted.
+        if (self.history.accepted_upto()).is_none_or(|accepted| pos.txid <= accepted) {
+            (self.status.gate).change(|known| known.joined(sender_epoch, pos));
+        }
         self.show_confirmed()
     }
 

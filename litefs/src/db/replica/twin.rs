@@ -1,38 +1,52 @@
-//! Finds a *twin*: a database that is at a position of the primary's history, with other contents.
+//! Finds a *twin*: a database whose last commit is not the sender's commit of that TXID.
 //!
-//! A position's checksum is the XOR of the CRCs of the pages, and a CRC is linear. So the same
-//! change at the same offset of two different pages gives the same checksum. After a failover, a
-//! lost commit and the one that took its TXID can differ in just that way.
-//!
-//! INV-LOST-5: a commit of a later epoch, made at another time, is another commit. A twin reports
-//! a wrong checksum and confirms nothing, until a snapshot has replaced it.
+//! The positions need not differ, and the contents need not either (INV-LOST-5). A twin reports a
+//! wrong checksum and confirms nothing, until a snapshot has replaced it.
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
-use crate::db::history::merged::Merged;
-use crate::db::range::{LtxRange, Origin};
+use crate::db::Replica;
+use crate::db::epoch_table::Descent;
 use crate::db::tap::TappedRange;
-use crate::db::{DbError, ReadOnly, Replica};
 
 impl Replica<'_> {
-    /// Compares the last local commit with the primary's at that position. Returns whether the
-    /// database is a twin.
+    /// Compares this history with the sender's. Returns whether the database is a twin.
     #[must_use]
-    pub fn check_origin(&self, theirs: Origin) -> bool {
-        let ours = Origin::in_log(self.log, theirs.pos);
-        ours.is_some_and(|ours| ours.is_twin_of(theirs)) && self.note_twin(theirs.pos)
+    pub fn check_descent(&self) -> bool {
+        if self.tell_descent() == Descent::Parted {
+            self.note_twin(self.status.pos());
+        }
+        self.is_twin()
     }
 
-    /// Notes that the cluster has another commit at a position. Returns whether programs here see
-    /// that position. An unconfirmed commit is compared by its pages when the other one arrives.
-    pub fn note_twin(&self, pos: Pos) -> bool {
-        let inner = self.state.lock().into_role();
-        let is_twin = (inner.as_ref()).is_some_and(|it| it.pos == pos && it.page_count > 0);
-        if is_twin {
+    /// Tells the gate how far this history is the sender's, and returns that of its last commit.
+    pub fn tell_descent(&self) -> Descent {
+        let Some(epoch) = self.history.upstream_epoch() else {
+            return Descent::Unknown;
+        };
+        let published = self.status.published();
+        // The unconfirmed commit is decided apart. A queue counts, because it will be shown.
+        let end = match published.unconfirmed {
+            Some(_) => published.pos.txid,
+            None => published.pos.txid.max(self.log.end_pos().txid),
+        };
+        let end = end.min(self.history.accepted_upto().unwrap_or(Txid(u64::MAX)));
+        let descent = match self.history.descent_at(end) {
+            // A removed database has no contents that a snapshot could replace.
+            Descent::Parted if published.page_count == 0 => Descent::Unknown,
+            descent => descent,
+        };
+        (self.status.gate).give_up_if(|known| known.descends(epoch, end, descent));
+        descent
+    }
+
+    /// Notes that the cluster has another commit at a position, if programs here see that position.
+    pub fn note_twin(&self, pos: Pos) {
+        let published = self.status.published();
+        if published.pos == pos && published.page_count > 0 {
             *self.status.twin.lock() = Some(pos);
             self.status.gate.change(|known| known.will_replace());
         }
-        is_twin
     }
 
     /// Returns whether the database is a twin, and waits for its snapshot.
@@ -59,41 +73,5 @@ impl Replica<'_> {
             writes: None,
         };
         self.status.tap().inspect(|tap| tap.push(pos, range));
-    }
-
-    /// Returns whether a record takes the place of the unconfirmed commit, with its position but
-    /// with other pages.
-    pub(super) fn is_twin_of_unconfirmed(
-        &self,
-        inner: &ReadOnly,
-        record: &LtxRange,
-    ) -> Result<bool, DbError> {
-        let ends = (record.meta.pre_pos(), record.meta.post_pos());
-        let Some(ours) = (inner.unconfirmed.as_ref()).filter(|it| ends == (inner.pos, it.end))
-        else {
-            return Ok(false);
-        };
-        let theirs = Merged::of(self.files, std::slice::from_ref(record))?;
-        let differs = |(pgno, sum)| ours.sum_of(pgno).or(inner.checksums.get(pgno)) != Some(sum);
-        Ok(theirs.is_some_and(|theirs| theirs.sums().into_iter().any(differs)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_later_epoch_and_another_time_together_show_another_commit() {
-        let origin = |epoch, timestamp_ms| Origin {
-            pos: Pos::ZERO,
-            epoch,
-            timestamp_ms,
-        };
-        for (epoch, timestamp_ms, want) in
-            [(3, 9, true), (3, 5, false), (2, 9, false), (0, 9, false)]
-        {
-            assert_eq!(origin(2, 5).is_twin_of(origin(epoch, timestamp_ms)), want);
-        }
     }
 }

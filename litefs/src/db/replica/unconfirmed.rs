@@ -19,6 +19,7 @@ use ltx::{Checksum, Pgno, Pos};
 
 use crate::db::diverged::Divergence;
 use crate::db::diverged_entry::Reason;
+use crate::db::epoch_table::Descent;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Older, RecordMeta};
 use crate::db::range::LtxRange;
@@ -44,12 +45,6 @@ impl Unconfirmed {
         }
     }
 
-    /// Returns the checksum of a page that the commit wrote.
-    pub(super) fn sum_of(&self, pgno: Pgno) -> Option<Checksum> {
-        let at = self.sums.binary_search_by_key(&pgno, |(pgno, _)| *pgno);
-        Some(self.sums[at.ok()?].1)
-    }
-
     /// Returns a page that the commit wrote.
     pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<std::borrow::Cow<'_, [u8]>> {
         self.merged.page(pgno)
@@ -72,7 +67,8 @@ impl Replica<'_> {
         ) else {
             return Ok(());
         };
-        if self.is_twin_of_unconfirmed(inner, &records[0])? {
+        let has_parted = self.history.descent_at(unconfirmed.txid) == Descent::Parted;
+        if has_parted && first.pre_pos() == inner.pos {
             return self.discard_unconfirmed(inner, Some((sender_epoch, last)));
         }
         if last == unconfirmed && hides_last {

@@ -13,6 +13,7 @@ use crate::base::disk::OpenMode;
 use crate::base::files;
 use crate::db::diverged::{Relation, lineage};
 use crate::db::diverged_entry::Reason;
+use crate::db::epoch_table::Descent;
 use crate::db::history::merged::Merged;
 use crate::db::log::{Milestone, Older, RecordMeta};
 use crate::db::range::{LtxRange, RangeMeta, SnapshotStart, with_wrong_checksum};
@@ -290,12 +291,18 @@ impl IncomingSnapshot {
         let mut inner = db.replica().lock_for_pages()?;
         db.replica().show_whole_queue(&mut inner)?;
         let (sums, page_count, target, timestamp_ms) = self.complete(&inner, end)?;
-        // No page differs if a program has repeated the lost transaction.
         let was_twin = db.status.is_twin_at(inner.pos);
-        let is_twin = was_twin && (target != inner.pos || self.taken_count() > 0);
-        if is_twin {
-            let same = self.history.iter_mut().filter(|it| it.pos == inner.pos);
-            same.for_each(|it| it.pos = with_wrong_checksum(it.pos));
+        let is_twin = match db.history.descent_at(inner.pos.txid) {
+            Descent::Shared => false,
+            Descent::Parted => true,
+            Descent::Unknown => was_twin && (target != inner.pos || self.taken_count() > 0),
+        };
+        // An equal position is no common one if its commits differ.
+        let has_parted = |pos: Pos| {
+            is_twin && pos == inner.pos || db.history.descent_at(pos.txid) == Descent::Parted
+        };
+        for known in self.history.iter_mut().filter(|it| has_parted(it.pos)) {
+            known.pos = with_wrong_checksum(known.pos);
         }
         let older = self.save_if_diverged(&inner, target, is_twin)?;
         let meta = RecordMeta {
@@ -346,6 +353,7 @@ impl IncomingSnapshot {
             true => db.history.continue_log(inner.pos.txid, &meta, older)?,
             false => db.history.restart_log(&meta, older)?,
         }
+        db.history.note_received(Txid::ZERO, &meta, 0);
         inner.unconfirmed = None;
         crate::base::disk::crash_point(steps::COPY_LOGGED);
         if bypasses_wal {
@@ -380,7 +388,11 @@ impl IncomingSnapshot {
         let db = &self.db;
         let (diverged, winner) = (db.history.diverged(), (self.sender_epoch, target));
         let unconfirmed = inner.unconfirmed_pos();
-        if let Some(last) = unconfirmed.filter(|end| ![self.start, target].contains(end))
+        let is_replaced = |end: &Pos| {
+            ![self.start, target].contains(end)
+                || db.history.descent_at(end.txid) == Descent::Parted
+        };
+        if let Some(last) = unconfirmed.filter(is_replaced)
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
             let fork = match diverged.relation(inner, &self.history) {

@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 
 use super::{ReceiveError, Receiver, out_of_place, read_message};
 use crate::base::{DatabaseFilter, DbName};
-use crate::db::range::{LtxRange, Origin};
+use crate::db::epoch_table::EpochTable;
+use crate::db::history::epochs::Upstream;
+use crate::db::range::LtxRange;
 use crate::replication::frame::FrameReader;
 use crate::replication::lane::{Item, Lane, What};
 use crate::replication::link::{ConnShared, Link};
@@ -26,6 +28,7 @@ const FEW_STREAMS: usize = 8;
 /// The reading half: sorts frames into lanes.
 pub(super) struct Inbound {
     pub(super) receiver: Arc<Receiver>,
+    pub(super) sender_epoch: u64,
     pub(super) conn: Arc<ConnShared>,
     pub(super) filter: DatabaseFilter,
     pub(super) streams: Vec<Stream>,
@@ -46,7 +49,7 @@ impl Inbound {
         mut self,
         reader: &mut FrameReader<R>,
     ) -> Result<(), ReceiveError> {
-        let mut origin = None;
+        let mut epochs = None;
         loop {
             let (stream, message) = read_message(reader).await?;
             match message {
@@ -59,8 +62,11 @@ impl Inbound {
                     nak_count,
                 } => self.heartbeat(now_ms, is_caught_up, nak_count),
                 Message::Bye { why } => return Err(ReceiveError::Closed(why)),
-                Message::Origin(next) => origin = Some(next),
-                Message::Open { db } => self.open(stream, &db, origin.take())?,
+                Message::Epochs(table) if usize::from(stream) > self.streams.len() => {
+                    epochs = Some(table);
+                }
+                Message::Epochs(table) => self.push_upstream(stream, Some(table))?,
+                Message::Open { db } => self.open(stream, &db, epochs.take())?,
                 Message::Confirmed { sender_epoch, pos } => {
                     self.confirmed(stream, sender_epoch, pos)?
                 }
@@ -80,7 +86,7 @@ impl Inbound {
         &mut self,
         stream: u16,
         db: &DbName,
-        origin: Option<Origin>,
+        epochs: Option<EpochTable>,
     ) -> Result<(), ReceiveError> {
         if usize::from(stream) != self.streams.len() + 1 {
             return Err(ReceiveError::Protocol(format!(
@@ -111,10 +117,18 @@ impl Inbound {
             is_gated: None,
         });
         // The check comes first, because a twin must not acknowledge its position (INV-LOST-5).
-        if let Some(origin) = origin {
-            self.push(stream, 0, 0, What::Origin(origin))?;
-        }
+        self.push_upstream(stream, epochs)?;
         self.push(stream, 0, 0, What::Opened)
+    }
+
+    fn push_upstream(
+        &mut self,
+        stream: u16,
+        table: Option<EpochTable>,
+    ) -> Result<(), ReceiveError> {
+        let epoch = self.sender_epoch;
+        let upstream = Arc::new(Upstream { epoch, table });
+        self.push(stream, 0, 0, What::Upstream(upstream))
     }
 
     fn stream(&mut self, stream: u16) -> Result<&mut Stream, ReceiveError> {
@@ -132,7 +146,7 @@ impl Inbound {
     ) -> Result<(), ReceiveError> {
         let is_opening = matches!(
             what,
-            What::Opened | What::Origin(_) | What::Permissions(..) | What::Gated(..)
+            What::Opened | What::Upstream(_) | What::Permissions(..) | What::Gated(..)
         );
         let max_workers = match is_opening && self.streams.len() > FEW_STREAMS {
             true => OPENING_WORKERS,

@@ -1,9 +1,10 @@
 //! The writing half of a stream: the thread that reads the log and sends.
 
 mod confirming;
+mod epochs;
 mod packing;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,8 @@ pub(super) struct Writer {
     permissions: Option<SentPermissions>,
     takes_packed: bool,
     takes_origins: bool,
+    /// The streams whose epochs are not sent yet. `None` for a replica that does not know them.
+    owed_epochs: Option<HashSet<u16>>,
     gates: SentGates,
     confirmations: Option<Changes>,
     distance: Distance,
@@ -81,6 +84,7 @@ impl Writer {
             permissions: hello.takes_permissions.then(SentPermissions::default),
             takes_packed: hello.takes_packed,
             takes_origins: hello.takes_origins,
+            owed_epochs: hello.takes_epochs.then(HashSet::new),
             gates: SentGates::new(hello),
             confirmations: sender.source.confirmations(),
             distance,
@@ -339,6 +343,7 @@ impl Writer {
                 if let Ok(fetch) = &mut fetched {
                     self.send_permissions(stream, &db, fetch);
                     if !matches!(fetch, Fetch::Unknown) {
+                        self.send_owed_epochs(stream, &db);
                         self.send_confirmed(stream, &db)?;
                     }
                     self.pack(stream, &db, after, fetch)?;
@@ -464,10 +469,7 @@ impl Writer {
                     debug_assert_eq!(names.len() + 1, usize::from(stream));
                     names.push(db.clone());
                     drop(names);
-                    let pos = self.takes_origins.then(|| self.session.peer(stream));
-                    if let Some(origin) = pos.and_then(|pos| self.sender.source.origin(db, pos)) {
-                        Message::Origin(origin).encode(stream, &mut self.wire);
-                    }
+                    self.describe_history(stream, db);
                     message.encode(stream, &mut self.wire);
                 }
                 Message::Pages(batch) => {

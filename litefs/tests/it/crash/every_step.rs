@@ -486,6 +486,7 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
         "ancestors:",
         "at times: at an upkeep, or when the log is reset",
     ),
+    ("epochs:", "at times: at the first commit of an epoch"),
     ("damage.at_rest:", "at times: when a file is at rest"),
     (
         "damage.mend:",
@@ -568,6 +569,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
         "ancestors:",
         "at times: at an upkeep, or when the log is reset",
     ),
+    ("epochs:", "at times: at the first commit of an epoch"),
     ("damage.at_rest:", "at times: when a file is at rest"),
     (
         "damage.mend:",
