@@ -11,7 +11,7 @@ use super::election::Election;
 use super::membership::{Answer, Members};
 use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
-use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
+use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
 use crate::cluster::ports::Ports;
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
@@ -60,7 +60,12 @@ impl Members {
             ),
             // Filling takes long, so the next look asks the other nodes again.
             Beginner::This if self.fill_from_backup(found.values()).await? => Ok(()),
-            Beginner::This => election.begin_cluster(seen.unwrap_or_default()).await,
+            Beginner::This => {
+                let candidate_count = all.values().filter(|node| node.is_candidate).count();
+                let witness_count = found.values().filter(|node| node.is_witness).count();
+                let voter_count = first_voter_count(candidate_count, witness_count);
+                (election.begin_cluster(seen.unwrap_or_default(), voter_count)).await
+            }
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(
                 "{} has a newer copy of {db} from LiteFS 0.5, so this node begins no cluster. \
@@ -166,7 +171,8 @@ impl Members {
 
 impl Election {
     /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
-    pub(super) async fn begin_cluster(&self, seen: u64) -> anyhow::Result<()> {
+    /// Unless the durability is `async`, writes wait until there are `voter_count` voters.
+    pub(super) async fn begin_cluster(&self, seen: u64, voter_count: usize) -> anyhow::Result<()> {
         let id = match self.ports.cluster_id() {
             Some(id) => id,
             None => {
@@ -176,8 +182,10 @@ impl Election {
             }
         };
         tracing::info!(cluster = id, "beginning a cluster");
+        let is_durable = self.roster.first_durability != Durability::Async;
+        (self.ports.data_dir).set_founding(is_durable.then_some(voter_count))?;
         self.cluster.initialize(id).await?;
-        if self.roster.first_durability != Durability::Async {
+        if is_durable {
             let set = Command::SetDurability {
                 db: None,
                 value: Some(self.roster.first_durability),

@@ -41,11 +41,6 @@ impl Circumstances {
             voter_sets: view.voter_sets.clone(),
         }
     }
-
-    fn has_gated(&self) -> bool {
-        let mut levels = self.databases.values().chain([&self.durability]);
-        levels.any(|level| *level == Durability::Gated)
-    }
 }
 
 /// Runs until the process ends.
@@ -58,7 +53,7 @@ pub(super) async fn run(election: Arc<Election>) {
     loop {
         let now = Circumstances::of(&views.borrow_and_update(), election.ports.primary_epoch());
         let is_needed =
-            now.primary_epoch.is_some() && (now.has_gated() || node.gates().is_any_on());
+            now.primary_epoch.is_some() && (node.has_gated() || node.gates().is_any_on());
         // Other clusters pay nothing for a commit. Subscribe first, and list after.
         let looks_at_all = now != known || changes.is_none();
         changes = is_needed.then(|| changes.take().unwrap_or_else(|| node.hub.subscribe()));

@@ -86,7 +86,7 @@ impl Election {
         target: watch::Sender<Option<String>>,
     ) -> Arc<Election> {
         let ports = roles.ports.clone();
-        let quorum = Quorum::new(ports.node.clone(), &ports.store, cluster.clone());
+        let quorum = Quorum::new(&ports, cluster.clone());
         replicas.set_listener(quorum.clone());
         let _ = ports.node.hooks.gate.set(quorum.clone());
         if ports.node.role.was_primary.load(Ordering::Acquire) {

@@ -250,7 +250,8 @@ impl ClusterApi for Cluster {
         let me = peer(election.node_id(), &election.me);
         let is_primary = node.is_known_as_primary();
         let primary = match &view.leader {
-            _ if is_primary => Some(me.clone()),
+            // The other nodes of a new cluster must find this one, to follow it and to vote.
+            _ if is_primary || node.is_founding() => Some(me.clone()),
             Some((id, member)) if *id != election.node_id() => Some(peer(*id, member)),
             _ => None,
         };

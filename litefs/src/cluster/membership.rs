@@ -99,7 +99,8 @@ impl Members {
         }
         let lease = election.cluster.timing().lease;
         let mut members = view.voters.keys().chain(view.learners.keys());
-        election.roster.joining.requests().is_empty()
+        !election.ports.node.is_founding()
+            && election.roster.joining.requests().is_empty()
             && members.all(|id| election.silence_of(*id) < lease)
     }
 
@@ -117,7 +118,8 @@ impl Members {
         if election.ports.node.is_primary() {
             self.followed_at = Instant::now();
             self.settled();
-            election.look_after_members().await?;
+            let reviewed = election.look_after_members().await;
+            self.look_after_founding().await.and(reviewed)?;
             return self.remember_own_voters(&view).await;
         }
         if view.voters.keys().eq([&view.node_id]) && view.epoch < election.ports.newest_epoch() {

@@ -12,6 +12,7 @@ pub(crate) mod election;
 mod endpoints;
 mod fence;
 pub(crate) mod fetch;
+mod founding;
 mod give_away;
 mod handoff;
 mod identity;

@@ -26,13 +26,15 @@ use super::decide::backlog::Backlog;
 use super::decide::epochs;
 use super::decide::members::is_commit_quorum;
 use super::decide::timing::COMMIT_POLL;
+use super::ports::Ports;
 use super::quorum_metrics::WaitMetrics;
 use crate::base::DbName;
-use crate::base::timeouts::{COMMIT_PATIENCE, snapshot_time};
+use crate::base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
 use crate::db::range::Applied;
 use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
 use crate::store::Store;
+use crate::store::data_dir::DataDir;
 use crate::traces;
 
 /// Wakes the commits of one database. A few databases share each condition variable, so nothing is
@@ -68,6 +70,7 @@ pub(crate) struct Quorum {
     node: Arc<NodeContext>,
     store: Weak<Store>,
     cluster: Cluster,
+    data_dir: DataDir,
     view: watch::Receiver<View>,
     /// Order: after the locks of the databases and of their gates, before `coming`.
     known: Mutex<Known>,
@@ -85,10 +88,11 @@ pub(crate) struct Quorum {
 }
 
 impl Quorum {
-    pub(crate) fn new(node: Arc<NodeContext>, store: &Arc<Store>, cluster: Cluster) -> Arc<Quorum> {
+    pub(crate) fn new(ports: &Ports, cluster: Cluster) -> Arc<Quorum> {
         Arc::new(Quorum {
-            node,
-            store: Arc::downgrade(store),
+            node: ports.node.clone(),
+            store: Arc::downgrade(&ports.store),
+            data_dir: ports.data_dir.clone(),
             view: cluster.watch(),
             cluster,
             known: Mutex::default(),
@@ -138,10 +142,14 @@ impl Quorum {
         });
     }
 
-    fn confirm_all(&self) {
+    pub(super) fn confirm_all(&self) {
         for db in self.gated_store().iter().flat_map(|store| store.all()) {
             self.confirm(&db);
         }
+    }
+
+    fn is_being_founded(&self) -> bool {
+        !self.knows_settings.load(Ordering::Acquire) && self.data_dir.founding().is_some()
     }
 
     fn gated_store(&self) -> Option<Arc<Store>> {
@@ -179,7 +187,8 @@ impl Quorum {
 
     fn is_majority(&self, nodes: &BTreeSet<u64>) -> bool {
         let coming = self.coming.lock();
-        is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), nodes)
+        !self.node.is_founding()
+            && is_commit_quorum(&self.view.borrow().voter_sets, coming.as_ref(), nodes)
     }
 
     /// Returns whether the `holders` of a commit and the nodes that still receive its database are
@@ -279,7 +288,8 @@ impl Quorum {
             if !holds {
                 return false;
             }
-            if begin.elapsed() >= wait.patience {
+            let is_early = self.node.is_founding() && begin.elapsed() < ADMISSION;
+            if begin.elapsed() >= wait.patience && !is_early {
                 let here = here.then_some(self.node.node_id);
                 let holders = (known.acks).holders(epoch, db.name(), pos.txid, |p| p == pos, here);
                 if !self.is_arriving(db.name(), holders, &mut wait) {
@@ -315,7 +325,10 @@ impl AckListener for Quorum {
 impl CommitGate for Quorum {
     fn waits(&self, db: &DbName) -> bool {
         let view = self.view.borrow();
-        if view.is_current {
+        // A new cluster gets its durability a moment after its first election.
+        if view.is_current
+            && !(view.state.durability == Durability::Async && self.is_being_founded())
+        {
             self.knows_settings.store(true, Ordering::Release);
         }
         // A WAL keeps its mode while it is open. So until the node knows the settings, programs
@@ -343,6 +356,12 @@ impl CommitGate for Quorum {
 
     fn is_gated(&self, db: &DbName) -> bool {
         self.view.borrow().state.durability_of(db.as_str()) == Durability::Gated
+    }
+
+    fn has_gated(&self) -> bool {
+        let state = &self.view.borrow().state;
+        let mut levels = state.databases.values().chain([&state.durability]);
+        levels.any(|level| *level == Durability::Gated)
     }
 
     fn hides(&self, db: &DbName) -> bool {

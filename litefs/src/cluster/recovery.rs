@@ -42,7 +42,7 @@ impl Election {
         let epoch = epoch.unwrap_or_default();
         if !self.cluster.is_initialized() {
             anyhow::ensure!(self.is_candidate(), "no candidate has survived: start one");
-            return self.begin_cluster(epoch).await.map(|()| None);
+            return self.begin_cluster(epoch, 1).await.map(|()| None);
         }
         let is_there = |id: &NodeId| survivors.get(id).is_some_and(|node| node.is_member);
         let present: BTreeSet<NodeId> = view.voters.keys().copied().filter(is_there).collect();

@@ -167,12 +167,10 @@ impl Roles {
         node.role.epoch.store(epoch, Ordering::Release);
         let has_unconfirmed =
             |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
-        let is_settling = self.ports.store.all().iter().any(has_unconfirmed);
+        let standing =
+            (self.ports).first_standing(self.ports.store.all().iter().any(has_unconfirmed));
         self.ports.lag.led(0);
-        node.role.standing.set(match is_settling {
-            true => Standing::Settling,
-            false => Standing::Primary,
-        });
+        node.role.standing.set(standing);
         self.ports.switch_gates_on();
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
@@ -196,10 +194,12 @@ impl Roles {
         drop(seen);
         self.wake_guard(); // it settles the doubts
         self.watcher.take_in(&self.ports.store);
-        if !is_settling {
+        if standing == Standing::Primary {
             self.make_known(epoch);
         }
-        self.ports.ready.send_replace(true);
+        if standing != Standing::Founding {
+            self.ports.ready.send_replace(true);
+        }
         tracing::info!(epoch, "this node is the primary");
         Ok(true)
     }
@@ -219,6 +219,17 @@ impl Roles {
         });
     }
 
+    /// Learns that a new cluster has its voters. The lease guard then settles its first commits.
+    pub(super) fn founded(&self) {
+        let _changing = self.changing.lock();
+        let node = &self.ports.node;
+        if node.is_founding() {
+            node.role.standing.set(Standing::Settling);
+            node.role.has_doubts.store(true, Ordering::Release);
+            self.wake_guard();
+        }
+    }
+
     /// Learns that no commit is in doubt any more in an epoch.
     pub(crate) fn settled(&self, epoch: u64) {
         let _changing = self.changing.lock();
@@ -228,6 +239,7 @@ impl Roles {
         {
             node.role.standing.set(Standing::Primary);
             self.make_known(epoch);
+            self.ports.ready.send_replace(true);
         }
     }
 
@@ -421,6 +433,9 @@ impl Roles {
         let node = &self.ports.node;
         if node.is_primary() && self.turn() != turn {
             return Vec::new();
+        }
+        if node.is_primary() {
+            node.gates().note_led();
         }
         let was_primary = node.role.standing.set(Standing::Replica) != Standing::Replica;
         let deadline = Instant::now() + patience;

@@ -42,6 +42,9 @@ pub trait CommitGate: Send + Sync {
         false
     }
 
+    /// Returns whether the cluster's settings make any database gated. Does not block.
+    fn has_gated(&self) -> bool;
+
     /// Returns whether a replica hides the last commit of a database until a majority has it.
     fn hides(&self, db: &DbName) -> bool;
     /// Returns whether a majority has `pos`, this primary's last position, on disk.
@@ -126,6 +129,8 @@ pub struct NodeRole {
 pub enum Standing {
     /// The node is not the primary.
     Replica,
+    /// The node has begun a cluster, and confirms nothing until other nodes vote (INV-BEGIN-3).
+    Founding,
     /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
     /// itself the primary until its readers see them.
     Settling,
@@ -138,7 +143,12 @@ pub enum Standing {
 pub struct AtomicStanding(AtomicU8);
 
 impl AtomicStanding {
-    const ALL: [Standing; 3] = [Standing::Replica, Standing::Settling, Standing::Primary];
+    const ALL: [Standing; 4] = [
+        Standing::Replica,
+        Standing::Founding,
+        Standing::Settling,
+        Standing::Primary,
+    ];
 
     /// Returns the current [`Standing`].
     pub fn get(&self) -> Standing {
@@ -243,6 +253,12 @@ impl NodeContext {
         self.role.standing.get() == Standing::Primary
     }
 
+    /// Returns whether this node is the first primary of a cluster that lacks its other voters.
+    #[must_use]
+    pub fn is_founding(&self) -> bool {
+        self.role.standing.get() == Standing::Founding
+    }
+
     /// Returns the commit gate, if the commits of this database wait for other nodes.
     #[must_use]
     pub fn gate_of(&self, db: &DbName) -> Option<&dyn CommitGate> {
@@ -264,6 +280,18 @@ impl NodeContext {
     #[must_use]
     pub fn is_gated(&self, db: &DbName) -> bool {
         self.hooks.gate.get().is_some_and(|gate| gate.is_gated(db))
+    }
+
+    /// Returns whether those settings make any database gated, even one that does not exist yet.
+    #[must_use]
+    pub fn has_gated(&self) -> bool {
+        self.hooks.gate.get().is_some_and(|gate| gate.has_gated())
+    }
+
+    /// Returns whether no program has a file open, or is opening it.
+    #[must_use]
+    pub fn is_closed_in_mount(&self, path: &std::path::Path) -> bool {
+        (self.invalidator()).is_none_or(|inv| inv.unless_open(path, || ()))
     }
 
     /// Returns whether a read-only database may become writable here. Programs may then open it for

@@ -4,7 +4,7 @@
 //! It holds a confirmed position. An old one is safe, so only its creation is synced.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 
 use ltx::{Pos, Txid};
@@ -23,6 +23,8 @@ pub struct Gate {
     this: Weak<Gate>,
     /// Spares other databases the lock.
     is_on: AtomicBool,
+    /// A [`Sight`].
+    sight: AtomicU8,
     /// Order: after the database's lock, before `Status::published` and `Gates::ahead`.
     state: Mutex<Option<State>>,
     /// Held while the marker changes. Order: before `state`.
@@ -35,6 +37,16 @@ struct State {
     /// The marks that wait, oldest first. Dropping a sender tells them that their commit is lost.
     marks: VecDeque<(Txid, watch::Sender<bool>)>,
     was_ever_confirmed: bool,
+}
+
+/// Whether programs may have seen what a database contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sight {
+    Seen,
+    /// litefs is checking that they have not.
+    Checked,
+    /// They have seen nothing that is unconfirmed, and have not opened the database since.
+    Unseen,
 }
 
 /// What the marker says.
@@ -55,6 +67,7 @@ impl Gate {
             files: files.clone(),
             this: this.clone(),
             is_on: AtomicBool::new(false),
+            sight: AtomicU8::new(Sight::Seen as u8),
             state: Mutex::default(),
             marker: Mutex::new(saved),
         })
@@ -68,6 +81,44 @@ impl Gate {
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether marks cover this database: it is gated, and programs may have seen it.
+    #[must_use]
+    pub fn is_in_marks(&self) -> bool {
+        self.is_on() && !self.is_unseen()
+    }
+
+    fn is_unseen(&self) -> bool {
+        self.sight.load(Ordering::SeqCst) == Sight::Unseen as u8
+    }
+
+    /// Makes marks skip this database, unless a program has used it or uses it during the check.
+    pub(in crate::db) fn leave_out_if(&self, is_unused: impl FnOnce() -> bool) {
+        let change = |from: Sight, to: Sight| {
+            let order = Ordering::SeqCst;
+            (self
+                .sight
+                .compare_exchange(from as u8, to as u8, order, order))
+            .is_ok()
+        };
+        if change(Sight::Seen, Sight::Checked) {
+            match is_unused() && !self.is_ahead() {
+                true => change(Sight::Checked, Sight::Unseen),
+                false => change(Sight::Checked, Sight::Seen),
+            };
+        }
+    }
+
+    /// Notes a request for the database's files. If it is a program's, marks cover the database.
+    pub fn note_use(&self, is_of_program: impl FnOnce() -> bool) {
+        if self.sight.load(Ordering::SeqCst) != Sight::Seen as u8 && is_of_program() {
+            let mut locked = self.state.lock();
+            self.sight.store(Sight::Seen as u8, Ordering::SeqCst);
+            if let Some(state) = &mut *locked {
+                self.release(state);
+            }
+        }
     }
 
     /// Returns the last transaction that is confirmed, if the gate is on.
@@ -265,7 +316,7 @@ impl Gate {
             mark.send_replace(true);
         }
         let mut ahead = self.gates().ahead.lock();
-        match state.known.mark() {
+        match state.known.mark().filter(|_| !self.is_unseen()) {
             Some(_) => ahead.insert(
                 self.this.as_ptr().addr(),
                 self.this.clone() as Weak<dyn Marked>,

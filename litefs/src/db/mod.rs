@@ -17,6 +17,7 @@
 //! | `tap_reader` | gives ranges and old pages to the feed of changes |
 //! | `database`, `receive`, `drop`, `adopted` | [`Db`] itself |
 //! | `recovery` | makes files and log agree at a start |
+//! | `confirmed` | the one answer to "which commits are confirmed" |
 //! | `write_access`, `upkeep`, `repair` | change the role; maintain the log; restore pages |
 //! | `state` | the lock, and the two states that it guards |
 //! | `primary`, `replica` | capture each COMMIT; apply ranges and serve readers |
@@ -52,6 +53,7 @@
 
 mod activity;
 mod adopted;
+mod confirmed;
 mod context;
 pub mod damage;
 mod database;

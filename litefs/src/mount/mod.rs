@@ -157,25 +157,32 @@ impl LiteVolume {
     }
 
     /// Records that one of a database's files is being opened or changed (INV-ROLE-9).
-    fn touch(&self, path: &Path) {
+    fn touch(&self, path: &Path, caller: Caller) {
         let db = self.store.at(Role::of(path).main(path));
-        db.inspect(|db| db.status().touch());
+        db.inspect(|db| touch(db, caller));
     }
 
     /// Calls [`touch`](Self::touch) for each path that `op` changes without an open file, as an
     /// unlink or a rename does.
-    fn touch_for(&self, op: &Op<'_>) {
+    fn touch_for(&self, op: &Op<'_>, caller: Caller) {
         match op {
             Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
-                self.touch(path);
+                self.touch(path, caller);
             }
             Op::Rename { from, to, .. } | Op::Link { from, to } => {
-                self.touch(from);
-                self.touch(to);
+                self.touch(from, caller);
+                self.touch(to, caller);
                 // Either name may be a directory of databases.
-                (self.renamed_by(from, to).iter()).for_each(|db| db.status().touch());
+                (self.renamed_by(from, to).iter()).for_each(|db| touch(db, caller));
             }
             _ => {}
+        }
+    }
+
+    /// Has the next mark look at a path that may become a database.
+    fn note_written(&self, path: &Path) {
+        if matches!(Role::of(path), Role::Main) && !self.has_pages(path) {
+            self.watcher.note_written(path);
         }
     }
 
@@ -450,7 +457,10 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        self.touch(request.path);
+        self.touch(request.path, request.caller);
+        if request.writable {
+            self.note_written(request.path);
+        }
         if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
             && let Some(db) = self.owner(&main)
         {
@@ -512,7 +522,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
-        self.touch_for(op);
+        self.touch_for(op, caller);
         if let Op::Unlink { path } = op {
             self.commit_super_journal(path)?;
         }
@@ -558,8 +568,17 @@ impl fuse::Volume for LiteVolume {
         }
     }
 
-    fn after(&self, op: &Op<'_>, _caller: Caller) {
-        self.touch_for(op);
+    fn after(&self, op: &Op<'_>, caller: Caller) {
+        self.touch_for(op, caller);
+        match op {
+            Op::Create { path } | Op::Truncate { path, .. } => self.note_written(path),
+            Op::Rename { from, to, .. } | Op::Link { from, to } => {
+                // An exchange gives both names another file.
+                self.note_written(from);
+                self.note_written(to);
+            }
+            _ => {}
+        }
         self.end_replacing(op);
         if let Op::Rename { to, .. } = op
             && self.may_appear(to)
@@ -623,6 +642,13 @@ impl fuse::Volume for LiteVolume {
     fn before_cached_write(&self, path: &Path, is_first: bool) {
         self.follow_cached_writes(path, is_first);
     }
+}
+
+/// Records that a thread uses a database. Marks cover it from a program's first request on.
+fn touch(db: &Db, caller: Caller) {
+    db.status().touch();
+    // An import writes through the mount, as a thread of this process (proc_pid_task(5)).
+    (db.gate()).note_use(|| !Path::new(&format!("/proc/self/task/{}", caller.pid)).exists());
 }
 
 /// Logs why something is refused, and returns the errno for it.

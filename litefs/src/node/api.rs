@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use sqlite_format::header::DbHeader;
@@ -28,6 +28,9 @@ use crate::write_forwarding::LeasedEpoch;
 
 /// How long an import or export waits for a lock of SQLite's.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long new contents may take until they are confirmed, beside a second for so many bytes.
+const CONFIRMATION: Duration = Duration::from_secs(30);
+const CONFIRMED_PER_SECOND: u64 = 1 << 20;
 
 pub(super) struct Api {
     pub(super) ports: Arc<Ports>,
@@ -46,7 +49,7 @@ pub(super) struct Api {
 
 impl Api {
     fn is_primary(&self) -> bool {
-        self.ports.node.is_primary()
+        self.ports.node.is_primary() && !self.ports.node.is_founding()
     }
 
     /// The epoch in which programs here may write.
@@ -69,8 +72,52 @@ impl Api {
         })
     }
 
-    /// Copies a database over another in one transaction. `when_locked` runs once no other writer
-    /// can commit before that.
+    /// Registers a database that is about to get new contents. Responses do not wait for these,
+    /// unless a program opens it.
+    pub(super) fn register_unseen(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
+        let db = (self.ports.store.get_or_create(name)).map_err(|e| {
+            NodeError::io(format!("create {name}"), std::io::Error::other(chain(&e)))
+        })?;
+        db.leave_out_of_marks();
+        Ok(db)
+    }
+
+    /// Waits until new contents of `len` bytes are confirmed (INV-GATE-6). `txid` returns their
+    /// transaction, once it is captured.
+    pub(super) fn until_confirmed(
+        &self,
+        db: &Db,
+        epoch: u64,
+        len: u64,
+        txid: impl Fn() -> Option<Txid>,
+    ) -> Result<(), NodeError> {
+        let patience = CONFIRMATION + Duration::from_secs(len / CONFIRMED_PER_SECOND);
+        let (name, began) = (db.name(), Instant::now());
+        loop {
+            let is_confirmed = txid().is_some_and(|txid| db.confirmed() >= txid);
+            // Check this afterwards: in a later epoch the TXID may be another commit's.
+            if self.leased_epoch() != Some(epoch) {
+                return Err(NodeError::conflict(
+                    format!("the primary changed before a majority had the new {name}"),
+                    "check whether the cluster has it, and if not, do it again; writes that \
+                     reached only this node are kept (litefs lost list)",
+                ));
+            }
+            if is_confirmed {
+                return Ok(());
+            }
+            if began.elapsed() > patience {
+                return Err(NodeError::conflict(
+                    format!("the primary has the new {name}, but no majority after {patience:?}"),
+                    "a failover can still undo it: see `litefs status` for the voters that lack it",
+                ));
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Copies a database over another in one transaction, and waits until that is confirmed.
+    /// `when_locked` runs once no other writer can commit before that.
     pub(super) fn replace(
         &self,
         name: &DbName,
@@ -86,6 +133,7 @@ impl Api {
         if let Some(dir) = target.parent() {
             std::fs::create_dir_all(dir).map_err(io)?;
         }
+        self.register_unseen(name)?;
         let existed = target.metadata().is_ok_and(|m| m.len() > 0);
         if let (false, Some(dir)) = (target.exists(), target.parent()) {
             // The owner must be the user of the programs, not the daemon.
@@ -126,14 +174,10 @@ impl Api {
         db.primary()
             .capture_wal()
             .map_err(|e| NodeError::io(chain(&e), std::io::Error::other("capture")))?;
-        if self.leased_epoch() != Some(epoch) {
-            return Err(NodeError::Conflict {
-                what: format!("the primary changed during the import of {name}"),
-                remedy: "check whether the cluster has it, and if not, import it again; writes that reached only this node are kept (litefs lost list)"
-                    .to_owned(),
-            });
-        }
-        Ok(db.pos())
+        let at = db.published();
+        let len = u64::from(at.page_count) * u64::from(at.page_size);
+        self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
+        Ok(at.pos)
     }
 
     pub(super) fn tmp(&self) -> Result<(PathBuf, File), NodeError> {

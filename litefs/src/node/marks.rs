@@ -1,7 +1,8 @@
 //! Takes the marks for which the output of programs waits (`db::gating`).
 //!
 //! INV-GATE-5: a mark covers every commit that a program could see when the mark was asked for. It
-//! is taken only after a capture that began later and that left nothing out.
+//! is taken only after a capture that began later and that left nothing out. That includes databases
+//! which a program has just copied, renamed or emptied.
 //!
 //! One capture serves all requests that have asked meanwhile.
 
@@ -17,6 +18,7 @@ use crate::base::complaint::is_news;
 use crate::base::timeouts::snapshot_time;
 use crate::db::gating::Mark;
 use crate::db::{Db, LoggedDb, NodeContext};
+use crate::mount::watcher::Watcher;
 use crate::proxy::{Confirming, Marking};
 use crate::store::Store;
 
@@ -32,6 +34,7 @@ const FEW: usize = 4;
 pub(super) struct Marks {
     node: Arc<NodeContext>,
     store: Arc<Store>,
+    watcher: Arc<Watcher>,
     /// `Some` while `serve` runs. A leaf lock.
     asked: Mutex<Option<Vec<oneshot::Sender<Mark>>>>,
 }
@@ -46,17 +49,28 @@ fn confirming(mark: Option<Mark>) -> Confirming {
 }
 
 impl Marks {
-    pub(super) fn new(node: Arc<NodeContext>, store: Arc<Store>) -> Arc<Marks> {
+    pub(super) fn new(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        watcher: Arc<Watcher>,
+    ) -> Arc<Marks> {
         let asked = Mutex::default();
-        Arc::new(Marks { node, store, asked })
+        Arc::new(Marks {
+            node,
+            store,
+            watcher,
+            asked,
+        })
     }
 
     /// Begins to take a mark. Returns nothing if all that programs can have seen is confirmed.
     pub(super) fn take(self: &Arc<Self>) -> Option<Marking> {
-        if !self.node.gates().is_any_on() {
+        // Ask this first. A file leaves that list only once the checks below can see it.
+        let has_new_files = self.watcher.has_written();
+        if !has_new_files && !self.node.gates().is_any_on() {
             return None;
         }
-        if self.is_all_captured() {
+        if !has_new_files && self.is_all_captured() {
             let mark = Some(self.node.gates().mark()).filter(|mark| !mark.is_clear())?;
             return Some(Box::pin(std::future::ready(confirming(Some(mark)))));
         }
@@ -84,18 +98,18 @@ impl Marks {
         if !self.node.gates().is_any_writable() {
             return Vec::new();
         }
-        (self.store)
-            .matching(|db| db.is_writable() && db.gate().is_on() && !db.status().is_untouched())
+        (self.store).matching(|db| {
+            db.is_writable() && db.gate().is_in_marks() && !db.status().is_untouched()
+        })
     }
 
     /// Returns the time for a snapshot of the largest gated database that may be unconfirmed.
     pub(super) fn snapshot_time(&self) -> Duration {
-        let is_open = |db: &Arc<Db>| db.gate().is_ahead() || !db.primary().has_no_news();
-        let lens = self
-            .written()
-            .into_iter()
-            .filter(is_open)
-            .map(|db| db.history().base_and_len().1);
+        let is_open = |db: &&Arc<Db>| {
+            db.gate().is_ahead() || !db.status().is_untouched() && !db.primary().has_no_news()
+        };
+        let covered = self.store.matching(|db| db.gate().is_in_marks());
+        let lens = (covered.iter().filter(is_open)).map(|db| db.history().base_and_len().1);
         snapshot_time(lens.max().unwrap_or(0))
     }
 
@@ -122,16 +136,26 @@ impl Marks {
 
     /// Captures, and returns the mark for those requests that still wait. Blocks.
     fn mark_for(&self, waiting: &mut Vec<oneshot::Sender<Mark>>) -> Mark {
-        let (began, mut left) = (Instant::now(), self.written());
-        loop {
-            left.retain(|db| !capture(db, began));
-            // Each request gives up at its own deadline.
-            waiting.retain(|sender| !sender.is_closed());
-            if left.is_empty() || waiting.is_empty() {
-                break;
+        let began = Instant::now();
+        let mut until = |is_done: &mut dyn FnMut() -> bool| {
+            while !is_done() {
+                // Each request gives up at its own deadline.
+                waiting.retain(|sender| !sender.is_closed());
+                if waiting.is_empty() {
+                    break;
+                }
+                std::thread::sleep(RETRY);
             }
-            std::thread::sleep(RETRY);
-        }
+        };
+        until(&mut || self.watcher.adopt_written(&self.store));
+        let mut left = self.written();
+        until(&mut || {
+            left.retain(|db| !capture(db, began));
+            left.is_empty()
+        });
+        // This forgets the new files that are captured now. It also finds those that are not,
+        // because the node has lost its role meanwhile.
+        until(&mut || self.watcher.adopt_written(&self.store));
         self.node.gates().mark()
     }
 }

@@ -150,7 +150,7 @@ impl ProxyNode for Proxied {
     }
 
     fn has_caught_up(&self) -> bool {
-        self.ports.node.is_primary() || *self.ports.ready.borrow()
+        self.ports.node.is_primary() && !self.ports.node.is_founding() || *self.ports.ready.borrow()
     }
 
     fn awaits_vote(&self) -> bool {

@@ -12,7 +12,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use super::api::{Api, Remove, check_name, open_alone};
-use super::backups::{confirmed, private};
+use super::backups::private;
 use crate::api::backup::{BackedUp, BackedUpDb, BackupApi, Copied};
 use crate::api::{NodeApi, NodeError};
 use crate::base::files::with_suffix;
@@ -26,9 +26,6 @@ use crate::net::Dialer;
 
 /// How long a restore keeps writers waiting for the upload of the state that it replaces.
 const LOCKED_UPLOAD: Duration = Duration::from_secs(5);
-/// How long a branch waits for its capture, beside a second for so many bytes.
-const CAPTURE: Duration = Duration::from_secs(30);
-const CAPTURED_PER_SECOND: u64 = 5 << 20;
 
 pub(super) struct Restores {
     pub(super) api: Arc<Api>,
@@ -168,8 +165,10 @@ impl Restores {
             Target::Txid(txid) => found.max_txid == txid,
             _ => !next.is_some_and(is_compacted) || self.api.backups.destination().is_err(),
         };
-        let node = &self.api.ports.node;
-        let is_confirmed = || confirmed(node, &db).is_ok_and(|txid| txid >= found.max_txid);
+        let is_confirmed = || {
+            db.capture_and_confirm()
+                .is_ok_and(|txid| txid >= found.max_txid)
+        };
         if is_exact && !wait_until(LOCKED_UPLOAD, is_confirmed) {
             return Err(NodeError::NotReady(format!(
                 "no majority has the last commit of {name}"
@@ -295,30 +294,17 @@ impl BackupApi for Restores {
             ));
         }
         let copy = self.copy(name, target, 1)?;
-        let is_writing = || self.api.writing_epoch().ok() == Some(epoch) && node.takes_writes();
-        let changed = |remedy| {
-            NodeError::conflict(format!("the primary changed while it made {new}"), remedy)
-        };
-        if !is_writing() {
-            return Err(changed("try again"));
+        if self.api.writing_epoch().ok() != Some(epoch) || !node.takes_writes() {
+            let what = format!("the primary changed while it made {new}");
+            return Err(NodeError::conflict(what, "try again"));
         }
+        let db = self.api.register_unseen(new)?;
         self.place(&copy, name, new)
             .map_err(|error| NodeError::io(format!("create {new}"), error))?;
-        self.api.ports.store.adopt(Path::new(new.as_str()));
         self.watcher.look_below(Path::new(new.as_str()));
-        let is_replicated = || {
-            let db = self.database(new);
-            db.is_some_and(|db| confirmed(node, &db).is_ok_and(|txid| txid >= db.pos().txid))
-        };
-        let patience = CAPTURE + Duration::from_secs(copy.state.file_len() / CAPTURED_PER_SECOND);
-        match wait_until(patience, || !is_writing() || is_replicated()) {
-            _ if !is_writing() => Err(changed(
-                "check whether the cluster has it, and if not, try again",
-            )),
-            true => Ok(copy.describe()),
-            false => Err(NodeError::NotReady(format!(
-                "{new} is made, but not replicated yet"
-            ))),
-        }
+        let captured = || Some(db.published()).filter(|at| at.page_count > 0);
+        let txid = || captured().map(|at| at.pos.txid);
+        (self.api).until_confirmed(&db, epoch, copy.state.file_len(), txid)?;
+        Ok(copy.describe())
     }
 }

@@ -116,6 +116,7 @@ pub(super) fn run(
         (Duration::ZERO, &mut || dbs.borrow_mut().make_room()),
         (tick, &mut || attendance.note()),
         (tick, &mut || store.settle_local()),
+        (tick, &mut || _ = watcher.adopt_written(store)),
         (tick, &mut || below.look()),
         (tick, &mut || dbs.borrow_mut().run_round(watcher)),
         (TRIM, &mut memory::give_back),

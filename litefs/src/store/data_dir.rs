@@ -416,6 +416,22 @@ impl DataDir {
         )
     }
 
+    /// Returns how many voters a cluster that this node has begun waits for, while it does.
+    pub(crate) fn founding(&self) -> Option<usize> {
+        let text = fs::read_to_string(self.root.join("founding")).ok()?;
+        Some(text.trim().parse().unwrap_or(2))
+    }
+
+    pub(crate) fn set_founding(&self, voter_count: Option<usize>) -> anyhow::Result<()> {
+        let path = self.root.join("founding");
+        match voter_count {
+            Some(count) => self.write_durably(&path, format!("{count}\n").as_bytes()),
+            None if !path.exists() => Ok(()),
+            // If a power cut brings the file back, the next look finds the voters.
+            None => fs::remove_file(&path).with_context(|| format!("remove {}", path.display())),
+        }
+    }
+
     /// Returns the file with the facts of incidents.
     pub(crate) fn incidents(&self) -> PathBuf {
         self.root.join("incidents")

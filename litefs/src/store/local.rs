@@ -63,6 +63,12 @@ impl Store {
         local.iter().cloned().collect()
     }
 
+    /// Returns whether only this node has the database at a path, unless it is being written.
+    pub(crate) fn is_local(&self, relative: &Path) -> Option<bool> {
+        let owner = self.owner_of(relative);
+        (owner != Owner::Unknown).then_some(owner == Owner::Local)
+    }
+
     fn owner_of(&self, relative: &Path) -> Owner {
         let Some(name) = relative.to_str() else {
             return Owner::NotLocal;

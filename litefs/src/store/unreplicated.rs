@@ -101,7 +101,7 @@ impl Store {
     }
 
     /// Reports a database that cannot be replicated under this name. Returns whether it is one.
-    pub(super) fn report_if_unfit(&self, relative: &Path) -> bool {
+    pub(crate) fn report_if_unfit(&self, relative: &Path) -> bool {
         self.why_unfit(relative)
             .inspect(|cause| self.report(relative, *cause))
             .is_some()

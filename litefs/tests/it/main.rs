@@ -21,6 +21,7 @@ mod far_replicas;
 mod faults;
 mod fences;
 mod first_start;
+mod founding;
 mod harness;
 mod held_commits;
 mod hidden;

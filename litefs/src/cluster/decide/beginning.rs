@@ -16,8 +16,32 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ltx::{Checksum, Pos};
+
+use crate::base::mutation::mutated;
+
+/// How long a new cluster of two voters waits for its third. Two keep every commit, too.
+const THIRD_VOTER: Duration = Duration::from_secs(10);
+
+/// Returns how many voters a new cluster of these nodes waits for (INV-BEGIN-3). Three survive the
+/// loss of any one. A witness gets no vote beside a single candidate (`seats`).
+pub(crate) fn first_voter_count(candidate_count: usize, witness_count: usize) -> usize {
+    match candidate_count {
+        ..=1 => 1,
+        _ => (candidate_count + witness_count).min(3),
+    }
+}
+
+/// Returns whether a new cluster has the voters to confirm commits, after it has waited so long.
+pub(crate) fn is_founded(wanted: usize, voter_sets: &[BTreeSet<u64>], waited: Duration) -> bool {
+    let enough = match waited < THIRD_VOTER {
+        true => wanted,
+        false => wanted.min(2),
+    };
+    matches!(voter_sets, [voters] if voters.len() >= enough) || mutated!(OpensAlone)
+}
 
 /// A node that belongs to no cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -403,6 +403,7 @@ impl Sink for StoreSink {
         let epoch = self.ports.epochs.check(s.sender_epoch)?;
         let db = self.db(name)?;
         drop(epoch);
+        db.leave_out_of_marks();
         let page_size = PageSize::new(s.page_size).ok_or_else(|| {
             SinkError::Invalid(format!("{name}: page size {} in a snapshot", s.page_size))
         })?;

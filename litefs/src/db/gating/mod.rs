@@ -42,6 +42,8 @@ pub struct Gates {
     pub told: Mutex<HashMap<DbName, (u64, ltx::Pos)>>,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
+    /// The history number under which this node last was the primary, or 0.
+    led_in: AtomicU64,
     /// The bytes that the queues of a replica may still take.
     queue_room: OnceLock<Arc<Semaphore>>,
     /// Announces each database whose gate was switched, or whose confirmed position has moved.
@@ -86,6 +88,7 @@ impl Default for Gates {
             history: watch::Sender::new(rand::random_range(1..1 << 48)),
             told: Mutex::default(),
             programs_history: AtomicU64::new(0),
+            led_in: AtomicU64::new(0),
             queue_room: OnceLock::new(),
             news: ChangeHub::new(),
         }
@@ -124,6 +127,27 @@ impl Gates {
     #[must_use]
     pub fn history(&self) -> u64 {
         *self.history.borrow()
+    }
+
+    /// Notes that this node is about to lose the role of the primary.
+    pub fn note_led(&self) {
+        self.led_in.store(self.history(), Ordering::SeqCst);
+    }
+
+    /// Returns whether a request may still be running that began while this node was the primary.
+    #[must_use]
+    pub fn has_led(&self) -> bool {
+        self.led_in.load(Ordering::SeqCst) == self.history()
+    }
+
+    /// Fails such requests, because one of them may have made a database that stays on this node.
+    pub fn give_up_own_work(&self) {
+        let led_in = self.led_in.load(Ordering::SeqCst);
+        self.history.send_if_modified(|number| {
+            let is_due = *number == led_in;
+            *number += u64::from(is_due);
+            is_due
+        });
     }
 
     /// Returns a channel that announces each history number.

@@ -55,7 +55,9 @@ impl Primary<'_> {
     ) -> Result<Scanned, DbError> {
         let before = (self.status.gate.is_on()).then(|| (Instant::now(), self.files.stamp()));
         let scanned = self.scan_untraced(nobody_writes)?;
-        if let (Some((began, stamp)), Scanned::Clean | Scanned::StandIn) = (before, scanned) {
+        if let Some((began, stamp)) = before
+            && (scanned == Scanned::Clean || scanned == Scanned::StandIn && self.is_unfinished())
+        {
             let stand_in = stamp.filter(|_| scanned == Scanned::StandIn);
             *self.status.last_scan.lock() = Some(LastScan { began, stand_in });
         }
@@ -215,14 +217,18 @@ impl Primary<'_> {
         if !self.try_capture_wal()? {
             return Ok(false);
         }
-        if self.is_captured() || self.capture_untraced(None)? != Scanned::Busy {
+        if self.is_captured() || self.is_first_copy_unfinished() {
             return Ok(true);
         }
-        // A stand-in is no database, and has no commits.
-        let last = *self.status.last_scan.lock();
-        Ok(last.is_some_and(|last| {
-            last.began >= asked || last.stand_in.is_some() && last.stand_in == self.files.stamp()
-        }))
+        Ok(match self.capture_untraced(None)? {
+            Scanned::Clean | Scanned::Traced => true,
+            // The change may be complete, and wait only for its close or its drop.
+            Scanned::StandIn => self.is_unfinished(),
+            Scanned::Busy => self.status.last_scan.lock().is_some_and(|last| {
+                last.began >= asked
+                    || last.stand_in.is_some() && last.stand_in == self.files.stamp()
+            }),
+        })
     }
 
     /// Captures untraced writes before a program creates a journal or a WAL, which shows only later

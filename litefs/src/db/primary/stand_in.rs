@@ -83,6 +83,23 @@ impl Primary<'_> {
         }
     }
 
+    /// Returns whether the file is a database that lacks some of its pages, or no database so far.
+    /// No program can have told a client that such a file is made.
+    pub(super) fn is_unfinished(&self) -> bool {
+        match View::open(self.paths, true) {
+            Ok(Some(view)) => !view.is_whole(),
+            Ok(None) => self.status.published().page_count == 0,
+            Err(_) => false,
+        }
+    }
+
+    /// Returns whether a program is in the middle of copying a new database into the mount.
+    pub(super) fn is_first_copy_unfinished(&self) -> bool {
+        self.status.published().page_count == 0
+            && self.files.is_being_copied()
+            && self.is_unfinished()
+    }
+
     /// Notes a stand-in, and drops the database once it counts as replaced.
     pub(super) fn handle_stand_in(
         &self,

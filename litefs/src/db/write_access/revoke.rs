@@ -478,6 +478,8 @@ impl WriteAccess<'_> {
         let Found::StandIn(_) = self.primary.find(&inner, true)? else {
             return Ok(false);
         };
+        // A response may wait for the change that is undone here.
+        self.status.gate.give_up_if(|_| true);
         let mut names = Vec::new();
         let moved = self
             .files

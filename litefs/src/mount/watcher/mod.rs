@@ -9,9 +9,11 @@
 //! A mark reports one event, so a program that keeps writing pays for no more. The watcher polls
 //! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
 //! changed. This module has the queue of checks, `marks` the events, and `checks` runs them.
+//! `written` has the new files that responses may have to wait for.
 
 mod checks;
 mod marks;
+mod written;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
@@ -27,6 +29,7 @@ use parking_lot::{Condvar, Mutex};
 use sqlite_format::header::DB_MAGIC;
 
 use self::marks::Marks;
+use self::written::Written;
 use crate::base::files::{open_regular, read_full};
 use crate::db::{Db, NodeContext};
 use crate::store::Store;
@@ -64,6 +67,8 @@ pub struct Watcher {
     marks: Mutex<Marks>,
     /// Before the store's map of databases. Never held during a capture.
     queue: Mutex<Queue>,
+    /// A leaf lock.
+    written: Mutex<Written>,
     due: Condvar,
     stop: AtomicBool,
 }
@@ -109,6 +114,7 @@ impl Watcher {
             node,
             marks: Mutex::default(),
             queue: Mutex::default(),
+            written: Mutex::default(),
             due: Condvar::new(),
             stop: AtomicBool::new(false),
         })

@@ -14,7 +14,7 @@ use incident::{Topic, What};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 
-pub(super) use source::{confirmed, private};
+pub(super) use source::private;
 
 use crate::api::backup::BackupStatus;
 use crate::api::{Event, MetricKind, MetricsText};

@@ -1,7 +1,6 @@
 //! The node and its databases, as the backup's writer sees them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use backup::writer::{Database, Node, Pages};
@@ -18,7 +17,7 @@ use crate::cluster::election::Election;
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
 use crate::db::log::{ReadAfter, Record};
-use crate::db::{Attention, Db, DbError, Ended, NodeContext, OutgoingSnapshot};
+use crate::db::{Db, DbError, Ended, OutgoingSnapshot};
 use crate::store::destination::Destination;
 use crate::write_forwarding::LeasedEpoch;
 
@@ -77,9 +76,8 @@ impl Node for Source {
             .parse()
             .ok()
             .filter(|name| self.destination.takes(name))?;
-        let node = self.ports.node.clone();
         Some(match self.ports.store.get(name.as_str()) {
-            Some(db) => Box::new(Open { db, node }),
+            Some(db) => Box::new(Open { db }),
             None => Box::new(Removed(self.ports.store.ended(&name)?)),
         })
     }
@@ -131,29 +129,6 @@ fn local(error: DbError) -> Error {
     Error::Local(chain(&error))
 }
 
-/// Logs what programs have committed, and returns the last TXID that no failover can take back, as
-/// far as the database's durability promises that.
-pub(in crate::node) fn confirmed(node: &NodeContext, db: &Db) -> Result<Txid, Error> {
-    if db.status().attention() != Attention::Asleep {
-        db.primary().capture_wal().map_err(local)?;
-    }
-    if let Some(confirmed) = db.gate().confirmed() {
-        return Ok(confirmed);
-    }
-    let gate = node.gate_of(db.name()).filter(|gate| gate.hides(db.name()));
-    let (Some(gate), Some(last)) = (gate, db.log().end()) else {
-        return Ok(db.pos().txid);
-    };
-    // Replicas acknowledge only what they are sent. A takeover has settled earlier epochs.
-    let is_inherited =
-        last.epoch < node.role.epoch.load(Ordering::Acquire) && db.unconfirmed_pos().is_none();
-    // A commit begins only once a majority has the one before it.
-    Ok(match is_inherited || gate.has(db.history(), last.pos()) {
-        true => last.max_txid,
-        false => last.min_txid.prev(),
-    })
-}
-
 /// Returns the permissions of a database that is private.
 pub(in crate::node) fn private(db: &Db) -> Option<Private> {
     let found = db.files().permissions(db.published());
@@ -163,7 +138,6 @@ pub(in crate::node) fn private(db: &Db) -> Option<Private> {
 
 struct Open {
     db: Arc<Db>,
-    node: Arc<NodeContext>,
 }
 
 impl Database for Open {
@@ -178,7 +152,7 @@ impl Database for Open {
     }
 
     fn confirmed(&self) -> Result<Txid, Error> {
-        confirmed(&self.node, &self.db)
+        self.db.capture_and_confirm().map_err(local)
     }
 
     fn private(&self) -> Option<Private> {

@@ -9,7 +9,7 @@ use rows::{Changes, Tracker};
 use super::cache::{Before, Cache};
 use super::shown::announced_txid;
 use crate::api::changes::{Backlog, Between, Event};
-use crate::db::{Db, NodeContext, TapReader, TapRoom, TappedRange};
+use crate::db::{Db, TapReader, TapRoom, TappedRange};
 
 /// How many pages are mapped, and how many ranges are taken, before other feeds get their turn.
 const SLICE_PAGE_COUNT: usize = 256;
@@ -73,20 +73,20 @@ impl Feed {
 
     /// Does a slice of work, with `room_len` bytes each for the cache and the backlog. Returns when
     /// there is more to do, unless a new position comes first.
-    pub(super) fn work(&mut self, node: &NodeContext, room_len: usize) -> Option<Duration> {
+    pub(super) fn work(&mut self, room_len: usize) -> Option<Duration> {
         self.cache.set_len(room_len);
         self.backlog.trim(room_len);
-        let ranges = self.take_ranges(node, room_len);
+        let ranges = self.take_ranges(room_len);
         let waking = self.wake_listeners();
         let preparation = self.prepare();
         [ranges, waking, preparation].into_iter().flatten().min()
     }
 
-    fn take_ranges(&mut self, node: &NodeContext, room_len: usize) -> Option<Duration> {
+    fn take_ranges(&mut self, room_len: usize) -> Option<Duration> {
         if !self.tap.has_ranges() {
             return None;
         }
-        let txid = announced_txid(node, self.db());
+        let txid = announced_txid(self.db());
         for _ in 0..SLICE_RANGE_COUNT {
             let Some(range) = self.tap.take_up_to(txid) else {
                 let held = self

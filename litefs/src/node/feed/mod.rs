@@ -117,9 +117,7 @@ fn run(ports: &Ports, state: &Mutex<State>) {
     let (room, mut feeds) = (TapRoom::new(share_len), Vec::new());
     while update(&mut feeds, ports, &room, state) {
         let own_len = share_len / feeds.len().max(1);
-        let waits = feeds
-            .iter_mut()
-            .filter_map(|feed| feed.work(&ports.node, own_len));
+        let waits = feeds.iter_mut().filter_map(|feed| feed.work(own_len));
         thread::park_timeout(waits.fold(TICK, Duration::min));
     }
 }

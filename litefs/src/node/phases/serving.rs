@@ -238,7 +238,11 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<crate::proxy::Front> {
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
-        marks: crate::node::marks::Marks::new(ports.node.clone(), ports.store.clone()),
+        marks: crate::node::marks::Marks::new(
+            ports.node.clone(),
+            ports.store.clone(),
+            joined.roles.watcher.clone(),
+        ),
         programs: joined.roles.programs.clone(),
         ports: ports.clone(),
         election: joined.election(),

@@ -1,5 +1,7 @@
 //! `durability: gated`: no client of the proxy learns of a commit that a failover can lose.
 
+mod features;
+
 use std::net::TcpStream;
 
 use rustix::process::{Pid, Signal, kill_process};
