@@ -67,7 +67,7 @@ impl<const N: usize> State<N> {
         let (log, gate) = (self.nodes[n].log.history, self.nodes[n].gate?);
         require(gate.install == Install::Idle || self.is(Mutant::ConfirmsWhileFrozen))?;
         require(
-            log.contains(pos)
+            self.seems_to_contain(log, pos)
                 || gate.end_from == epoch
                 || gate.end_from > 0 && self.is(Mutant::BelievesAcrossEpochs)
                 || self.is(Mutant::BelievesByTxid),

@@ -25,6 +25,11 @@ impl History {
         History(self.0 | 1 << commit_no)
     }
 
+    /// Returns the number of the last commit.
+    pub(crate) fn last_no(self) -> Option<usize> {
+        self.0.checked_ilog2().map(|no| no as usize)
+    }
+
     /// Returns the first `txid` commits.
     pub(crate) fn up_to(self, txid: u8) -> History {
         let later = (0..txid).fold(self.0, |rest, _| rest & rest.wrapping_sub(1));

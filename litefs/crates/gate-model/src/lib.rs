@@ -15,7 +15,8 @@
 //! | `mutant` | the rules, each as a way to break it |
 //!
 //! The model has no clock and no lease: a primary goes on until it is fenced. Any node can win the
-//! next election at any time. The voters never change, and a disk keeps what was synced.
+//! next election at any time. The voters change only at the birth of the cluster, and a disk keeps
+//! what was synced.
 
 #![cfg(test)]
 

@@ -11,6 +11,7 @@ use crate::state::{Node, State};
 /// properties together are the promise.
 pub(crate) const CONFIRMED_STAYS: &str = "a confirmed commit is in each later epoch";
 pub(crate) const RELEASED_STAYS: &str = "a released commit is in the newest epoch";
+pub(crate) const OUTLASTS_THE_FIRST: &str = "a commit is confirmed only once others can elect";
 
 /// The most that happens in one run.
 #[derive(Debug, Clone, Copy)]
@@ -21,8 +22,20 @@ pub(crate) struct Bounds {
     pub(crate) restarts: u8,
     /// Whether a node has a gate and a request. Without them, far fewer states exist.
     pub(crate) has_request: bool,
-    /// Whether the database is created during the run, in a cluster that has only just begun.
-    pub(crate) is_new: bool,
+    pub(crate) start: Start,
+    /// Whether programs raise a counter, so that equally long histories have one position.
+    pub(crate) has_counter: bool,
+}
+
+/// What there is when a run begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// All voters have the database.
+    Database,
+    /// The voters have no database yet.
+    Voters,
+    /// One node has begun the cluster, and the others do not vote yet.
+    Birth,
 }
 
 /// A cluster of `N` voters.
@@ -41,6 +54,7 @@ pub(crate) enum Step {
     RevokeWrites,
     Crash,
     PowerCut { files_keep: History },
+    SeatVoters,
     Elect,
     Fence(u8),
     Retry,
@@ -71,7 +85,9 @@ impl<const N: usize> Cluster<N> {
         add_if(node.has_writers() && !is_logged, Step::Capture);
         add_if(!is_synced, Step::Sync);
         add_if(node.has_writers() && !node.is_primary(), Step::RevokeWrites);
-        add_if(state.newest_epoch < self.bounds.epochs, Step::Elect);
+        add_if(state.is_founding && node.is_primary(), Step::SeatVoters);
+        let may_elect = state.newest_epoch < self.bounds.epochs && !state.is_founding;
+        add_if(may_elect, Step::Elect);
         for step in [
             Step::Retry,
             Step::FetchRecord,
@@ -130,9 +146,14 @@ impl<const N: usize> Model for Cluster<N> {
 
     /// The gate is on the first primary or on a replica.
     fn init_states(&self) -> Vec<State<N>> {
-        let state = match self.bounds.is_new {
-            true => State::new(History::EMPTY, self.mutant),
-            false => State::new(History::BASE, self.mutant),
+        let history = match self.bounds.start {
+            Start::Database => History::BASE,
+            Start::Voters | Start::Birth => History::EMPTY,
+        };
+        let state = State {
+            epoch_of: self.bounds.has_counter.then_some([0; 8]),
+            is_founding: self.bounds.start == Start::Birth,
+            ..State::new(history, self.mutant)
         };
         let with_gate = |n: usize| {
             let mut state = state;
@@ -162,6 +183,7 @@ impl<const N: usize> Model for Cluster<N> {
             Step::RevokeWrites => state.revoke_writes(n),
             Step::Crash => state.restart(n),
             Step::PowerCut { files_keep } => state.cut_power(n, files_keep),
+            Step::SeatVoters => state.seat_voters()?,
             Step::Elect => state.elect(n)?,
             Step::Fence(epoch) => state.fence(n, epoch)?,
             Step::Retry => state.begin_round(n),
@@ -184,6 +206,10 @@ impl<const N: usize> Model for Cluster<N> {
     fn properties(&self) -> Vec<Property<Self>> {
         let mut all = vec![
             Property::always(CONFIRMED_STAYS, |_, state| confirmed_stays(state)),
+            Property::always(OUTLASTS_THE_FIRST, |_, state: &State<N>| {
+                let mut epochs = state.opened();
+                !state.is_founding || epochs.all(|(_, sent)| sent.confirmed == History::EMPTY)
+            }),
             Property::sometimes("a failover keeps a commit", |_, state: &State<N>| {
                 let (_, first) = state.opened().next().expect("epoch 1 is open");
                 let mut nodes = state.nodes.iter();

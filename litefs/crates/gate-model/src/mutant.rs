@@ -31,6 +31,12 @@ pub(crate) enum Mutant {
     BelievesByTxid,
     /// A node believes the TXID if its log's end came from the primary of any epoch.
     BelievesAcrossEpochs,
+    /// Two commits count as one if they have the same position.
+    KnownByPosition,
+    /// A sender knows the epoch of its last commit only, and an unknown epoch counts as equal.
+    CompactionForgetsEpochs,
+    /// The first primary confirms while it is the only voter.
+    OpensAlone,
     /// The confirmed TXID moves while a snapshot replaces the history.
     ConfirmsWhileFrozen,
     /// A mark is valid although it was taken while a snapshot replaced the history.

@@ -8,6 +8,7 @@ use crate::gate::Gate;
 use crate::history::{End, History};
 use crate::mutant::Mutant;
 use crate::takeover::Round;
+use crate::writes::require;
 
 /// Epochs count from 1, and stay below this. Zero stands for none.
 pub(crate) const EPOCH_LIMIT: usize = 5;
@@ -71,6 +72,11 @@ pub(crate) struct State<const N: usize> {
     pub(crate) restart_count: u8,
     /// The commits that a response has shown, although no primary had confirmed them.
     pub(crate) released: History,
+    /// The epoch of each commit, in a run whose programs raise a counter. All positions with one
+    /// TXID are equal then, and nodes compare epochs. In other runs all positions differ.
+    pub(crate) epoch_of: Option<[u8; 8]>,
+    /// The first primary is the only voter so far.
+    pub(crate) is_founding: bool,
     pub(crate) mutant: Option<Mutant>,
 }
 
@@ -119,6 +125,8 @@ impl<const N: usize> State<N> {
             commit_count: 0,
             restart_count: 0,
             released: History::EMPTY,
+            epoch_of: None,
+            is_founding: false,
             mutant,
         };
         state.become_primary(0);
@@ -128,6 +136,27 @@ impl<const N: usize> State<N> {
 
     pub(crate) fn is(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
+    }
+
+    /// Returns whether a node finds that `theirs` continues `ours`. It compares the position at the
+    /// end of `ours`, and the epoch of that commit.
+    pub(crate) fn seems_to_contain(&self, theirs: History, ours: History) -> bool {
+        let Some(epoch_of) = self.epoch_of.filter(|_| ours.txid() <= theirs.txid()) else {
+            return theirs.contains(ours);
+        };
+        let epoch_at_end = |history: History| history.last_no().map(|no| epoch_of[no]);
+        epoch_at_end(ours) == epoch_at_end(theirs.up_to(ours.txid()))
+            || self.is(Mutant::KnownByPosition)
+            || self.is(Mutant::CompactionForgetsEpochs) && ours.txid() < theirs.txid()
+    }
+
+    /// The other nodes of a new cluster get their votes, once one of them has all commits so far.
+    pub(crate) fn seat_voters(&mut self) -> Option<()> {
+        let all = self.newest_history();
+        let has_all = |node: &&Node| node.accepted == 1 && node.synced.history == all;
+        require(self.nodes.iter().filter(has_all).count() > N / 2)?;
+        self.is_founding = false;
+        Some(())
     }
 
     pub(crate) fn sent_in(&self, epoch: u8) -> Option<Sent> {
@@ -171,7 +200,11 @@ impl<const N: usize> State<N> {
     fn is_on_majority(&self, epoch: u8, pos: History) -> bool {
         let holds = |node: &&Node| node.parts[usize::from(epoch)].counted.contains(pos);
         let holders = || self.nodes.iter().filter(holds);
-        (holders().count() > N / 2 || self.is(Mutant::MinorityConfirms))
+        let are_enough = match self.is_founding {
+            true => self.is(Mutant::OpensAlone),
+            false => holders().count() > N / 2,
+        };
+        (are_enough || self.is(Mutant::MinorityConfirms))
             && (holders().any(|node| node.has_led(epoch)) || self.is(Mutant::PrimaryNotNeeded))
     }
 

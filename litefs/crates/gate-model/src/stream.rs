@@ -33,9 +33,10 @@ impl<const N: usize> State<N> {
     /// the sender is no primary.
     pub(crate) fn append(&mut self, n: usize, end: End, primary: u8) -> Option<()> {
         let syncs_later = self.is(Mutant::AckBeforeSync) || self.is(Mutant::ReportBeforeSync);
+        let own = self.nodes[n].log.history;
+        require(self.seems_to_contain(end.history, own) && end.history.txid() > own.txid())?;
         let node = &mut self.nodes[n];
         require(!node.has_writers() && !node.is_frozen())?;
-        require(end.history.contains(node.log.history) && end.history != node.log.history)?;
         node.log.history = end.history.up_to(node.log.history.txid() + 1);
         // The records before the last may be compacted, and then have no epoch.
         if node.log.history == end.history {
@@ -64,9 +65,11 @@ impl<const N: usize> State<N> {
     /// nothing, so the replica then keeps a history of its own.
     pub(crate) fn accept(&mut self, n: usize, epoch: u8) -> Option<()> {
         let Sent { began, history, .. } = self.follow(n, epoch)?;
+        let own = self.nodes[n].log.history;
+        let is_caught_up =
+            own.txid() >= began.history.txid() && self.seems_to_contain(history, own);
+        require(is_caught_up || began == End::default())?;
         let node = &mut self.nodes[n];
-        let own = node.log.history;
-        require(own.contains(began.history) && history.contains(own) || began == End::default())?;
         (node.accepted, node.synced) = (epoch, node.log);
         Some(())
     }

@@ -110,7 +110,9 @@ impl<const N: usize> State<N> {
         let wanted = node.round?.best.history;
         let roles = self.nodes.iter().map(|n| n.parts[usize::from(epoch)].role);
         require(1 + roles.filter(|role| *role != Role::Replica).count() > N / 2)?;
-        let is_needed = wanted != History::EMPTY && wanted != node.log.history;
+        let is_needed = wanted != History::EMPTY
+            && !(wanted.txid() == node.log.history.txid()
+                && self.seems_to_contain(wanted, node.log.history));
         Some(self.source(epoch).filter(|_| is_needed))
     }
 

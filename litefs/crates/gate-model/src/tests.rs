@@ -1,12 +1,12 @@
 //! Explores the model with all rules kept, and with each mutant.
 //!
-//! `GATE_MODEL_BOUNDS=VOTERS,EPOCHS,COMMITS,RESTARTS[,request][,new]` sets the bounds of one test.
-//! There are 3 or 5 voters, and at most 4 epochs and 7 commits. `GATE_MODEL_TRACE=1` prints the
+//! `GATE_MODEL_BOUNDS=VOTERS,EPOCHS,COMMITS,RESTARTS[,request][,new|birth][,counter]` sets the bounds
+//! of one test. There are 3 or 5 voters, and at most 4 epochs and 7 commits. `GATE_MODEL_TRACE=1` prints the
 //! shortest trace for each mutant.
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::model::{Bounds, CONFIRMED_STAYS, Cluster, RELEASED_STAYS};
+use crate::model::{Bounds, CONFIRMED_STAYS, Cluster, OUTLASTS_THE_FIRST, RELEASED_STAYS, Start};
 use crate::mutant::Mutant;
 use crate::state::State;
 
@@ -17,7 +17,8 @@ const fn cluster(epochs: u8, commits: u8, restarts: u8) -> Bounds {
         commits,
         restarts,
         has_request: false,
-        is_new: false,
+        start: Start::Database,
+        has_counter: false,
     }
 }
 
@@ -32,7 +33,23 @@ const fn request(epochs: u8, commits: u8, restarts: u8) -> Bounds {
 /// The same bounds for a database that does not exist yet.
 const fn new(bounds: Bounds) -> Bounds {
     Bounds {
-        is_new: true,
+        start: Start::Voters,
+        ..bounds
+    }
+}
+
+/// The same bounds for a cluster that has one voter so far.
+const fn birth(bounds: Bounds) -> Bounds {
+    Bounds {
+        start: Start::Birth,
+        ..bounds
+    }
+}
+
+/// The same bounds for histories whose positions are equal.
+const fn counter(bounds: Bounds) -> Bounds {
+    Bounds {
+        has_counter: true,
         ..bounds
     }
 }
@@ -46,7 +63,7 @@ fn explore<const N: usize>(model: Cluster<N>) -> impl Checker<Cluster<N>> {
 }
 
 fn broken<const N: usize>(checker: &impl Checker<Cluster<N>>) -> Option<&'static str> {
-    let mut properties = [CONFIRMED_STAYS, RELEASED_STAYS].into_iter();
+    let mut properties = [CONFIRMED_STAYS, RELEASED_STAYS, OUTLASTS_THE_FIRST].into_iter();
     properties.find(|name| checker.discovery(name).is_some())
 }
 
@@ -108,6 +125,17 @@ fn no_released_commit_is_lost() {
 }
 
 #[test]
+fn the_promise_holds_for_equal_positions() {
+    holds::<3>(counter(request(2, 2, 0)));
+    holds::<3>(counter(cluster(3, 2, 0)));
+}
+
+#[test]
+fn the_promise_holds_from_the_birth_of_a_cluster() {
+    holds::<3>(birth(cluster(2, 2, 1)));
+}
+
+#[test]
 fn the_promise_holds_for_a_new_database_or_the_bounds_that_are_asked_for() {
     let text = std::env::var("GATE_MODEL_BOUNDS").unwrap_or("3,2,2,1,new".into());
     let words: Vec<&str> = text.split(',').collect();
@@ -117,7 +145,12 @@ fn the_promise_holds_for_a_new_database_or_the_bounds_that_are_asked_for() {
     };
     let bounds = Bounds {
         has_request: words.contains(&"request"),
-        is_new: words.contains(&"new"),
+        start: match () {
+            () if words.contains(&"birth") => Start::Birth,
+            () if words.contains(&"new") => Start::Voters,
+            () => Start::Database,
+        },
+        has_counter: words.contains(&"counter"),
         ..cluster(epochs, commits, restarts)
     };
     match voters {
@@ -153,6 +186,9 @@ mutant_is_found! {
     a_report_without_the_queue_is_found: QueueNotReported within request(2, 1, 0),
     a_confirmation_of_another_history_is_found: BelievesByTxid within request(2, 2, 0),
     a_confirmation_of_another_epoch_is_found: BelievesAcrossEpochs within request(2, 2, 0),
+    commits_that_are_known_by_position_are_found: KnownByPosition within counter(request(2, 2, 0)),
+    epochs_that_compaction_forgets_are_found: CompactionForgetsEpochs within counter(cluster(3, 3, 0)),
+    a_first_primary_that_confirms_alone_is_found: OpensAlone within birth(cluster(2, 1, 0)),
     a_confirmation_during_a_snapshot_is_found: ConfirmsWhileFrozen within request(2, 2, 0),
     a_mark_during_a_snapshot_is_found: MarksWhileFrozen within request(2, 1, 0),
     a_number_that_survives_a_snapshot_is_found: NumberSurvivesSnapshot within request(2, 2, 0),

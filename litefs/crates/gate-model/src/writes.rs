@@ -17,6 +17,9 @@ impl<const N: usize> State<N> {
         self.commit_count += 1;
         let node = &mut self.nodes[n];
         node.files = node.files.with(self.commit_count);
+        if let Some(epoch_of) = &mut self.epoch_of {
+            epoch_of[usize::from(self.commit_count)] = node.writes_of;
+        }
     }
 
     /// Logs what programs have committed. A stream may send it even after a fence.

@@ -1,6 +1,7 @@
 //! One run: random faults and random work, then a time without faults in which the cluster must
 //! heal.
 
+pub(crate) mod birth;
 mod drills;
 mod gated;
 mod platform;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
-use super::gates::FIRST_GATED_SEED;
+use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
@@ -57,15 +58,28 @@ struct Chaos {
     snapshot: Option<volumes::Snapshot>,
 }
 
+/// Makes a world without nodes.
+fn begin(seed: u64, keeps_log: bool) -> Chaos {
+    let names = ["a", "b", "c", "d", "e"].map(|name| name.parse().expect("a name"));
+    Chaos {
+        world: World::new(seed, keeps_log),
+        dbs: names.into(),
+        is_peace: false,
+        has_everyday_faults: false,
+        has_volume_moves: false,
+        due: Vec::new(),
+        last_machine: 0,
+        snapshot: None,
+    }
+}
+
 /// Starts the cluster of a seed.
 fn start(seed: u64, keeps_log: bool) -> Chaos {
-    let mut world = World::new(seed, keeps_log);
+    let chaos = begin(seed, keeps_log);
+    let (mut world, dbs) = (chaos.world, chaos.dbs);
     world.setting.is_gated = seed >= FIRST_GATED_SEED;
+    world.setting.has_counters = seed >= FIRST_COUNTER_SEED;
     let seed = seed % FIRST_GATED_SEED;
-    let dbs: Vec<DbName> = ["a", "b", "c", "d", "e"]
-        .iter()
-        .map(|name| name.parse().expect("a name"))
-        .collect();
     let durabilities: Vec<_> = dbs
         .iter()
         .map(|db| (db.clone(), some_durability(&mut world)))
@@ -92,12 +106,9 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
     Chaos {
         world,
         dbs,
-        is_peace: false,
         has_everyday_faults,
         has_volume_moves: (FIRST_VOLUME_SEED..FIRST_FAR_SEED).contains(&seed),
-        due: Vec::new(),
-        last_machine: 0,
-        snapshot: None,
+        ..chaos
     }
 }
 
@@ -140,7 +151,10 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let mut chaos = start(seed, keeps_log);
     chaos.world.net.has_many_leases = seed % 6 == 3;
     // A drill needs the times of one place, and voters that stay.
-    if seed.is_multiple_of(3)
+    if seed >= FIRST_COUNTER_SEED {
+        chaos.collide(seed);
+        chaos.make_peace();
+    } else if seed.is_multiple_of(3)
         && (FIRST_GATED_SEED..FIRST_GATED_SEED + FIRST_PLATFORM_SEED).contains(&seed)
     {
         chaos.gated_drill(seed / 3);

@@ -158,12 +158,13 @@ impl World {
             node.disk.dbs.entry(db.clone()).or_default().is_primary = true;
         }
         let (writer, has_returning_values) = (self.no(), self.client.has_returning_values);
+        let has_counter = self.setting.has_counters;
         let copy = self.node(id).disk.dbs.get_mut(db).expect("a database");
         if !copy.is_primary || copy.writer.is_some() {
             return;
         }
         copy.writer = Some(writer);
-        copy.has_returning_values = has_returning_values;
+        (copy.has_returning_values, copy.has_counter) = (has_returning_values, has_counter);
         let db = db.clone();
         self.after(id, lasts..lasts + MS, What::WriteEnds { db, writer });
     }
@@ -402,6 +403,6 @@ impl World {
             .holders(epoch, db, txid, is_ours, here);
         let node = &self.nodes[&id];
         let coming = node.process.change.as_ref().map(|change| &change.goal);
-        is_commit_quorum(&node.raft.sets(), coming, &holders)
+        node.disk.founding.is_none() && is_commit_quorum(&node.raft.sets(), coming, &holders)
     }
 }

@@ -134,7 +134,12 @@ impl World {
     pub(crate) fn report(&self, id: Id) -> Report {
         let disk = &self.nodes[&id].disk;
         let of = |(db, copy): (&DbName, &super::store::Copy)| {
-            let standing = Standing::new(copy.pos(), copy.label);
+            let gate = self.nodes[&id].process.commits.gates.dbs.get(db);
+            let standing = Standing {
+                made_in: gate.and_then(|_| copy.epochs.epoch_at(copy.pos().txid)),
+                is_awaited: gate.is_some_and(|gate| gate.known.is_ahead()),
+                ..Standing::new(copy.pos(), copy.label)
+            };
             (!copy.log.is_empty()).then(|| (db.clone(), standing))
         };
         Report {

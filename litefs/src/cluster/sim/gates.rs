@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use ltx::{Pos, Txid};
 
+use super::descent::Upstream;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
-use super::store::{Copy, Tx};
+use super::store::{Copy, Tx, end_of};
 use super::world::{Id, MS, What, World};
 use crate::base::DbName;
 use crate::cluster::decide::epochs;
@@ -19,6 +20,8 @@ use crate::db::gating::confirmation::Confirmation;
 
 /// A seed from here on has the faults of the seed that is lower by this much.
 pub(crate) const FIRST_GATED_SEED: u64 = 6_000_000_000;
+/// A seed from here on is gated, and its programs raise counters (`descent`).
+pub(crate) const FIRST_COUNTER_SEED: u64 = 2 * FIRST_GATED_SEED;
 
 /// The gates of a process.
 #[derive(Debug, Default)]
@@ -26,6 +29,7 @@ pub(crate) struct Gates {
     /// The history number. Requests end with their process, so it may begin at zero again.
     pub(crate) history: u64,
     pub(crate) dbs: BTreeMap<DbName, Gate>,
+    pub(crate) upstreams: BTreeMap<DbName, Upstream>,
 }
 
 /// The gate of one database.
@@ -40,6 +44,8 @@ pub(crate) struct Gate {
     received: Txid,
     /// The position of a snapshot that is in the files, and that `known` has not heard of yet.
     replacing: Option<Pos>,
+    /// The position at which the database was found to be a twin.
+    pub(crate) twin: Option<Pos>,
     is_syncing: bool,
 }
 
@@ -51,6 +57,7 @@ impl Gate {
             shown: pos.txid,
             received: Txid::ZERO,
             replacing: None,
+            twin: None,
             is_syncing: false,
         }
     }
@@ -97,7 +104,7 @@ impl World {
     }
 
     /// Tells a gate the position of the files. The history number changes if a commit is lost.
-    fn files_show(&mut self, id: Id, db: &DbName, pos: Pos) -> Option<()> {
+    pub(crate) fn files_show(&mut self, id: Id, db: &DbName, pos: Pos) -> Option<()> {
         let (gate, _) = self.gate(id, db)?;
         gate.shown = pos.txid;
         if gate.known.shows(pos) {
@@ -111,7 +118,8 @@ impl World {
     /// Ends a snapshot. Each step that needs the lock of the database waits for that.
     pub(crate) fn end_snapshot(&mut self, id: Id, db: &DbName) -> Option<()> {
         let pos = self.gate(id, db)?.0.replacing.take()?;
-        self.files_show(id, db, pos)
+        self.files_show(id, db, pos);
+        self.tell_descent(id, db).map(drop)
     }
 
     /// Shows the queue up to a transaction.
@@ -207,7 +215,7 @@ impl World {
 
     /// Confirms the newest position that a majority has.
     pub(crate) fn confirm(&mut self, id: Id, db: &DbName) -> Option<()> {
-        let node = self.node(id);
+        let node = Some(self.node(id)).filter(|node| node.disk.founding.is_none())?;
         let (process, raft) = (&mut node.process, &node.raft);
         let (epoch, known) = (
             process.epoch,
@@ -240,6 +248,7 @@ impl World {
             gate.or_insert_with(|| Gate::at(Pos::ZERO))
                 .known
                 .tell(epoch, pos);
+            self.tell_descent(id, db);
             self.show_confirmed(id, db);
         }
     }
@@ -278,12 +287,14 @@ impl World {
     pub(crate) fn after_snapshot(&mut self, id: Id, db: &DbName, before: &[Tx]) -> Option<()> {
         let (gate, copy) = self.gate(id, db)?;
         let pos = copy.pos();
-        match copy.log.starts_with(before) && !copy.is_dropped() {
+        // A node has only positions and epochs. A twin has found the other epoch by now.
+        let had = end_of(before);
+        match copy.pos_at(had.txid) == had && !copy.is_dropped() {
             true => gate.known.will_show(pos),
             false => gate.known.will_replace(),
         }
         (gate.logged, gate.shown, gate.received) = (pos.txid, pos.txid, Txid::ZERO);
-        (gate.replacing, copy.durable) = (Some(pos), pos);
+        (gate.replacing, gate.twin, copy.durable) = (Some(pos), None, pos);
         self.after(id, 100..30 * MS, What::SnapshotEnds { db: db.clone() });
         Some(())
     }

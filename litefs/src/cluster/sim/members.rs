@@ -13,6 +13,7 @@ use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::world::{Id, MACHINE, MS, Us, World};
 use crate::base::DbName;
+use crate::cluster::decide::beginning::is_founded;
 use crate::cluster::decide::members;
 use crate::cluster::decide::seats::{self, Fitness, Seat};
 use crate::cluster::decide::witness::may_change_voters;
@@ -55,7 +56,13 @@ impl World {
             self.go_on_with_change(id);
             return;
         }
-        let epoch = process.epoch;
+        let (epoch, node) = (process.epoch, &self.nodes[&id]);
+        let waited = Duration::from_micros(self.now);
+        if (node.disk.founding).is_some_and(|wanted| is_founded(wanted, &node.raft.sets(), waited))
+        {
+            self.node(id).disk.founding = None;
+            self.confirm_all(id);
+        }
         let voters = self.nodes[&id].raft.voters();
         if let Some(mut seating) = self.seating().take() {
             let goal = self.plan_seats(id, &voters, &mut seating);

@@ -17,11 +17,13 @@
 //! [`distance`] puts the machines of some seeds into regions.
 //!
 //! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
+//! [`descent`] adds epoch tables to those, and histories whose positions are equal.
 //!
 //! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
 
 pub(crate) mod chaos;
 pub(crate) mod client;
+mod descent;
 mod distance;
 mod fence;
 mod gates;

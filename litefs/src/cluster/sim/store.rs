@@ -7,6 +7,7 @@ use ltx::{Checksum, Pos, Txid};
 use super::mutants::{Mutant, is_on};
 use super::world::Us;
 use crate::base::DbName;
+use crate::db::epoch_table::EpochTable;
 
 /// One transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,9 @@ pub(crate) struct Copy {
     pub(crate) lock: Lock,
     /// Whether its programs set values back to what they were.
     pub(crate) has_returning_values: bool,
+    /// Whether its programs raise a counter, so that equally long histories have one position.
+    pub(crate) has_counter: bool,
+    pub(crate) epochs: EpochTable,
     /// A replica with fewer transactions than this needs a snapshot.
     pub(crate) reset_at: usize,
     /// Has a commit that did not get its quorum.
@@ -69,6 +73,8 @@ pub(crate) struct Disk {
     /// The last epoch in which this node opened writes to gated databases.
     pub(crate) led: Option<u64>,
     pub(crate) was_primary: bool,
+    /// How many voters the cluster that this node has begun waits for.
+    pub(crate) founding: Option<usize>,
     pub(crate) quarantine: Vec<u64>,
 }
 
@@ -105,11 +111,13 @@ impl Copy {
     pub(crate) fn append(&mut self, id: u64, epoch: u64) {
         let goes_back = self.has_returning_values && id.is_multiple_of(2);
         let sum = match self.log[..] {
+            [.., last] if self.has_counter => mix(last.sum, 0),
             // Only within an epoch. Otherwise two histories could meet at one position, and the
             // invariants, which follow transactions and not rows, would take that for a loss.
             [.., earlier, _] if goes_back && earlier.epoch == epoch => earlier.sum,
             _ => mix(self.log.last().map_or(0, |last| last.sum), id),
         };
+        self.epochs.begin(self.pos().txid, Some(epoch));
         self.log.push(Tx {
             id,
             epoch,

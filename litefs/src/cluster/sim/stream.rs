@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::Pos;
 
+use super::descent::Upstream;
 use super::distance::MESSAGE_LEN;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
@@ -36,6 +37,7 @@ pub(crate) struct Conn {
     /// Where the client is, as far as was sent.
     peer: BTreeMap<DbName, Pos>,
     told_unknown: BTreeSet<DbName>,
+    told_epochs: BTreeSet<DbName>,
     /// The last `Confirmed` of each database.
     confirmed: BTreeMap<DbName, Pos>,
     naks_seen: u64,
@@ -111,6 +113,10 @@ pub(crate) enum Frame {
         epoch: u64,
         pos: Pos,
     },
+    Epochs {
+        db: DbName,
+        upstream: Upstream,
+    },
     Unknown,
     Mark {
         naks: u64,
@@ -144,6 +150,7 @@ impl World {
             epoch: None,
             peer: BTreeMap::new(),
             told_unknown: BTreeSet::new(),
+            told_epochs: BTreeSet::new(),
             confirmed: BTreeMap::new(),
             naks_seen: 0,
             naks_sent: 0,
@@ -405,6 +412,7 @@ impl World {
         let is_wanted = |db: &DbName| wanted.as_ref().is_none_or(|w| w.contains(db));
         let mut is_caught_up = true;
         for db in ours.into_iter().filter(is_wanted) {
+            self.send_epochs(no, server, epoch, &db);
             self.send_confirmed(no, server, epoch, &db);
             is_caught_up &= self.lead(no, server, epoch, &db);
         }
@@ -430,6 +438,16 @@ impl World {
             self.push(no, false, Frame::Mark { naks });
         }
         self.after(server, MS..4 * MS, What::Pump { conn: no });
+    }
+
+    /// Describes a database once in each stream. Only gated seeds have equal positions.
+    fn send_epochs(&mut self, no: u64, server: Id, epoch: u64, db: &DbName) -> Option<()> {
+        let is_due = |conn: &&Conn| self.setting.is_gated && !conn.told_epochs.contains(db);
+        let is_fetch = self.conns.get(&no).filter(is_due)?.wanted.is_some();
+        let frame = self.epochs_frame(server, db, epoch, is_fetch)?;
+        self.conns.get_mut(&no)?.told_epochs.insert(db.clone());
+        self.push(no, false, frame);
+        Some(())
     }
 
     /// Tells a replica what is confirmed. The frame may overtake the records that it is about.
@@ -560,6 +578,10 @@ impl World {
             Frame::Pages { db, epoch, log } => self.take_pages(id, no, &db, epoch, log),
             Frame::Dropped { db, epoch, log } => self.take_drop(id, no, &db, epoch, log),
             Frame::Confirmed { db, epoch, pos } => self.take_confirmed(id, &db, epoch, pos),
+            Frame::Epochs { db, upstream } => {
+                (self.process(id).commits.gates.upstreams).insert(db.clone(), upstream);
+                self.refuse_if_twin(id, no, &db);
+            }
             Frame::Unknown if is_follower => self.process(id).stream.has_own = true,
             Frame::Unknown => {}
             Frame::Mark { naks } => {
@@ -576,6 +598,29 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Asks for a snapshot if the last commit here is not the sender's. Returns whether it did.
+    fn refuse_if_twin(&mut self, id: Id, no: u64, db: &DbName) -> bool {
+        let Some(have) = self.check_descent(id, db) else {
+            return false;
+        };
+        self.nak(no, db.clone(), have);
+        true
+    }
+
+    fn nak(&mut self, no: u64, db: DbName, have: Pos) {
+        if let Some(conn) = self.conns.get_mut(&no) {
+            conn.naks_sent += 1;
+        }
+        self.push(no, true, Frame::Nak { db, have });
+    }
+
+    /// Takes the epochs of the commits after a position from their sender.
+    fn follow_epochs(&mut self, id: Id, db: &DbName, after: Pos) -> Option<bool> {
+        let node = self.node(id);
+        let theirs = &node.process.commits.gates.upstreams.get(db)?.table;
+        Some(node.disk.dbs.get_mut(db)?.epochs.follow(after.txid, theirs))
     }
 
     /// Shows the unconfirmed commits. A mark stands for `Decided`, since the model has no readers.
@@ -610,6 +655,8 @@ impl World {
     ) {
         if epoch < self.nodes[&id].disk.seen {
             self.count("records of an older epoch come");
+        } else if self.refuse_if_twin(id, no, &db) {
+            return;
         }
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
@@ -634,16 +681,12 @@ impl World {
         if is_old {
             // Nothing new; whether it is of this history shows later.
         } else if !joins {
-            let nak = Frame::Nak { db, have };
-            if let Some(conn) = self.conns.get_mut(&no) {
-                conn.naks_sent += 1;
-            }
-            self.push(no, true, nak);
-            return;
+            return self.nak(no, db, have);
         } else {
             copy.log.extend(&txs[skip.unwrap_or(0)..]);
             copy.label = copy.label.max(label);
             copy.hides_last = sync;
+            self.follow_epochs(id, &db, have);
             let is_fetch = self.conns[&no].wanted.is_some();
             self.queue_records(id, &db, (!is_fetch).then_some(epoch));
         }
@@ -656,6 +699,7 @@ impl World {
 
     fn take_pages(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
         self.before_snapshot(id, db);
+        let is_twin = self.check_descent(id, db).is_some();
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
         let was_primary = disk.was_primary;
@@ -667,7 +711,8 @@ impl World {
         // This models `Diverged::relation`, which compares the two logs. For an old primary the
         // model takes the harder case: the logs do not reach back far enough to tell.
         let has_parted = !was_primary && !log.starts_with(&copy.log);
-        let is_kept = has_parted || lineage::is_kept(copy.pos(), end_of(&log), was_primary);
+        let is_kept =
+            has_parted || is_twin || lineage::is_kept(copy.pos(), end_of(&log), was_primary);
         let before = std::mem::take(&mut copy.log);
         *copy = Copy {
             synced: log.len(),
@@ -685,6 +730,7 @@ impl World {
             disk.quarantine.extend(before.iter().map(|tx| tx.id));
             self.count("histories kept apart");
         }
+        self.follow_epochs(id, db, Pos::ZERO);
         self.after_snapshot(id, db, &before);
         self.client.replaced(id, db, before);
         self.moment(id, Moment::TookPages);
@@ -720,6 +766,7 @@ impl World {
             disk.quarantine.extend(before.iter().map(|tx| tx.id));
             self.count("histories kept apart when a database is removed");
         }
+        self.follow_epochs(id, db, Pos::ZERO);
         self.after_snapshot(id, db, &before);
         self.client.replaced(id, db, before);
         self.ack(id, no, db);

@@ -176,12 +176,14 @@ impl World {
                 self.count("fetched from another node");
                 self.moment(id, Moment::Fetching);
                 for (db, pos) in &wanted {
+                    self.note_twin(id, db, *pos);
                     self.note(|| format!("{id} fetches {db} at {} from {node}", pos.txid.0));
                 }
                 let conn = self.connect(id, node, Some(wanted.keys().cloned().collect()));
                 self.work(id, Work::Fetch { node, conn, wanted });
             }
             Action::Accept => {
+                self.note_chosen(id);
                 let disk = &mut self.node(id).disk;
                 disk.was_primary = true;
                 disk.sync_all();
@@ -241,7 +243,10 @@ impl World {
             Some(_) => Stream::Sending,
         };
         let dbs = &self.nodes[&id].disk.dbs;
-        let pos_of = |db: &DbName| dbs.get(db).map_or(Pos::ZERO, super::store::Copy::pos);
+        let pos_of = |db: &DbName| {
+            let copy = dbs.get(db).filter(|_| !self.is_twin(id, db));
+            copy.map_or(Pos::ZERO, super::store::Copy::pos)
+        };
         let has_lease = self.leased_epoch(id) == Some(epoch);
         let result = fetch_outcome(&node.to_string(), stream, has_lease, wanted, pos_of)?;
         if result.is_err() {

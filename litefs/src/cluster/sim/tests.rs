@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
-use super::gates::FIRST_GATED_SEED;
+use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
+use super::raft::Durability;
 use super::world::{Counts, MS};
 
 fn env(name: &str) -> Option<u64> {
@@ -127,6 +128,33 @@ fn with_gated_no_released_commit_is_lost() {
     }
     for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
         invariants_hold(FIRST_GATED_SEED + first, 2);
+    }
+}
+
+#[test]
+fn equal_positions_confirm_no_lost_commit() {
+    let counts = invariants_hold(FIRST_COUNTER_SEED, 6);
+    for reached in ["twins", "commits whose descent cannot be shown"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn commits_that_are_known_by_their_position_are_found() {
+    for mutant in [Mutant::KnownByPosition, Mutant::UnknownDescentCounts] {
+        let found = run_seeds(FIRST_COUNTER_SEED, 6, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
+}
+
+#[test]
+fn a_new_cluster_survives_its_first_node_unless_that_confirms_alone() {
+    for durability in [Durability::Quorum, Durability::Gated] {
+        let run = |seed| chaos::birth::lose_the_first_node(seed, durability);
+        set(&[]);
+        assert_eq!((0..20).try_for_each(run), Ok(()), "{durability:?}");
+        set(&[Mutant::OpensAlone]);
+        assert!((0..20).try_for_each(run).is_err(), "{durability:?}");
     }
 }
 

@@ -283,6 +283,8 @@ pub(crate) struct Setting {
     pub(crate) stops_machines: bool,
     /// Whether all databases have `durability: gated`.
     pub(crate) is_gated: bool,
+    /// Whether all programs raise counters.
+    pub(crate) has_counters: bool,
 }
 
 /// Everything there is.

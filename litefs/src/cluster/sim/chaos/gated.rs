@@ -20,6 +20,30 @@ impl Chaos {
         self.pass(1_500 * MS);
     }
 
+    /// A primary is cut off while its clients wait, and the next one raises the same counters. In
+    /// between, the next primary's logs are reset in some seeds, and its epoch tables lost in some.
+    pub(super) fn collide(&mut self, seed: u64) {
+        let Some(old) = self.find_primary() else {
+            return;
+        };
+        self.pass(300 * MS);
+        let (near, rest) = self.split(old);
+        let others = [near, rest].concat();
+        (self.world.net.cut).extend(others.iter().flat_map(|id| [(old, *id), (*id, old)]));
+        self.pass(2_500 * MS);
+        for id in others {
+            for copy in self.world.node(id).disk.dbs.values_mut() {
+                match seed % 3 {
+                    0 => copy.reset_at = copy.log.len(),
+                    1 => copy.epochs = Default::default(),
+                    _ => {}
+                }
+            }
+        }
+        self.world.net.cut.clear();
+        self.pass(1_000 * MS);
+    }
+
     /// Returns the other nodes: as many as a majority needs beside the primary, and the rest.
     fn split(&self, primary: Id) -> (Vec<Id>, Vec<Id>) {
         let mut near = self.world.ids();

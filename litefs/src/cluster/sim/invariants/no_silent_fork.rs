@@ -72,7 +72,7 @@ fn compare(epoch: u64, one: &Node, other: &Node) -> Result<(), String> {
         };
         let txid = Txid(copy.log.len().min(theirs.log.len()) as u64);
         let (a, b) = (copy.pos_at(txid), theirs.pos_at(txid));
-        if a != b {
+        if a != b || copy.id_at(txid) != theirs.id_at(txid) && !copy.is_dropped() {
             return Err(format!(
                 "{db} of {} and {} in {epoch}: {a} is not {b}",
                 one.id, other.id
