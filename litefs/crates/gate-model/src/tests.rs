@@ -187,7 +187,7 @@ mutant_is_found! {
     a_confirmation_of_another_history_is_found: BelievesByTxid within request(2, 2, 0),
     a_confirmation_of_another_epoch_is_found: BelievesAcrossEpochs within request(2, 2, 0),
     commits_that_are_known_by_position_are_found: KnownByPosition within counter(request(2, 2, 0)),
-    epochs_that_compaction_forgets_are_found: CompactionForgetsEpochs within counter(cluster(3, 3, 0)),
+    epochs_that_compaction_forgets_are_found: CompactionForgetsEpochs within counter(request(2, 3, 0)),
     a_first_primary_that_confirms_alone_is_found: OpensAlone within birth(cluster(2, 1, 0)),
     a_confirmation_during_a_snapshot_is_found: ConfirmsWhileFrozen within request(2, 2, 0),
     a_mark_during_a_snapshot_is_found: MarksWhileFrozen within request(2, 1, 0),
