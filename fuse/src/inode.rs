@@ -129,7 +129,7 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct Inodes {
     tables: RwLock<Tables>,
-    pub(crate) gates: Arc<crate::gate::Gates>,
+    pub(crate) barriers: Arc<crate::barrier::Barriers>,
 }
 
 #[derive(Debug)]
@@ -160,7 +160,7 @@ impl Inodes {
         tables.put(ROOT, Path::new(""), Some(root));
         Inodes {
             tables: RwLock::new(tables),
-            gates: Arc::default(),
+            barriers: Arc::default(),
         }
     }
 

@@ -22,8 +22,8 @@
 
 mod attr;
 mod bare_dir;
+mod barrier;
 mod cache;
-mod gate;
 mod guard;
 mod inode;
 mod last_resort;
@@ -38,10 +38,10 @@ mod signals;
 mod volume;
 
 pub use bare_dir::BareDir;
+pub use barrier::Barrier;
 pub use cache::holder::{also_on_main_thread, run_daemon};
 pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
-pub use gate::Gate;
 pub use guard::{Guard, abort_connection};
 pub use last_resort::end_dead_connections;
 pub use mirror::KEEP_FILE_ATTRIBUTES;

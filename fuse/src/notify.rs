@@ -135,22 +135,22 @@ impl Invalidator {
         self.kernel.forget_attributes(file.node.ino);
     }
 
-    /// Puts a gate at the path `name`, to change `file` behind it. Returns `None` if the kernel does
-    /// not know the file.
+    /// Puts a barrier at the path `name`, to change `file` behind it. Returns `None` if the kernel
+    /// does not know the file.
     #[must_use]
-    pub fn gate(&self, name: &Path, file: &Path) -> Option<crate::Gate> {
+    pub fn barrier(&self, name: &Path, file: &Path) -> Option<crate::Barrier> {
         let (parent, name) = (self.find(name.parent()?)?, name.file_name()?);
         let node = self.node(file)?;
         if let Some(cache) = &self.cache {
-            // `data` must not look a name up while the gate is closed. It reports a failure.
+            // `data` must not look a name up while the barrier is closed. It reports a failure.
             let _ = cache.prepare_to_show(&node);
         }
         let file = node.ino;
-        let gate = self.inodes.gates.add(parent, name, file);
+        let barrier = self.inodes.barriers.add(parent, name, file);
         // This waits for lookups that are under way (`fuse_reverse_inval_entry` locks the parent).
         self.kernel.forget_name(parent, name);
         self.kernel.forget_attributes(file);
-        Some(gate)
+        Some(barrier)
     }
 
     /// Forgets what a name stands for, or that it stands for nothing.

@@ -49,7 +49,7 @@ impl<V: Volume> Shared<V> {
 
     fn reply_attr(&self, reply: ReplyAttr, result: Res<FileAttr>) {
         match result {
-            Ok(a) if self.inodes.gates.is_changing(a.ino.0) => reply.attr(&NO_KEEP, &a),
+            Ok(a) if self.inodes.barriers.is_changing(a.ino.0) => reply.attr(&NO_KEEP, &a),
             Ok(a) => reply.attr(&self.keep_attributes(&a), &a),
             Err(e) => reply.error(e),
         }
@@ -91,11 +91,14 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     }
 
     fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (gate, name) = (self.shared.inodes.gates.at(parent.0, name), name.to_owned());
-        self.shared.do_hooked(gate.is_some(), move |s| {
-            gate.iter().for_each(|gate| gate.pass());
+        let (barrier, name) = (
+            self.shared.inodes.barriers.at(parent.0, name),
+            name.to_owned(),
+        );
+        self.shared.do_hooked(barrier.is_some(), move |s| {
+            barrier.iter().for_each(|barrier| barrier.pass());
             match s.lookup(parent, &name) {
-                Ok((a, _)) if gate.is_some() || s.inodes.gates.is_changing(a.ino.0) => {
+                Ok((a, _)) if barrier.is_some() || s.inodes.barriers.is_changing(a.ino.0) => {
                     reply.entry(&NO_KEEP, &a, Generation(0));
                 }
                 Ok((a, keep)) => {

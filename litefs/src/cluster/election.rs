@@ -88,7 +88,7 @@ impl Election {
         let ports = roles.ports.clone();
         let quorum = Quorum::new(&ports, cluster.clone());
         replicas.set_listener(quorum.clone());
-        let _ = ports.node.hooks.gate.set(quorum.clone());
+        let _ = ports.node.hooks.commit_wait.set(quorum.clone());
         if ports.node.role.was_primary.load(Ordering::Acquire) {
             // Programs may have committed before the marker of a gate was on disk.
             ports.switch_gates_on();

@@ -15,7 +15,7 @@ use super::decide::{doubts, epochs};
 use super::election::{Election, LOOK, POLL};
 use crate::base::complaint::is_news;
 use crate::base::observations::span_ms;
-use crate::db::{CommitGate, DbError};
+use crate::db::{CommitWait, DbError};
 
 /// A replica sleeps longer after so many looks without a lease and without writers. The thread that
 /// ends a turn notes its writers a moment after the turn.

@@ -5,7 +5,6 @@
 //! A node with a static lease uses only `ports`, `roles` and `primary_programs`.
 
 mod bootstrap;
-mod confirmer;
 pub(crate) mod decide;
 pub(crate) mod dns;
 pub(crate) mod election;
@@ -13,6 +12,7 @@ mod endpoints;
 mod fence;
 pub(crate) mod fetch;
 mod founding;
+pub(crate) mod gating;
 mod give_away;
 mod handoff;
 mod identity;

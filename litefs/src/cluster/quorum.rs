@@ -31,7 +31,7 @@ use super::quorum_metrics::WaitMetrics;
 use crate::base::DbName;
 use crate::base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
 use crate::db::range::Applied;
-use crate::db::{CommitGate, Db, LoggedDb, NodeContext};
+use crate::db::{CommitWait, Db, LoggedDb, NodeContext};
 use crate::replication::replicas::AckListener;
 use crate::store::Store;
 use crate::store::data_dir::DataDir;
@@ -322,7 +322,7 @@ impl AckListener for Quorum {
     }
 }
 
-impl CommitGate for Quorum {
+impl CommitWait for Quorum {
     fn waits(&self, db: &DbName) -> bool {
         let view = self.view.borrow();
         // A new cluster gets its durability a moment after its first election.

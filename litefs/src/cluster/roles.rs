@@ -165,8 +165,9 @@ impl Roles {
             return Ok(false);
         }
         node.role.epoch.store(epoch, Ordering::Release);
-        let has_unconfirmed =
-            |db: &Arc<Db>| db.unconfirmed_pos().is_some() && node.gate_of(db.name()).is_some();
+        let has_unconfirmed = |db: &Arc<Db>| {
+            db.unconfirmed_pos().is_some() && node.commit_wait_of(db.name()).is_some()
+        };
         let standing =
             (self.ports).first_standing(self.ports.store.all().iter().any(has_unconfirmed));
         self.ports.lag.led(0);
@@ -534,10 +535,10 @@ fn for_grant<R: Send>(all: Vec<Arc<Db>>, step: impl Fn(&Arc<Db>) -> R + Sync) ->
 
 /// Returns whether a database has an unconfirmed commit that no majority is known to have.
 pub(crate) fn is_undecided(node: &NodeContext, db: &Db) -> bool {
-    let gate = node.gate_of(db.name());
+    let wait = node.commit_wait_of(db.name());
     db.unconfirmed_pos()
-        .zip(gate)
-        .is_some_and(|(unconfirmed, gate)| !gate.has(db.history(), unconfirmed))
+        .zip(wait)
+        .is_some_and(|(unconfirmed, wait)| !wait.has(db.history(), unconfirmed))
 }
 
 /// Revokes writes to each database as soon as it is free, while the epoch lasts. Fails with a

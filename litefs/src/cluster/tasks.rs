@@ -160,7 +160,7 @@ impl Elected {
         // A copy that has the same litefs.yml advertises the address of its original.
         let election = self.election();
         tokio::spawn(async move { election.look_for_original(&election.me.url).await });
-        tokio::spawn(super::confirmer::run(self.election()));
+        tokio::spawn(super::gating::confirmer::run(self.election()));
         tokio::spawn(super::placement::run(self.election()));
         tokio::spawn(super::give_away::run(self.election()));
         if self.election.is_witness() {

@@ -23,7 +23,7 @@ impl Db {
         if let Some(confirmed) = self.gate().confirmed() {
             return confirmed;
         }
-        let wait = node.gate_of(&self.name);
+        let wait = node.commit_wait_of(&self.name);
         if !node.is_primary() {
             // A borrower logs only what its lender has accepted.
             let is_own = wait.is_some() && self.is_writable() && !self.is_borrowed();

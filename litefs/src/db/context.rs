@@ -15,7 +15,7 @@ use crate::base::history::History;
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
 
-/// The operations that a [`CommitGate`] needs from a database.
+/// The operations that a [`CommitWait`] needs from a database.
 pub trait LoggedDb {
     /// Returns the name.
     fn name(&self) -> &DbName;
@@ -31,7 +31,7 @@ pub trait LoggedDb {
 }
 
 /// Decides when a commit may be acknowledged to its program.
-pub trait CommitGate: Send + Sync {
+pub trait CommitWait: Send + Sync {
     /// Returns whether commits of a database wait for other nodes. Does not block.
     fn waits(&self, db: &DbName) -> bool;
     /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
@@ -184,7 +184,7 @@ pub struct MountState {
 #[derive(Default)]
 pub struct Hooks {
     /// Decides when a commit may be acknowledged.
-    pub gate: OnceLock<Arc<dyn CommitGate>>,
+    pub commit_wait: OnceLock<Arc<dyn CommitWait>>,
 
     /// Receives diverged transactions.
     pub on_diverged: OnceLock<OnDiverged>,
@@ -259,14 +259,14 @@ impl NodeContext {
         self.role.standing.get() == Standing::Founding
     }
 
-    /// Returns the commit gate, if the commits of this database wait for other nodes.
+    /// Returns the wait, if the commits of this database wait for other nodes.
     #[must_use]
-    pub fn gate_of(&self, db: &DbName) -> Option<&dyn CommitGate> {
+    pub fn commit_wait_of(&self, db: &DbName) -> Option<&dyn CommitWait> {
         self.hooks
-            .gate
+            .commit_wait
             .get()
             .map(AsRef::as_ref)
-            .filter(|gate| gate.waits(db))
+            .filter(|wait| wait.waits(db))
     }
 
     /// Returns what the gates of the databases share.
@@ -279,13 +279,19 @@ impl NodeContext {
     /// them.
     #[must_use]
     pub fn is_gated(&self, db: &DbName) -> bool {
-        self.hooks.gate.get().is_some_and(|gate| gate.is_gated(db))
+        self.hooks
+            .commit_wait
+            .get()
+            .is_some_and(|wait| wait.is_gated(db))
     }
 
     /// Returns whether those settings make any database gated, even one that does not exist yet.
     #[must_use]
     pub fn has_gated(&self) -> bool {
-        self.hooks.gate.get().is_some_and(|gate| gate.has_gated())
+        self.hooks
+            .commit_wait
+            .get()
+            .is_some_and(|wait| wait.has_gated())
     }
 
     /// Returns whether no program has a file open, or is opening it.

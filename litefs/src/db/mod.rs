@@ -96,7 +96,7 @@ use state::{Inner, State};
 
 pub use activity::Activity;
 pub use context::{
-    AtomicStanding, CommitGate, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
+    AtomicStanding, CommitWait, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
     OnDiverged, OnPosition, Repairs, Standing,
 };
 pub use damage::Damage;

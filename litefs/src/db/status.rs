@@ -228,7 +228,7 @@ impl Status {
         if commits > 0 {
             let DbFiles { node, name, .. } = &self.files;
             (node.hooks.observations)
-                .note_commit(|| self.gate.is_on() || node.gate_of(name).is_some());
+                .note_commit(|| self.gate.is_on() || node.commit_wait_of(name).is_some());
         }
         lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
         on_position(&self.files.name, now);

@@ -25,13 +25,13 @@ impl LiteVolume {
 
     /// Returns whether the commits of a database wait for other nodes.
     pub(super) fn commits_wait(&self, db: &Db) -> bool {
-        db.is_borrowed() || self.node.gate_of(db.name()).is_some()
+        db.is_borrowed() || self.node.commit_wait_of(db.name()).is_some()
     }
 
     /// Returns whether litefs must see each commit of a journal: commits or output wait for other
     /// nodes, or the starting node does not know that yet.
     pub(super) fn journal_waits(&self, main: &Path) -> bool {
-        self.node.role.is_candidate && self.node.hooks.gate.get().is_none()
+        self.node.role.is_candidate && self.node.hooks.commit_wait.get().is_none()
             || (self.owner(main)).is_some_and(|db| self.commits_wait(&db) || db.gate().is_on())
     }
 
@@ -194,11 +194,11 @@ impl LiteVolume {
         if db.pos() == before {
             return Err(Errno::EIO); // a cut-off dropped the commit that was to be forwarded
         }
-        let Some(gate) = self.node.gate_of(db.name()) else {
+        let Some(wait) = self.node.commit_wait_of(db.name()) else {
             return Ok(());
         };
         let pos = db.pos();
-        if gate.wait(db.history(), pos) {
+        if wait.wait(db.history(), pos) {
             // The commit stays pending until the files have it too (INV-HELD-2).
             db.primary().hold_until_written(before);
             return Ok(());

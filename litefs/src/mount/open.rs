@@ -158,7 +158,8 @@ impl LiteVolume {
         let name = main.to_str().and_then(|name| name.parse().ok());
         self.node.role.is_candidate
             && name.is_some_and(|name| {
-                self.node.hooks.gate.get().is_none() || self.node.gate_of(&name).is_some()
+                self.node.hooks.commit_wait.get().is_none()
+                    || self.node.commit_wait_of(&name).is_some()
             })
     }
 

@@ -20,7 +20,6 @@ mod feed;
 mod first_sync;
 mod incidents;
 mod logs;
-mod marks;
 mod metrics;
 mod phases;
 mod privileges;

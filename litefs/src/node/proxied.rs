@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(2);
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) region: String,
-    pub(super) marks: Arc<super::marks::Marks>,
+    pub(super) marks: Arc<crate::cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.

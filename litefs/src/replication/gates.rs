@@ -23,7 +23,7 @@ pub(super) struct TooOld;
 impl SentGates {
     pub(super) fn new(hello: &Hello) -> SentGates {
         SentGates {
-            takes_gates: hello.takes_gates,
+            takes_gates: hello.takes.gates,
             has_gated: hello.has_gated,
             sent: HashMap::new(),
         }

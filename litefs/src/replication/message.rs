@@ -58,18 +58,26 @@ pub struct Hello {
     pub position_count: u32,
     /// How many filter entries follow; 0 means all databases.
     pub filter_count: u32,
-    /// Whether it knows [`Message::Permissions`]. This is a flag of the frame.
-    pub takes_permissions: bool,
-    /// Whether it knows packed records and [`Message::PackedPages`]. This is a flag of the frame.
-    pub takes_packed: bool,
-    /// Whether it knows [`Message::Confirmed`]. This is a flag of the frame.
-    pub takes_gates: bool,
     /// Whether it has a gated database. This is a flag of the frame.
     pub has_gated: bool,
-    /// Whether it knows [`Message::Origin`]. This is a flag of the frame.
-    pub takes_origins: bool,
-    /// Whether it knows [`Message::Epochs`]. This is a flag of the frame.
-    pub takes_epochs: bool,
+    /// The later messages that it knows.
+    pub takes: Takes,
+}
+
+/// Which of the messages a replica knows that came after the first version. Each is a flag of the
+/// [`Hello`] frame.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Takes {
+    /// [`Message::Permissions`].
+    pub permissions: bool,
+    /// Packed records and [`Message::PackedPages`].
+    pub packed: bool,
+    /// [`Message::Confirmed`].
+    pub gates: bool,
+    /// [`Message::Origin`].
+    pub origins: bool,
+    /// [`Message::Epochs`].
+    pub epochs: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -305,12 +313,12 @@ impl Message {
                 head.extend_from_slice(&control.control_body());
                 let flags = match control {
                     Message::Hello(h) => {
-                        (u8::from(h.takes_permissions) * FLAG_TAKES_PERMISSIONS)
-                            | (u8::from(h.takes_packed) * FLAG_TAKES_PACKED)
-                            | (u8::from(h.takes_gates) * FLAG_TAKES_GATES)
+                        (u8::from(h.takes.permissions) * FLAG_TAKES_PERMISSIONS)
+                            | (u8::from(h.takes.packed) * FLAG_TAKES_PACKED)
+                            | (u8::from(h.takes.gates) * FLAG_TAKES_GATES)
                             | (u8::from(h.has_gated) * FLAG_HAS_GATED)
-                            | (u8::from(h.takes_origins) * FLAG_TAKES_ORIGINS)
-                            | (u8::from(h.takes_epochs) * FLAG_TAKES_EPOCHS)
+                            | (u8::from(h.takes.origins) * FLAG_TAKES_ORIGINS)
+                            | (u8::from(h.takes.epochs) * FLAG_TAKES_EPOCHS)
                     }
                     _ => 0,
                 };
@@ -604,12 +612,14 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
         epoch,
         position_count,
         filter_count,
-        takes_permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
-        takes_packed: flags & FLAG_TAKES_PACKED != 0,
-        takes_gates: flags & FLAG_TAKES_GATES != 0,
         has_gated: flags & FLAG_HAS_GATED != 0,
-        takes_origins: flags & FLAG_TAKES_ORIGINS != 0,
-        takes_epochs: flags & FLAG_TAKES_EPOCHS != 0,
+        takes: Takes {
+            permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
+            packed: flags & FLAG_TAKES_PACKED != 0,
+            gates: flags & FLAG_TAKES_GATES != 0,
+            origins: flags & FLAG_TAKES_ORIGINS != 0,
+            epochs: flags & FLAG_TAKES_EPOCHS != 0,
+        },
     })
 }
 

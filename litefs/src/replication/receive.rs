@@ -26,7 +26,7 @@ use super::conn::{Conn, write_all};
 use super::frame::{FrameError, FrameReader, WireBuf};
 use super::lane::{After, Lane};
 use super::link::{ConnShared, Link};
-use super::message::{ENTRIES_PER_FRAME, Hello, Message, Welcome};
+use super::message::{ENTRIES_PER_FRAME, Hello, Message, Takes, Welcome};
 pub use super::receive_error::{DialError, ReceiveError};
 use super::{PrimaryInfo, Sink};
 use crate::base::complaint::Complaint;
@@ -244,11 +244,14 @@ impl Receiver {
             epoch,
             position_count: count(positions.len()),
             filter_count: count(filter.patterns().len()),
-            takes_permissions: true,
-            takes_packed: true,
-            takes_gates: true,
-            takes_origins: false,
-            takes_epochs: true,
+
+            takes: Takes {
+                permissions: true,
+                packed: true,
+                gates: true,
+                origins: false,
+                epochs: true,
+            },
             has_gated: self.sink.has_gated(),
         });
         let mut wire = WireBuf::default();

@@ -241,7 +241,7 @@ impl Sender {
             )
             .map_err(|e| SendError::Refused(e.to_string()))?;
         registration.greeted(epoch, hello.instance, &positions);
-        registration.takes_gates(hello.takes_gates);
+        registration.takes_gates(hello.takes.gates);
         Ok(Greeting {
             hello,
             epoch,

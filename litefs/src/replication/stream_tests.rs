@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::fake::*;
 use super::frame::WireBuf;
-use super::message::{Hello, Message, Welcome};
+use super::message::{Hello, Message, Takes, Welcome};
 use super::receive::{ReceiveConfig, ReceiveError, Receiver};
 use super::replicas::Replicas;
 use super::send::{SendConfig, Sender};
@@ -650,12 +650,8 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         epoch: 0,
         position_count: 0,
         filter_count: 0,
-        takes_permissions: false,
-        takes_packed: false,
-        takes_gates: false,
         has_gated: false,
-        takes_origins: false,
-        takes_epochs: false,
+        takes: Takes::default(),
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

@@ -343,11 +343,11 @@ impl LoansApi for Lender {
             }
             let mut meta = record_from_log(&meta);
             meta.epoch = epoch;
-            let gate = ports.node.gate_of(name);
+            let wait = ports.node.commit_wait_of(name);
             let wants = Wants {
                 // Sync as SQLite would. With `quorum`, the wait for a majority syncs instead.
-                sync: !gate.is_some_and(|gate| gate.hides(name)),
-                hides_last: gate.is_some_and(|gate| gate.hides(name)),
+                sync: !wait.is_some_and(|wait| wait.hides(name)),
+                hides_last: wait.is_some_and(|wait| wait.hides(name)),
             };
             if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&ports.node, &db) {
                 let why = format!("no majority has the last transaction of {name} yet");
@@ -366,8 +366,8 @@ impl LoansApi for Lender {
                 }
             }
         };
-        match ports.node.gate_of(name) {
-            Some(gate) if !gate.wait(db.history(), pos) => Err(NodeError::NotReady(format!(
+        match ports.node.commit_wait_of(name) {
+            Some(wait) if !wait.wait(db.history(), pos) => Err(NodeError::NotReady(format!(
                 "no majority has the transaction of {name} yet"
             ))),
             _ => {

@@ -48,25 +48,25 @@ fn create(cluster: &Cluster, name: &str) -> Connection {
 
 /// Passes connections on to a node, or closes them all, as a proxy in front of it may.
 #[derive(Clone)]
-struct Gate {
-    /// The connections so far; `None` while the gate is closed.
+struct Relay {
+    /// The connections so far; `None` while the relay is closed.
     open: Arc<Mutex<Option<Vec<TcpStream>>>>,
 }
 
-impl Gate {
-    /// Returns a gate to a port, and its own port. Its threads end with the test.
-    fn before(to: u16) -> (Gate, u16) {
+impl Relay {
+    /// Returns a relay to a port, and its own port. Its threads end with the test.
+    fn before(to: u16) -> (Relay, u16) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let open = Arc::new(Mutex::new(Some(Vec::new())));
-        let gate = Gate { open };
-        let serving = gate.clone();
+        let relay = Relay { open };
+        let serving = relay.clone();
         std::thread::spawn(move || {
             for near in listener.incoming().map_while(Result::ok) {
                 serving.pass_on(near, to);
             }
         });
-        (gate, port)
+        (relay, port)
     }
 
     fn pass_on(&self, near: TcpStream, to: u16) {
@@ -94,9 +94,10 @@ impl Gate {
 }
 
 /// Starts three nodes that reach each other only through their gates.
-fn start_behind_gates(dir: &Path) -> (Cluster, Vec<Gate>) {
+fn start_behind_gates(dir: &Path) -> (Cluster, Vec<Relay>) {
     let ports = free_ports(3);
-    let (gates, advertised): (Vec<Gate>, Vec<u16>) = ports.iter().map(|p| Gate::before(*p)).unzip();
+    let (gates, advertised): (Vec<Relay>, Vec<u16>) =
+        ports.iter().map(|p| Relay::before(*p)).unzip();
     let start = |(index, port): (usize, &u16)| {
         let mut node = Node::elector(dir, index, &advertised, options("async"));
         node.port = *port;

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use consensus::{Durability, View};
 use futures_util::future::OptionFuture;
 
-use super::decide::epochs;
-use super::election::Election;
 use crate::api::NodeError;
 use crate::base::complaint::is_news;
 use crate::base::{Changes, DbName, chain, parallel};
-use crate::db::{CommitGate, Db, DbError};
+use crate::cluster::decide::epochs;
+use crate::cluster::election::Election;
+use crate::db::{CommitWait, Db, DbError};
 
 /// When a database is tried again whose disk has failed, or whose gate is on its way off.
 const RETRY: Duration = Duration::from_millis(250);
@@ -44,7 +44,7 @@ impl Circumstances {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>) {
+pub(in crate::cluster) async fn run(election: Arc<Election>) {
     let (node, store) = (&election.ports.node, &election.ports.store);
     let (mut views, mut roles) = (election.cluster.watch(), election.ports.role.subscribe());
     let (mut known, mut changes) = (Circumstances::default(), None::<Changes>);
@@ -116,7 +116,7 @@ impl Election {
 
     /// Refuses `gated` unless every member and every replica knows it. An older node would show
     /// commits that are not confirmed.
-    pub(super) async fn check_all_know_gated(&self) -> Result<(), NodeError> {
+    pub(in crate::cluster) async fn check_all_know_gated(&self) -> Result<(), NodeError> {
         let refuse = |what: String, remedy: &str| NodeError::Conflict {
             what: format!("the durability stays as it is: {what}"),
             remedy: remedy.to_owned(),

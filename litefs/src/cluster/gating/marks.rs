@@ -31,7 +31,7 @@ const GATHER: Duration = Duration::from_millis(2);
 const FEW: usize = 4;
 
 /// The requests that wait for a capture.
-pub(super) struct Marks {
+pub(crate) struct Marks {
     node: Arc<NodeContext>,
     store: Arc<Store>,
     watcher: Arc<Watcher>,
@@ -49,7 +49,7 @@ fn confirming(mark: Option<Mark>) -> Confirming {
 }
 
 impl Marks {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: Arc<NodeContext>,
         store: Arc<Store>,
         watcher: Arc<Watcher>,
@@ -64,7 +64,7 @@ impl Marks {
     }
 
     /// Begins to take a mark. Returns nothing if all that programs can have seen is confirmed.
-    pub(super) fn take(self: &Arc<Self>) -> Option<Marking> {
+    pub(crate) fn take(self: &Arc<Self>) -> Option<Marking> {
         // Ask this first. A file leaves that list only once the checks below can see it.
         let has_new_files = self.watcher.has_written();
         if !has_new_files && !self.node.gates().is_any_on() {
@@ -104,7 +104,7 @@ impl Marks {
     }
 
     /// Returns the time for a snapshot of the largest gated database that may be unconfirmed.
-    pub(super) fn snapshot_time(&self) -> Duration {
+    pub(crate) fn snapshot_time(&self) -> Duration {
         let is_open = |db: &&Arc<Db>| {
             db.gate().is_ahead() || !db.status().is_untouched() && !db.primary().has_no_news()
         };

@@ -209,7 +209,7 @@ impl Ports {
     /// Returns whether [`Ports::unheld`] has a database.
     pub(crate) fn is_unheld(&self, db: &DbName) -> bool {
         let wal = with_suffix(std::path::Path::new(db.as_str()), "-wal");
-        self.node.gate_of(db).is_some() && self.node.is_served_by_kernel(&wal)
+        self.node.commit_wait_of(db).is_some() && self.node.is_served_by_kernel(&wal)
     }
 
     /// Returns how many databases have a transaction. It waits for none of them.

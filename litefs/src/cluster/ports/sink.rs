@@ -447,7 +447,7 @@ impl Sink for StoreSink {
         // acknowledgement. Commits do not wait for a node without a vote, which never learns the
         // settings.
         if self.ports.node.role.is_candidate
-            && self.ports.node.gate_of(name).is_some()
+            && self.ports.node.commit_wait_of(name).is_some()
             && let Err(error) = db.replica().sync_applied()
         {
             tracing::warn!(db = %name, error = chain(&error), "not acknowledged as being on disk");

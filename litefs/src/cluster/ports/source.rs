@@ -197,7 +197,7 @@ impl Source for StoreSource {
     }
 
     fn wants(&self, db: &DbName) -> Wants {
-        let gate = self.ports.node.gate_of(db);
+        let wait = self.ports.node.commit_wait_of(db);
         // Its commits do not wait yet, so a record does not confirm the one before it.
         let stays_gated = || {
             self.ports.node.gates().is_any_on()
@@ -206,22 +206,22 @@ impl Source for StoreSource {
         };
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
-            sync: gate.is_some()
+            sync: wait.is_some()
                 || self.ports.node.is_gated(db)
                 || self.ports.node.role.has_doubts.load(Ordering::Acquire),
-            hides_last: gate.is_some_and(|gate| gate.hides(db)) && !stays_gated(),
+            hides_last: wait.is_some_and(|wait| wait.hides(db)) && !stays_gated(),
         }
     }
 
     fn decided(&self, name: &DbName, unconfirmed: Pos) -> Option<bool> {
         let db = self.ports.store.get(name.as_str())?;
         let end = db.log().end_pos();
-        match self.ports.node.gate_of(name) {
+        match self.ports.node.commit_wait_of(name) {
             _ if unconfirmed.txid < end.txid => None, // the next record tells
             // While a log that could not be synced is opened again, it may lack its end for a
             // moment.
             _ if unconfirmed != end => (end == db.logged_pos()).then_some(false),
-            Some(gate) => gate.has(db.history(), end).then_some(true),
+            Some(wait) => wait.has(db.history(), end).then_some(true),
             None => Some(true),
         }
     }
@@ -315,11 +315,11 @@ impl SnapshotReader for Reader {
             false => Instant::now() + DECIDED_WAIT,
         };
         let is_undecided = || {
-            let gate = self.node.gate_of(&self.name);
-            let gate = gate.filter(|gate| self.node.is_primary() && gate.hides(&self.name));
+            let wait = self.node.commit_wait_of(&self.name);
+            let wait = wait.filter(|wait| self.node.is_primary() && wait.hides(&self.name));
             // A later commit confirms this one.
-            gate.is_some_and(|gate| {
-                self.db.log().end_pos() == end && !gate.has(self.db.history(), end)
+            wait.is_some_and(|wait| {
+                self.db.log().end_pos() == end && !wait.has(self.db.history(), end)
             })
         };
         while is_undecided() && Instant::now() < until {

@@ -164,7 +164,7 @@ impl World {
             return;
         }
         copy.writer = Some(writer);
-        (copy.has_returning_values, copy.has_counter) = (has_returning_values, has_counter);
+        copy.set_values(has_returning_values, has_counter);
         let db = db.clone();
         self.after(id, lasts..lasts + MS, What::WriteEnds { db, writer });
     }

@@ -1,5 +1,5 @@
 //! The gates of a node with `durability: gated`. The steps follow `db::gating`,
-//! `db::replica::queue` and `cluster::confirmer`. The shipped `Confirmation` and `Acks` make the
+//! `db::replica::queue` and `cluster::gating`. The shipped `Confirmation` and `Acks` make the
 //! decisions.
 //!
 //! In a run from [`FIRST_GATED_SEED`] on, all databases are gated from beginning to end.

@@ -52,9 +52,9 @@ pub(crate) struct Copy {
     pub(crate) writer: Option<u64>,
     pub(crate) lock: Lock,
     /// Whether its programs set values back to what they were.
-    pub(crate) has_returning_values: bool,
+    has_returning_values: bool,
     /// Whether its programs raise a counter, so that equally long histories have one position.
-    pub(crate) has_counter: bool,
+    has_counter: bool,
     pub(crate) epochs: EpochTable,
     /// A replica with fewer transactions than this needs a snapshot.
     pub(crate) reset_at: usize,
@@ -93,6 +93,21 @@ pub(crate) fn end_of(log: &[Tx]) -> Pos {
 }
 
 impl Copy {
+    /// Returns the copy that a snapshot or a removal leaves. All of it is on disk.
+    pub(crate) fn replaced_by(log: Vec<Tx>, label: u64) -> Copy {
+        Copy {
+            synced: log.len(),
+            label,
+            log,
+            ..Copy::default()
+        }
+    }
+
+    /// Notes which values its programs write.
+    pub(crate) fn set_values(&mut self, are_returning: bool, is_counter: bool) {
+        (self.has_returning_values, self.has_counter) = (are_returning, is_counter);
+    }
+
     pub(crate) fn pos(&self) -> Pos {
         end_of(&self.log)
     }

@@ -714,15 +714,11 @@ impl World {
         let is_kept =
             has_parted || is_twin || lineage::is_kept(copy.pos(), end_of(&log), was_primary);
         let before = std::mem::take(&mut copy.log);
-        *copy = Copy {
-            synced: log.len(),
-            label: match is_on(Mutant::CopyKeepsEpoch) {
-                true => copy.label,
-                false => epoch,
-            },
-            log,
-            ..Copy::default()
+        let label = match is_on(Mutant::CopyKeepsEpoch) {
+            true => copy.label,
+            false => epoch,
         };
+        *copy = Copy::replaced_by(log, label);
         if !is_on(Mutant::CopyNotAcked) {
             copy.durable = copy.pos();
         }
@@ -756,12 +752,7 @@ impl World {
         let is_own = was_primary && !copy.is_dropped() && !copy.log.is_empty();
         let is_kept = have.txid > at.txid || is_own;
         let before = std::mem::take(&mut copy.log);
-        *copy = Copy {
-            synced: log.len(),
-            label: copy.label,
-            log,
-            ..Copy::default()
-        };
+        *copy = Copy::replaced_by(log, copy.label);
         if is_kept && !is_on(Mutant::BranchDropped) {
             disk.quarantine.extend(before.iter().map(|tx| tx.id));
             self.count("histories kept apart when a database is removed");

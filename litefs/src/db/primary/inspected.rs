@@ -49,7 +49,8 @@ impl Primary<'_> {
     /// comes again later.
     #[must_use]
     pub fn skip_wal_check(&self) -> bool {
-        let is_inspected = self.node.gate_of(self.name).is_some() && self.programs.is_wal_open();
+        let is_inspected =
+            self.node.commit_wait_of(self.name).is_some() && self.programs.is_wal_open();
         let Some(mut inner) = self.lock_if_writable() else {
             return false;
         };

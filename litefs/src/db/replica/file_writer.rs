@@ -3,18 +3,18 @@
 //! litefs holds RESERVED, so no program writes. It holds SHARED too, so none gets EXCLUSIVE.
 //!
 //! Under an EXCLUSIVE lock of litefs, a reader without a busy timeout would fail. So readers wait
-//! at a gate instead. A transaction takes SHARED, then looks for a journal, and only then reads
-//! (`sqlite3PagerSharedLock` in pager.c). The gate is at the journal's name:
+//! at a barrier instead. A transaction takes SHARED, then looks for a journal, and only then reads
+//! (`sqlite3PagerSharedLock` in pager.c). The barrier is at the journal's name:
 //!
 //! ```text
-//! close the gate ─▶ does a program hold SHARED? ─no─▶ write the pages ─▶ open the gate
-//!                                └─yes─▶ open the gate, and try again
+//! close the barrier ─▶ does a program hold SHARED? ─no─▶ write the pages ─▶ open it
+//!                                   └─yes─▶ open it, and try again
 //! ```
 //!
 //! A program that has the file as a mount of its own looks for the journal elsewhere. For such
 //! readers litefs also holds PENDING while it writes, and they need a busy timeout.
 //!
-//! INV-DB-8: the file changes only while no read transaction is past the gate, and its change
+//! INV-DB-8: the file changes only while no read transaction is past the barrier, and its change
 //! counter only grows. Connections keep their cached pages while they find the same counter.
 
 use std::fs::File;
@@ -135,7 +135,7 @@ impl ReplicaFile {
         written?.unwrap_or(Ok(Written::Nothing))
     }
 
-    /// Runs `change` behind the closed gate, and with `locks_out` also under PENDING. Returns
+    /// Runs `change` behind the closed barrier, and with `locks_out` also under PENDING. Returns
     /// `None` if readers leave no moment for it.
     pub(super) fn between_transactions<T>(
         &self,
@@ -146,7 +146,8 @@ impl ReplicaFile {
         let DbFiles { node, paths, .. } = &self.files;
         let invalidator = node.invalidator();
         let journal = with_suffix(&paths.relative, "-journal");
-        let Some(gate) = invalidator.and_then(|inv| inv.gate(&journal, &paths.relative)) else {
+        let Some(barrier) = invalidator.and_then(|inv| inv.barrier(&journal, &paths.relative))
+        else {
             return Ok(None);
         };
         let locks = OfdLocks::new(self.locked.as_fd());
@@ -156,7 +157,7 @@ impl ReplicaFile {
             let waited = began.elapsed();
             // As a writer does in SQLite: new readers stay out, and those inside finish.
             let is_locked_out = !locks_out || locks.try_write(db::PENDING)?;
-            let done = gate.closed(|| {
+            let done = barrier.closed(|| {
                 self.is_unread()
                     .map(|is_unread| (is_locked_out && is_unread).then(&mut change))
             })?;

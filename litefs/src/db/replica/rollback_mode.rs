@@ -67,7 +67,7 @@ impl Replica<'_> {
             && (!self.status.is_writable() || self.files.handle_count("-wal") == 0)
     }
 
-    /// Notes a program that finds neither the gate nor a WAL, until all programs have closed the
+    /// Notes a program that finds neither the barrier nor a WAL, until all programs have closed the
     /// database. For a reader of a read-only database, this waits for the pages that are being
     /// written: call it from a thread that serves no requests of the mount then.
     pub fn opened_as_bound_file(&self, is_read_only: bool) {

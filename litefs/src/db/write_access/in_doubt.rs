@@ -86,8 +86,8 @@ impl WriteAccess<'_> {
         };
         let Some(merged) = self.primary.doubtful(inner)? else {
             if self.node.is_primary() {
-                let gate = self.node.gate_of(self.name);
-                if gate.is_some_and(|gate| gate.has(self.history, inner.pos)) {
+                let wait = self.node.commit_wait_of(self.name);
+                if wait.is_some_and(|wait| wait.has(self.history, inner.pos)) {
                     return Ok(false);
                 }
                 self.primary.commit_drop(inner)?;

@@ -238,7 +238,7 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<crate::proxy::Front> {
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
-        marks: crate::node::marks::Marks::new(
+        marks: crate::cluster::gating::marks::Marks::new(
             ports.node.clone(),
             ports.store.clone(),
             joined.roles.watcher.clone(),
