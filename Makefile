@@ -13,7 +13,8 @@
 # make conformance   test suites, drivers and applications of others, on a primary and on replicas
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
 # make jepsen-regions  thirty runs of 60 s across regions, four at a time
-# make jepsen-gated  a hundred runs of 60 s with `durability: gated`
+# make jepsen-gated  sixty runs of 60 s across regions with `durability: gated`
+# make jepsen-upgrade  rolling upgrades from the release before, with `gated` under load
 # make jepsen-incidents  each fault alone, against the records of incidents
 # make jepsen-platform  fifty runs of 60 s in which a platform clones, restores and replaces machines
 # make jepsen-small  24 runs of 60 s on small machines: 128 MiB of memory, a sixteenth of a core
@@ -38,7 +39,7 @@ FUZZ_SECONDS := 60
 AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
 BENCH := all --floor
-.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
+.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
 RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
 
 setup:
@@ -197,7 +198,7 @@ test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup
 	@scripts/kernels
 
-test jepsen jepsen-regions jepsen-gated jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test jepsen jepsen-regions jepsen-gated jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	@rm -f target/jepsen-runs.tsv
@@ -211,7 +212,13 @@ jepsen-regions: setup
 
 jepsen-gated: setup
 	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs gated --seconds 60 --jobs 3 --pace-ms 20
+	target/release/litefs-jepsen --litefs target/release/litefs gated --seconds 60 --jobs 5 --pace-ms 100
+
+jepsen-upgrade: setup
+	cargo build --release -p litefs -p litefs-jepsen
+	other=$${OTHER:-$$(scripts/other-version)} && \
+	target/release/litefs-jepsen --litefs target/release/litefs --other "$$other" run --fault upgrade --durability gated \
+	  --workload http+large-reports+tenants+operator --regions iad,fra,sin --links jitter --seconds 20 --pace-ms 20 --times 3
 
 jepsen-incidents: setup
 	cargo build --release -p litefs -p litefs-jepsen

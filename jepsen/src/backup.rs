@@ -2,14 +2,13 @@
 //!
 //! This module only records the results. `checker::backup` judges them.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
 use crate::checker::{Backup, Pages, Past, Restored, Restores};
@@ -214,24 +213,8 @@ fn pages(path: &Path) -> Result<Pages> {
     Ok(pages)
 }
 
-/// Runs a command, and returns its output. Both streams stay in files beside `stem`.
 fn output(command: &mut Command, stem: &Path) -> Result<String> {
-    let [out, err] =
-        [".out", ".err"].map(|end| [stem.as_os_str(), end.as_ref()].join(OsStr::new("")));
-    command.stdin(Stdio::null());
-    command
-        .stdout(File::create(&out)?)
-        .stderr(File::create(&err)?);
-    os::die_with_us(command);
-    let mut child = command.spawn().with_context(|| format!("{command:?}"))?;
-    let Some(status) = os::wait_end(&mut child, PATIENCE) else {
-        os::signal(&child, libc::SIGKILL);
-        os::wait_end(&mut child, PATIENCE);
-        bail!("it took longer than {PATIENCE:?}");
-    };
-    let errors = fs::read_to_string(err)?;
-    ensure!(status.success(), "{} ({status})", errors.trim());
-    Ok(fs::read_to_string(out)?)
+    os::output(command, stem, PATIENCE)
 }
 
 fn said<T>(result: Result<T>) -> Result<T, String> {

@@ -23,7 +23,7 @@ struct Cli {
     /// The program under test.
     #[arg(long, global = true, default_value = "target/release/litefs")]
     litefs: PathBuf,
-    /// Another version of it, for the fault `versions`.
+    /// Another version of it, for the faults `versions` and `upgrade`.
     #[arg(long, global = true)]
     other: Option<PathBuf>,
     /// Adds a line for each run to this file.
@@ -143,8 +143,8 @@ enum Command {
     },
     /// Clients of the proxy with `durability: gated`, under every fault and across regions.
     Gated {
-        /// How many runs; the first 20 have failovers, power cuts and distance.
-        #[arg(long, default_value_t = 100)]
+        /// How many runs; the first 60 are across regions, and 100 more have each fault.
+        #[arg(long, default_value_t = 60)]
         runs: usize,
         #[command(flatten)]
         jobs: Jobs,
@@ -223,6 +223,8 @@ enum Command {
     #[command(hide = true)]
     Content { path: PathBuf },
     #[command(hide = true)]
+    Contents { prefix: String, dir: PathBuf },
+    #[command(hide = true)]
     Spin,
 }
 
@@ -246,9 +248,8 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Program(args) => http::run(args)?,
         Command::Put(args) => replaced::put(args)?,
         Command::Look { path } => replaced::look(path)?,
-        Command::Content { path } => {
-            print_content(path)?;
-        }
+        Command::Content { path } => println!("{}", serde_json::to_string(&content(path)?)?),
+        Command::Contents { prefix, dir } => print_contents(prefix, dir)?,
         Command::Summary { runs } => print!("{}", ledger::summary(runs)?),
         Command::Faults => {
             for fault in nemesis::all() {
@@ -333,7 +334,20 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-fn print_content(path: &Path) -> anyhow::Result<()> {
+fn print_contents(prefix: &str, dir: &Path) -> anyhow::Result<()> {
+    let mut all = std::collections::BTreeMap::new();
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with(prefix) && name.ends_with(".db") {
+            let content = content(&dir.join(&name)).map_err(|error| format!("{error:#}"));
+            all.insert(name, content);
+        }
+    }
+    println!("{}", serde_json::to_string(&all)?);
+    Ok(())
+}
+
+fn content(path: &Path) -> anyhow::Result<workload::Content> {
     let db = match path
         .components()
         .any(|c| c.as_os_str() == "quarantine" || c.as_os_str() == "lost")
@@ -346,8 +360,7 @@ fn print_content(path: &Path) -> anyhow::Result<()> {
         false => Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?,
     };
     db.busy_timeout(std::time::Duration::from_secs(10))?;
-    println!("{}", serde_json::to_string(&workload::content(&db)?)?);
-    Ok(())
+    Ok(workload::content(&db)?)
 }
 
 /// Runs a plan with one seed after the other. Returns whether all runs were free of anomalies.

@@ -176,7 +176,41 @@ const REGIONS: [Cell; 30] = [
     cell("set+bank", "secrets+kill-one", Quorum).across(APART, Clean),
 ];
 
-/// The first runs for `gated`: failovers, power cuts and distance. Those with `async` show that the
+/// All workloads that come through the proxy.
+const SHOP: &str = "http+large-reports+tenants+operator";
+/// The same without large transactions, so the logs keep every commit.
+const SMALL_SHOP: &str = "http+numbers+tenants+operator";
+const BRIEFLY: &str = "partition-primary-briefly";
+/// A failover here is over long before the proxy gives up a response that it holds.
+const NEAR: &str = "iad ord yyz";
+
+/// The runs for `gated` across regions. Each runs with [`GATED_FAR_SEEDS`] seeds.
+#[rustfmt::skip]
+const GATED_FAR: [Cell; 20] = [
+    cell(SHOP, BRIEFLY, Gated).across(NEAR, Clean),
+    cell(SMALL_SHOP, "power-primary", Gated).across(THREE, Jitter),
+    cell(SHOP, "kill-primary", Gated).across(THREE, Clean),
+    cell(SMALL_SHOP, "partition-primary", Gated).across(THREE, Rough),
+    cell(SHOP, BRIEFLY, Gated).across(THREE, Jitter),
+    cell(SMALL_SHOP, "power-all", Gated).across(APART, Lossy),
+    cell(SHOP, "pause-primary", Gated).across(APART, Jitter),
+    cell(SMALL_SHOP, "handoff", Gated).across(THREE, Lossy),
+    cell(SMALL_SHOP, BRIEFLY, Gated).across(NEAR, Jitter),
+    cell(SMALL_SHOP, "partition-half", Gated).across(FIVE, Clean),
+    cell(SMALL_SHOP, "oneway-from-primary", Gated).across(THREE, Narrow),
+    cell(SHOP, "disk-lost", Gated).across(APART, Clean),
+    cell(SHOP, "suspend-primary", Gated).across(NEAR, Jitter),
+    cell(SMALL_SHOP, "flap+kill-primary", Gated).across(LOPSIDED, Jitter),
+    cell(SHOP, "rolling", Gated).across(APART, Clean),
+    cell(SHOP, "partition-primary", Gated).across(NEAR, Lossy),
+    cell(SMALL_SHOP, "oneway-to-primary", Gated).across(THREE, Clean),
+    cell(SHOP, "kill-all", Gated).across(THREE, Jitter),
+    cell(SMALL_SHOP, "power-one+partition-primary", Gated).across(THREE, Clean),
+    cell(SHOP, "handoff", Gated).across(NEAR, Clean),
+];
+const GATED_FAR_SEEDS: usize = 3;
+
+/// Further runs for `gated`: failovers, power cuts and distance. Those with `async` show that the
 /// checker finds losses. Without the proxy, `gated` has the promises of `async`.
 #[rustfmt::skip]
 const GATED: [Cell; 20] = [
@@ -282,7 +316,7 @@ const SLICE: [(&str, &str); 29] = [
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 
 /// The runs of the slice with `gated`. They run before all others.
-const SLICE_GATED: [Cell; 2] = [GATED[0], GATED[1]];
+const SLICE_GATED: [Cell; 2] = [GATED_FAR[0], GATED_FAR[1]];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Passthrough {
@@ -328,15 +362,11 @@ fn cells() -> Vec<Cell> {
     cells
 }
 
-/// Returns [`GATED`], and then the proxy under each other fault and pair of faults.
+/// Returns [`GATED`], and then the proxy under each fault and pair of faults.
 fn gated_cells() -> impl Iterator<Item = Cell> + Clone {
     let names = FAULTS.iter().map(|f| f.name).chain(COMBINED);
-    // An older version refuses `gated`.
-    let names = names.filter(|name| *name != "versions");
-    let each = names.map(|name| cell("http", name, Gated));
-    GATED
-        .into_iter()
-        .chain(each.filter(|it| !GATED.contains(it)))
+    let each = names.map(|name| cell("http+numbers+large-reports+tenants+operator", name, Gated));
+    GATED.into_iter().chain(each)
 }
 
 fn small_cells() -> impl Iterator<Item = Cell> + Clone {
@@ -546,9 +576,10 @@ pub(crate) fn run(base: &Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
 /// Runs each fault alone, and judges the times in its records. Returns whether all was well.
 pub(crate) fn incidents(mut base: Plan, only: Option<&str>, jobs: u8) -> Result<bool> {
     base.asked.gap_tolerance_ms.get_or_insert(GAP_TOLERANCE_MS);
-    // An older version records nothing, and a restored majority has its older records.
-    let names = FAULTS.iter().chain(MOVES).map(|fault| fault.name);
-    let names = names.filter(|name| !["versions", "restore-majority", "platform"].contains(name));
+    // An older version may record less, and a restored majority has its older records.
+    let faults = FAULTS.iter().chain(MOVES).filter(|it| !it.mixes_versions());
+    let names = faults.map(|fault| fault.name);
+    let names = names.filter(|name| !["restore-majority", "platform"].contains(name));
     let each = names.map(|name| cell("set", name, Quorum));
     let losing = LOSING
         .into_iter()
@@ -582,10 +613,11 @@ pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
-/// Runs so many for `durability: gated`. Returns whether all was well.
+/// Runs so many for `durability: gated`, and repeats a run as the slice does. Returns whether all was well.
 pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
-    let cells = gated_cells().cycle().take(runs);
-    run_all(base, (0..).zip(cells).collect(), jobs, false)
+    let far = GATED_FAR.repeat(GATED_FAR_SEEDS).into_iter();
+    let cells = far.chain(gated_cells()).cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
 /// Runs so many with the moves of a platform. Returns whether all was well.
@@ -626,7 +658,8 @@ fn run_all(base: &Plan, cells: Vec<(u64, Cell)>, jobs: u8, twice: bool) -> Resul
             if twice && ran.is_about_time() {
                 match &ran {
                     Ran::Failed(error) => println!("{cell}: {error:#}"),
-                    _ => println!("{cell}: too slow"),
+                    Ran::Ended(outcomes) => run::print_anomalies(&plan, outcomes),
+                    Ran::Skipped(_) => {}
                 }
                 println!("{cell}: once more, since a slow machine may be why");
                 ran = Ran::of(&plan)?;
@@ -672,7 +705,7 @@ mod tests {
     #[test]
     fn every_cell_can_be_planned() {
         let own_lists = REGIONS.into_iter().chain(PLATFORM).chain(small_cells());
-        for cell in cells().into_iter().chain(own_lists).chain(GATED) {
+        for cell in cells().into_iter().chain(own_lists).chain(GATED).chain(GATED_FAR) {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(
@@ -693,7 +726,9 @@ mod tests {
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
         for workload in workload::ALL.iter().filter(|w| w.name() != "exclusive") {
-            let names = SLICE[..11].iter().flat_map(|(names, _)| names.split('+'));
+            let first = SLICE[..11].iter().map(|(names, _)| *names);
+            let all = first.chain(SLICE_GATED.map(|cell| cell.workload));
+            let names = all.flat_map(|names| names.split('+'));
             assert!(
                 names.into_iter().any(|name| name == workload.name()),
                 "{}",

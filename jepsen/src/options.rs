@@ -81,7 +81,7 @@ impl Options {
     }
 }
 
-/// Draws the interval of the backup, for three runs of four. An older release has no backups.
+/// Draws the interval of the backup, for three runs of four. A downgrade need not keep it.
 fn draw_backup(seed: u64, asked: &Asked, faults: &[Fault]) -> Option<&'static str> {
     let mut dice = Dice::new(seed ^ 0xbac0);
     let is_drawn = dice.below(4) != 0 && faults.iter().all(|f| f.name != "versions");

@@ -73,6 +73,25 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Runs a command, and returns its output. Both streams stay in files beside `stem`.
+pub(crate) fn output(command: &mut Command, stem: &Path, patience: Duration) -> Result<String> {
+    let [out, err] = ["out", "err"].map(|end| stem.with_added_extension(end));
+    command.stdin(std::process::Stdio::null());
+    command
+        .stdout(File::create(&out)?)
+        .stderr(File::create(&err)?);
+    die_with_us(command);
+    let mut child = command.spawn().with_context(|| format!("{command:?}"))?;
+    let Some(status) = wait_end(&mut child, patience) else {
+        signal(&child, libc::SIGKILL);
+        wait_end(&mut child, patience);
+        anyhow::bail!("it took longer than {patience:?}");
+    };
+    let errors = std::fs::read_to_string(err)?;
+    anyhow::ensure!(status.success(), "{} ({status})", errors.trim());
+    Ok(std::fs::read_to_string(out)?)
+}
+
 /// Has the kernel kill the program when the suite dies.
 pub(crate) fn die_with_us(command: &mut Command) {
     // SAFETY: between fork and exec only a system call is made.

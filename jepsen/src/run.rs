@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
+use crate::http::shop::{self, Shop};
 use crate::http::{Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
@@ -108,12 +109,16 @@ impl Plan {
     /// How its nodes are set up: as asked for, or as the seed says.
     fn options(&self) -> Result<Options> {
         let faults = self.faults()?;
-        Ok(Options::draw(
-            self.seed,
-            &self.asked,
-            self.durability,
-            &faults,
-        ))
+        let mut asked = self.asked.clone();
+        // A restore into the cluster needs a backup.
+        if self.workload.has(&workload::shop::OPERATOR) {
+            asked.backup.get_or_insert(true);
+        }
+        Ok(Options::draw(self.seed, &asked, self.durability, &faults))
+    }
+
+    fn mixes_versions(&self) -> bool {
+        (self.faults()).is_ok_and(|faults| faults.iter().any(Fault::mixes_versions))
     }
 
     /// Says why this cannot be run here, if so.
@@ -127,7 +132,7 @@ impl Plan {
             return Some("regions need /dev/net/tun, and CUBIC in the kernel".into());
         }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
-        let needs_other = self.fault.contains("versions") && self.daemon.other.is_none();
+        let needs_other = self.mixes_versions() && self.daemon.other.is_none();
         match (needs_clock, needs_other) {
             (true, _) => Some("libfaketime is missing: install libfaketime".into()),
             (_, true) => {
@@ -148,7 +153,7 @@ impl Plan {
             .daemon
             .other
             .as_ref()
-            .filter(|_| self.fault.contains("versions"));
+            .filter(|_| self.mixes_versions());
         let other = other.map(|path| format!(" --other {}", path.display()));
         let tolerance = (self.asked.gap_tolerance_ms).map(|ms| format!(" --gap-tolerance-ms {ms}"));
         let ttl = self.daemon.lease_ttl.as_ref();
@@ -199,6 +204,7 @@ impl Plan {
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
             has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
+            begins_with_other: faults.iter().any(|f| f.name == "upgrade"),
             options: self.options()?,
         };
         let result = self.run_in(&dir, settings, &faults);
@@ -243,6 +249,8 @@ impl Plan {
             .map(|a| format!("{}: {} {}\n", a.guarantee, a.db, a.text))
             .collect();
         fs::write(dir.join("anomalies"), lines.concat())?;
+        let receipts = &evidence.watched.receipts;
+        fs::write(dir.join("receipts.json"), serde_json::to_vec(receipts)?)?;
         let report = self.report(&cluster, &evidence, &anomalies)?;
         if self.keep || !anomalies.is_empty() {
             cluster.existing().for_each(Node::keep_data);
@@ -272,6 +280,7 @@ impl Plan {
                 )
                 .chain(checker::gaps_compared(&evidence))
                 .chain(checker::shown_and_lost(&evidence))
+                .chain(receipts.summary())
                 .chain(
                     (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),
                 )
@@ -289,7 +298,8 @@ impl Plan {
             let primary = cluster.primary_soon()?;
             let mount = cluster.nodes[primary].mount();
             tries += 1;
-            match workload::create(&mount, &self.workload) {
+            let created = workload::create(&mount, &self.workload);
+            match created.and_then(|()| shop::create(&mount, &self.workload)) {
                 Err(error) if tries < 5 => {
                     cluster.note(format!("create the databases on n{primary}: {error:#}"));
                     cluster.sleep(Duration::from_secs(1))?;
@@ -300,7 +310,8 @@ impl Plan {
     }
 
     fn gather(&self, cluster: &mut Cluster, faults: &[Fault]) -> Result<Evidence> {
-        let databases = self.workload.names();
+        let mut databases = self.workload.names();
+        databases.extend(shop::sources(&self.workload).into_iter().map(String::from));
         self.create_databases(cluster)?;
         cluster.wait("the databases to be everywhere", READY, |c| {
             databases.iter().all(|db| c.is_level(db))
@@ -314,6 +325,7 @@ impl Plan {
         // With `quorum`, a node that has restarted may show a commit in doubt.
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
+        let shop = Shop::start(cluster, &self.setup(cluster))?;
         cluster.sleep(WARM_UP)?;
         let mut dice = Dice::new(self.seed);
         let mut windows = nemesis::run(
@@ -347,6 +359,8 @@ impl Plan {
             services.is_subset(&answered)
         });
         cluster.note("clients stop");
+        let mut receipts = shop.stop();
+        databases.extend(shop::reported_databases(&receipts));
         let watched = watchers.map(Watchers::stop);
         if let Some(sessions) = sessions {
             sessions.stop();
@@ -354,12 +368,16 @@ impl Plan {
         cluster.stop_clients();
         let _ = cluster.wait("all nodes to be level", CONVERGE, |c| {
             let has_copy = c.positions(COPY).iter().any(Option::is_some);
-            databases.iter().all(|db| c.is_level(db)) && (!has_copy || c.is_level(COPY))
+            // A database that all nodes have lost is for the checkers.
+            let is_settled = |db: &String| c.positions(db).windows(2).all(|two| two[0] == two[1]);
+            databases.iter().all(is_settled) && (!has_copy || c.is_level(COPY))
         });
         crate::interrupt::check()?;
         let small = read_small(cluster, faults, first_roles)?;
         let mut evidence = self.read_evidence(cluster, faults, windows, healed)?;
         (evidence.faults.small, evidence.watched.rows) = (small, watched);
+        shop::read_finals(cluster, &mut receipts)?;
+        evidence.watched.receipts = receipts;
         Ok(evidence)
     }
 
@@ -380,7 +398,7 @@ impl Plan {
             kept_apart.insert(db.clone(), rows_kept_apart(cluster, db)?);
         }
         let mut copies = BTreeMap::new();
-        for db in [COPY, ARCHIVE] {
+        for db in [COPY, ARCHIVE].into_iter().chain(shop::sources(&self.workload)) {
             if cluster.positions(db).iter().any(Option::is_some) {
                 copies.insert(db.to_owned(), states(cluster, db));
             }
@@ -414,6 +432,7 @@ impl Plan {
             operations: history::operations(&events).map_err(anyhow::Error::msg)?,
             watched: crate::checker::Watched {
                 rows: None,
+                receipts: checker::Receipts::default(),
                 claims: (cluster.roles.lock().ok())
                     .filter(|_| faults[0].is_platform)
                     .map(|said| said.claims.clone())

@@ -19,10 +19,12 @@ mod kept;
 mod linearizable;
 mod long_fork;
 mod monotonic;
+mod numbers;
 mod one_primary;
 mod recorded;
 mod refused;
 mod replaced;
+mod reported;
 mod same;
 mod sessions;
 mod shown;
@@ -55,11 +57,13 @@ pub use kept::kept;
 pub use linearizable::{Verdict, linearizable, search, unknown};
 pub use long_fork::{GROUP, long_fork};
 pub use monotonic::monotonic;
+pub use numbers::{Number, numbers};
 pub use one_primary::{Claim, one_primary};
 pub use recorded::{Entry, Incident, Incidents, recorded};
 pub use refused::refused;
 pub(crate) use replaced::SOON;
 pub use replaced::replaced;
+pub use reported::{Act, Change, Receipts, reported};
 pub use same::same;
 pub use sessions::{BOUND, Broken, Guarantee, Tally, broken, sessions, tally};
 pub use shown::{Output, Shown, shown, shown_and_lost};
@@ -124,13 +128,13 @@ pub struct Final {
 pub struct Evidence {
     /// What the clients did and saw.
     pub operations: Vec<Operation>,
-    /// The suite's own observations, apart from those of the clients.
+    /// The observations that are not in the history of operations.
     pub watched: Watched,
     /// By database: the state on each node.
     pub finals: BTreeMap<String, Vec<Final>>,
     /// By database: what the nodes keep apart of histories that lost, the rows of each.
     pub kept_apart: BTreeMap<String, Vec<BTreeSet<i64>>>,
-    /// Databases that no client uses.
+    /// Databases without the rows of a workload.
     pub copies: BTreeMap<String, Vec<Final>>,
     /// The restores of the backup, if the nodes made one.
     pub backup: Option<Backup>,
@@ -148,11 +152,13 @@ pub struct Evidence {
     pub troubles: Vec<String>,
 }
 
-/// The suite's own observations, apart from those of the clients.
+/// The observations that are not in the history of operations.
 #[derive(Debug, Default)]
 pub struct Watched {
     /// The rows of errors, chunks and WebSocket messages, if the run had watchers.
     pub rows: Option<Vec<Shown>>,
+    /// What the customers and operators beside `http` were told.
+    pub receipts: Receipts,
     /// When machines said that they were the primary, in a run with the moves of a platform.
     pub claims: Vec<Claim>,
 }
@@ -234,6 +240,8 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     all.extend(gaps(evidence));
     all.extend(durable(evidence));
     all.extend(shown(evidence));
+    all.extend(numbers(evidence));
+    all.extend(reported(evidence));
     all.extend(same(evidence));
     all.extend(whole(evidence));
     all.extend(snapshots(evidence));

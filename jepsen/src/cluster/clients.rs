@@ -1,5 +1,6 @@
 //! Starts and ends the programs that use the mounts.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -36,6 +37,7 @@ impl Cluster {
         let mut command = node.command(&std::env::current_exe()?);
         if settings.workload.is_http() {
             command.args(["program", "--dir"]).arg(node.mount());
+            command.arg("--template").arg(settings.template());
         } else {
             command
                 .args(["client", "--node", &index.to_string()])
@@ -112,9 +114,23 @@ impl Cluster {
 
     /// Reads all of a database, in a process of its own.
     pub(crate) fn content(&self, path: &Path) -> Result<Content> {
+        self.read_apart(&["content"], path)
+    }
+
+    /// Reads the databases of a directory whose names begin with `prefix`, by name.
+    pub(crate) fn contents(
+        &self,
+        dir: &Path,
+        prefix: &str,
+    ) -> Result<BTreeMap<String, Result<Content, String>>> {
+        self.read_apart(&["contents", prefix], dir)
+    }
+
+    /// Runs a command of the suite on a path, so that a mount which hangs cannot stop the run.
+    fn read_apart<T: serde::de::DeserializeOwned>(&self, args: &[&str], path: &Path) -> Result<T> {
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .arg("content")
+            .args(args)
             .arg(path)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -127,7 +128,7 @@ impl Node {
             is_suspended: false,
             is_dark: false,
             ahead: Duration::ZERO,
-            runs_other: false,
+            runs_other: settings.begins_with_other,
         };
         node.set_clock("+0")?;
         fs::write(node.secret_file(), crate::nemesis::secrets::FIRST)?;
@@ -193,6 +194,11 @@ impl Node {
         command
     }
 
+    /// Starts a thread in its network. The thread outlives the faults of the machine.
+    pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+        self.net.spawn(work)
+    }
+
     /// Returns what it has used, if it is a small machine.
     pub(crate) fn usage(&self) -> Result<Option<Usage>> {
         self.group.as_ref().map(Group::usage).transpose()
@@ -256,13 +262,15 @@ impl Node {
             Peers::Hosts(hosts) => (hosts.iter().copied().map(url).collect(), ""),
             Peers::Staging => (vec![url(self.host)], ", promote: true"),
         };
-        // A retry would hide the errors of replicas. The other version may not know the key.
-        let no_retry = match self.runs_other {
-            true => "",
-            false => ", retry-on-primary: []",
-        };
-        let served_by = match settings.durability == Durability::Gated && !self.runs_other {
+        // A retry would hide the errors of replicas.
+        let no_retry = ", retry-on-primary: []";
+        let served_by = match settings.durability == Durability::Gated {
             true => ", served-by: true",
+            false => "",
+        };
+        // The least budget, so that a report is a large transaction.
+        let memory = match settings.workload.has(&workload::shop::LARGE_REPORTS) {
+            true => "memory: 32MiB\n",
             false => "",
         };
         let proxy = match settings.workload.is_http() {
@@ -289,7 +297,7 @@ impl Node {
         let ttl = settings.daemon.lease_ttl.as_ref();
         let ttl = ttl.map(|ttl| format!(", ttl: {ttl}")).unwrap_or_default();
         format!(
-            "{security}{proxy}{backup}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
+            "{security}{proxy}{backup}{memory}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
              durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}{promote}}}\n",
             data = self.data().display(),
             mount = self.mount().display(),

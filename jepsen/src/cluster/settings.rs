@@ -42,6 +42,8 @@ pub(crate) struct Settings {
     pub(crate) has_slow_disks: bool,
     /// Nodes use TLS.
     pub(crate) has_secret: bool,
+    /// The cluster begins with the other version.
+    pub(crate) begins_with_other: bool,
     pub(crate) options: Options,
 }
 
@@ -67,6 +69,11 @@ impl Settings {
     /// Returns the directory of the backup. All nodes share it, and it is on no node's disk.
     pub(crate) fn backup_dir(&self) -> PathBuf {
         self.dir.join("backup")
+    }
+
+    /// Returns the path of the database of which each tenant gets a copy.
+    pub(crate) fn template(&self) -> PathBuf {
+        self.dir.join("template.db")
     }
 
     pub(crate) fn backup_url(&self) -> String {

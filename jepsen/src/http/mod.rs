@@ -7,6 +7,7 @@
 
 mod program;
 mod sessions;
+pub(crate) mod shop;
 mod watchers;
 mod wire;
 

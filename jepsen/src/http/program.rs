@@ -6,6 +6,7 @@
 //! | `POST /ID` | writes a row, and says the version that this made |
 //! | `GET /error`, `POST /conflict` | an error that names the newest row. The POST reads it in a write transaction |
 //! | `GET /stream`, `GET /socket` | each new row for two seconds, in chunks or in WebSocket messages |
+//! | `POST /shop/...` | see `shop::program` |
 //!
 //! It has no code for litefs. Where a write fails, the answer's first word is the outcome, as SQLite's error tells it.
 
@@ -34,6 +35,9 @@ const FAILED: &str = "500 Internal Server Error";
 pub(crate) struct Args {
     #[arg(long)]
     pub(crate) dir: PathBuf,
+    /// The database of which each tenant gets a copy.
+    #[arg(long)]
+    pub(crate) template: PathBuf,
 }
 
 struct Program {
@@ -76,7 +80,7 @@ impl Program {
                 (Some("GET"), Some("/error")) => (FAILED, self.newest_row("BEGIN")),
                 (Some("GET"), _) => ("200 OK", self.read(&mut reader)),
                 (Some("POST"), Some("/conflict")) => ("409 Conflict", self.conflict()),
-                (Some("POST"), Some(path)) => ("200 OK", self.write(path)),
+                (Some("POST"), Some(path)) => ("200 OK", self.post(path)),
                 _ => (FAILED, Err("fail no such request".into())),
             };
             let (status, body) = match answer {
@@ -157,6 +161,14 @@ impl Program {
             .iter()
             .map(|seen| format!(" {} {}", seen.rows, seen.latest));
         Ok(version(&steps).to_string() + &seen.collect::<String>())
+    }
+
+    fn post(&self, path: &str) -> Result<String, String> {
+        let Some(path) = path.strip_prefix("/shop/") else {
+            return self.write(path);
+        };
+        let served = super::shop::program::serve(&self.args.dir, &self.args.template, path);
+        served.map_err(|error| format!("info {error:#}"))
     }
 
     fn write(&self, path: &str) -> Result<String, String> {

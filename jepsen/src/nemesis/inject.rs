@@ -102,6 +102,15 @@ fn in_network(
         "partition-primary" | "partition-one" => {
             cluster.cut_network(between(&[target], &others))?
         }
+        "partition-primary-briefly" => {
+            cluster.cut_network(between(&[target], &others))?;
+            let is_primary = |node: &Node| node.overview().is_some_and(|it| it.is_primary);
+            let elected = cluster.wait("another primary", Duration::from_secs(15), |cluster| {
+                others.iter().any(|i| is_primary(&cluster.nodes[*i]))
+            });
+            cluster.sleep(Duration::from_millis(dice.between(300, 2000)))?;
+            return Ok(Some((said, elected.is_ok())));
+        }
         "partition-half" => {
             let friend = dice.one(&others).unwrap_or(0);
             let rest: Vec<usize> = others.iter().copied().filter(|i| *i != friend).collect();
@@ -286,11 +295,16 @@ fn in_operations(
     let mut has_effect = true;
     match fault.name {
         "handoff" => (said, has_effect) = handoffs(cluster, dice)?,
-        "rolling" | "versions" => {
+        "rolling" | "versions" | "upgrade" => {
             let mut order = all;
             dice.shuffle(&mut order);
             for index in order {
-                cluster.nodes[index].runs_other ^= fault.name == "versions";
+                let runs_other = &mut cluster.nodes[index].runs_other;
+                match fault.name {
+                    "versions" => *runs_other ^= true,
+                    "upgrade" => *runs_other = false,
+                    _ => {}
+                }
                 match cluster.nodes[index].stop() {
                     Ok(Some(status)) if !status.success() => {
                         cluster
@@ -305,7 +319,9 @@ fn in_operations(
                     break;
                 }
                 cluster.note(format!("n{index} restarted"));
-                cluster.sleep(Duration::from_millis(dice.below(1500)))?;
+                // An upgrade happens once in a run, so its mixed clusters work for longer.
+                let most_ms = if fault.name == "upgrade" { 6000 } else { 1500 };
+                cluster.sleep(Duration::from_millis(dice.below(most_ms)))?;
             }
             said = "all in turn".into();
         }

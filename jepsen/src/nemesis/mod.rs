@@ -67,6 +67,11 @@ impl Fault {
         self.is_busy || ["none", "secrets"].contains(&self.name)
     }
 
+    /// Returns whether the fault needs the other version.
+    pub(crate) fn mixes_versions(&self) -> bool {
+        ["versions", "upgrade"].contains(&self.name)
+    }
+
     const fn leaves_majority(self) -> Fault {
         Fault {
             leaves_majority: true,
@@ -149,6 +154,11 @@ pub(crate) const FAULTS: &[Fault] = &[
         "the primary hears nobody and is heard by nobody",
     )
     .leaves_majority(),
+    fault(
+        "partition-primary-briefly",
+        "the same until another node is elected, so the former primary still holds responses",
+    )
+    .moment(),
     fault("partition-one", "any node is cut off").leaves_majority(),
     fault(
         "partition-half",
@@ -204,6 +214,12 @@ pub(crate) const FAULTS: &[Fault] = &[
     fault(
         "versions",
         "the same, each time as the other of two versions (--other)",
+    )
+    .moment()
+    .gentle(),
+    fault(
+        "upgrade",
+        "the cluster begins with the other version, and each node is restarted as this one",
     )
     .moment()
     .gentle(),

@@ -35,6 +35,10 @@ impl Workload for Http {
         20
     }
 
+    fn journals(&self) -> &'static [&'static str] {
+        &["wal"]
+    }
+
     fn is_http(&self) -> bool {
         true
     }

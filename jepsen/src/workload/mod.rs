@@ -18,6 +18,7 @@ mod mapped;
 mod register;
 mod schema;
 mod set;
+pub(crate) mod shop;
 mod steps;
 pub(crate) mod turns;
 mod unique_ids;
@@ -117,7 +118,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 17] = [
+pub(crate) const ALL: [&dyn Workload; 21] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -135,6 +136,10 @@ pub(crate) const ALL: [&dyn Workload; 17] = [
     &journals::Journals,
     &feed::Feed,
     &http::Http,
+    &shop::NUMBERS,
+    &shop::LARGE_REPORTS,
+    &shop::TENANTS,
+    &shop::OPERATOR,
 ];
 
 /// Those of a run: all at the same time, each with databases of its own.
@@ -153,11 +158,9 @@ impl FromStr for Workloads {
         };
         let all = text.split('+').map(find).collect::<Result<_, _>>();
         let all = Workloads(all?);
-        if all.is_http() && all.0.len() > 1 {
-            return Err(
-                "http runs alone: its clients come through the proxy, all others use the mount"
-                    .into(),
-            );
+        if all.is_http() && !(all.has(&http::Http) && all.0.iter().all(|it| it.is_http())) {
+            let rule = "a run uses the mount or the proxy, and one through the proxy includes http";
+            return Err(rule.into());
         }
         Ok(all)
     }
@@ -181,13 +184,8 @@ impl Workloads {
     /// One database in each journal mode that programs use.
     pub(crate) fn databases(&self) -> Vec<Database> {
         let both = |workload: &&'static dyn Workload| {
-            let journals: &[_] = if workload.is_http() {
-                &["wal"]
-            } else {
-                workload.journals()
-            };
             let workload = *workload;
-            journals
+            (workload.journals())
                 .iter()
                 .map(move |journal| Database { workload, journal })
         };
@@ -199,6 +197,10 @@ impl Workloads {
         let databases = self.databases();
         let twins = databases.iter().filter_map(Database::twin);
         databases.iter().map(Database::name).chain(twins).collect()
+    }
+
+    pub(crate) fn has(&self, workload: &dyn Workload) -> bool {
+        self.0.iter().any(|own| own.name() == workload.name())
     }
 
     pub(crate) fn is_http(&self) -> bool {
@@ -265,20 +267,31 @@ pub(crate) fn open(
 pub(crate) fn create(dir: &Path, workloads: &Workloads) -> anyhow::Result<()> {
     for database in workloads.databases() {
         for name in std::iter::once(database.name()).chain(database.twin()) {
-            let mut db = Connection::open(dir.join(&name))?;
-            db.busy_timeout(Duration::from_secs(10))?;
-            let set = format!("PRAGMA journal_mode={}", database.journal);
-            let mode: String = db.query_row(&set, [], |r| r.get(0))?;
-            anyhow::ensure!(mode == database.journal, "{name} is in mode {mode}");
-            let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
-            tx.execute_batch("CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, pad BLOB)")?;
-            tx.execute_batch(steps::SCHEMA)?;
-            tx.execute_batch(turns::SCHEMA)?;
-            database.workload.create(&tx)?;
-            tx.commit()?;
+            create_one(&dir.join(name), database.journal, |db| {
+                database.workload.create(db)
+            })?;
         }
     }
     Ok(())
+}
+
+/// Makes one database with the tables that all have. `more` runs in the same transaction.
+pub(crate) fn create_one(
+    path: &Path,
+    journal: &str,
+    more: impl FnOnce(&Connection) -> rusqlite::Result<()>,
+) -> anyhow::Result<()> {
+    let mut db = Connection::open(path)?;
+    db.busy_timeout(Duration::from_secs(10))?;
+    let set = format!("PRAGMA journal_mode={journal}");
+    let mode: String = db.query_row(&set, [], |r| r.get(0))?;
+    anyhow::ensure!(mode == journal, "{} is in mode {mode}", path.display());
+    let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    tx.execute_batch("CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, pad BLOB)")?;
+    tx.execute_batch(steps::SCHEMA)?;
+    tx.execute_batch(turns::SCHEMA)?;
+    more(&tx)?;
+    Ok(tx.commit()?)
 }
 
 /// How a write went wrong.
@@ -515,8 +528,11 @@ mod tests {
     }
 
     #[test]
-    fn http_runs_alone() {
+    fn workloads_of_the_proxy_run_with_http_and_without_those_of_the_mount() {
         assert!("http".parse::<Workloads>().is_ok());
+        let beside: Workloads = "http+tenants".parse().unwrap();
+        assert_eq!(beside.names(), ["http-wal.db"]);
+        assert!("tenants".parse::<Workloads>().is_err());
         assert!("set+http".parse::<Workloads>().is_err());
     }
 

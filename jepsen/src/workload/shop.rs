@@ -1,0 +1,45 @@
+//! The workloads that run beside `http`. They have databases and checkers of their own, and
+//! `http::shop` has their clients.
+
+use super::Workload;
+
+/// One of them.
+pub(crate) struct Part {
+    name: &'static str,
+    says: &'static str,
+}
+
+pub(crate) const NUMBERS: Part = Part {
+    name: "numbers",
+    says: "beside http: a counter and a job queue, whose results must be unique",
+};
+pub(crate) const LARGE_REPORTS: Part = Part {
+    name: "large-reports",
+    says: "beside http: numbers, and transactions that replicas get as snapshots",
+};
+pub(crate) const TENANTS: Part = Part {
+    name: "tenants",
+    says: "beside http: sign-ups, which make a database by a copy of a template",
+};
+pub(crate) const OPERATOR: Part = Part {
+    name: "operator",
+    says: "beside http: commands that import, branch, restore and switch the durability",
+};
+
+impl Workload for Part {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn says(&self) -> &'static str {
+        self.says
+    }
+
+    fn journals(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    fn is_http(&self) -> bool {
+        true
+    }
+}
