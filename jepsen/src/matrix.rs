@@ -185,17 +185,20 @@ const BRIEFLY: &str = "partition-primary-briefly";
 const NEAR: &str = "iad ord yyz";
 
 /// The runs for `gated` across regions. Each runs with [`GATED_FAR_SEEDS`] seeds.
+///
+/// Some workloads also run alone. A response waits for all databases, so the commits of another
+/// workload can hide that it does not wait for its own.
 #[rustfmt::skip]
 const GATED_FAR: [Cell; 20] = [
     cell(SHOP, BRIEFLY, Gated).across(NEAR, Clean),
     cell(SMALL_SHOP, "power-primary", Gated).across(THREE, Jitter),
     cell(SHOP, "kill-primary", Gated).across(THREE, Clean),
     cell(SMALL_SHOP, "partition-primary", Gated).across(THREE, Rough),
-    cell(SHOP, BRIEFLY, Gated).across(THREE, Jitter),
+    cell("large-reports", BRIEFLY, Gated).across(NEAR, Clean),
     cell(SMALL_SHOP, "power-all", Gated).across(APART, Lossy),
     cell(SHOP, "pause-primary", Gated).across(APART, Jitter),
     cell(SMALL_SHOP, "handoff", Gated).across(THREE, Lossy),
-    cell(SMALL_SHOP, BRIEFLY, Gated).across(NEAR, Jitter),
+    cell("tenants", BRIEFLY, Gated).across(THREE, Jitter),
     cell(SMALL_SHOP, "partition-half", Gated).across(FIVE, Clean),
     cell(SMALL_SHOP, "oneway-from-primary", Gated).across(THREE, Narrow),
     cell(SHOP, "disk-lost", Gated).across(APART, Clean),
@@ -203,10 +206,10 @@ const GATED_FAR: [Cell; 20] = [
     cell(SMALL_SHOP, "flap+kill-primary", Gated).across(LOPSIDED, Jitter),
     cell(SHOP, "rolling", Gated).across(APART, Clean),
     cell(SHOP, "partition-primary", Gated).across(NEAR, Lossy),
-    cell(SMALL_SHOP, "oneway-to-primary", Gated).across(THREE, Clean),
+    cell("numbers+operator", BRIEFLY, Gated).across(THREE, Clean),
     cell(SHOP, "kill-all", Gated).across(THREE, Jitter),
     cell(SMALL_SHOP, "power-one+partition-primary", Gated).across(THREE, Clean),
-    cell(SHOP, "handoff", Gated).across(NEAR, Clean),
+    cell("tenants", "power-primary", Gated).across(APART, Clean),
 ];
 const GATED_FAR_SEEDS: usize = 3;
 
@@ -705,7 +708,12 @@ mod tests {
     #[test]
     fn every_cell_can_be_planned() {
         let own_lists = REGIONS.into_iter().chain(PLATFORM).chain(small_cells());
-        for cell in cells().into_iter().chain(own_lists).chain(GATED).chain(GATED_FAR) {
+        for cell in cells()
+            .into_iter()
+            .chain(own_lists)
+            .chain(GATED)
+            .chain(GATED_FAR)
+        {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
             assert!(

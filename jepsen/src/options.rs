@@ -35,6 +35,8 @@ pub(crate) struct Options {
     pub(crate) distance: Option<Distance>,
     /// Each machine has a control group (`group`), and a small disk.
     pub(crate) is_small: bool,
+    /// The cluster begins with the other version.
+    pub(crate) begins_with_other: bool,
 }
 
 impl Options {
@@ -59,6 +61,7 @@ impl Options {
                 links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
             }),
             is_small: asked.is_small || faults.iter().any(|f| f.is_busy),
+            begins_with_other: faults.iter().any(|f| f.name == "upgrade"),
         }
     }
 

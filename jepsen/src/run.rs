@@ -149,11 +149,7 @@ impl Plan {
             .mutant
             .as_ref()
             .map(|name| format!(" --mutant {name}"));
-        let other = self
-            .daemon
-            .other
-            .as_ref()
-            .filter(|_| self.mixes_versions());
+        let other = self.daemon.other.as_ref().filter(|_| self.mixes_versions());
         let other = other.map(|path| format!(" --other {}", path.display()));
         let tolerance = (self.asked.gap_tolerance_ms).map(|ms| format!(" --gap-tolerance-ms {ms}"));
         let ttl = self.daemon.lease_ttl.as_ref();
@@ -204,7 +200,6 @@ impl Plan {
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
             has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
-            begins_with_other: faults.iter().any(|f| f.name == "upgrade"),
             options: self.options()?,
         };
         let result = self.run_in(&dir, settings, &faults);
@@ -321,7 +316,8 @@ impl Plan {
         for index in 0..self.nodes {
             cluster.start_clients(index)?;
         }
-        let sessions = self.workload.is_http().then(|| self.sessions(cluster));
+        let has_rows = !self.workload.names().is_empty();
+        let sessions = (self.workload.is_http() && has_rows).then(|| self.sessions(cluster));
         // With `quorum`, a node that has restarted may show a commit in doubt.
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
@@ -398,7 +394,10 @@ impl Plan {
             kept_apart.insert(db.clone(), rows_kept_apart(cluster, db)?);
         }
         let mut copies = BTreeMap::new();
-        for db in [COPY, ARCHIVE].into_iter().chain(shop::sources(&self.workload)) {
+        for db in [COPY, ARCHIVE]
+            .into_iter()
+            .chain(shop::sources(&self.workload))
+        {
             if cluster.positions(db).iter().any(Option::is_some) {
                 copies.insert(db.to_owned(), states(cluster, db));
             }

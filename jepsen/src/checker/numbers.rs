@@ -69,14 +69,15 @@ mod tests {
             durability,
             ..Evidence::default()
         };
-        run.watched.receipts.numbers = Vec::from_iter(given.iter().map(|&(db, value, begin)| Number {
-            db: db.to_owned(),
-            value,
-            is_large: false,
-            node: 0,
-            begin,
-            end: begin + 10,
-        }));
+        run.watched.receipts.numbers =
+            Vec::from_iter(given.iter().map(|&(db, value, begin)| Number {
+                db: db.to_owned(),
+                value,
+                is_large: false,
+                node: 0,
+                begin,
+                end: begin + 10,
+            }));
         let mut all = crate::checker::check(&run);
         all.retain(|it| it.guarantee == GUARANTEE);
         Vec::from_iter(all.into_iter().map(|it| it.text))

@@ -62,6 +62,7 @@ mod tests {
         Evidence {
             watched: crate::checker::Watched {
                 rows: None,
+                receipts: crate::checker::Receipts::default(),
                 claims: claims.iter().map(claim).collect(),
             },
             ..Evidence::default()

@@ -67,7 +67,7 @@ pub struct Change {
     pub error: Option<String>,
 }
 
-/// The history of the workloads beside `http`.
+/// The history of the shop's workloads.
 #[derive(Debug, Default, Serialize)]
 pub struct Receipts {
     /// The databases that give out numbers.
@@ -117,7 +117,8 @@ impl Receipts {
             *done_count += usize::from(change.error.is_none());
             *count += 1;
         }
-        let changes = (counts.iter()).map(|(act, (done, all))| format!("{} {done} of {all}", act.name()));
+        let changes =
+            (counts.iter()).map(|(act, (done, all))| format!("{} {done} of {all}", act.name()));
         let lost = (!counts.is_empty()).then(|| format!("{} lost", self.lost().len()));
         let parts = Vec::from_iter(numbers.into_iter().chain(changes).chain(lost));
         (!parts.is_empty()).then(|| format!("reported as done: {}", parts.join("; ")))
@@ -142,7 +143,9 @@ pub fn reported(evidence: &Evidence) -> Vec<Anomaly> {
     }
     // Each client begins with one of these, so even a short run has them.
     for act in [Act::SignUp, Act::Import] {
-        if receipts.changes.iter().any(|it| it.act == act) && !receipts.done().any(|it| it.act == act) {
+        if receipts.changes.iter().any(|it| it.act == act)
+            && !receipts.done().any(|it| it.act == act)
+        {
             all.push(anomaly(PROOF, "", format!("no {} succeeded", act.name())));
         }
     }
@@ -183,7 +186,8 @@ mod tests {
         };
         let of_node = |value: &&str| (!value.is_empty()).then(|| ("a.db".into(), (*value).into()));
         run.watched.receipts.changes = changes.to_vec();
-        run.watched.receipts.finals = Vec::from_iter(finals.iter().map(of_node).map(BTreeMap::from_iter));
+        run.watched.receipts.finals =
+            Vec::from_iter(finals.iter().map(of_node).map(BTreeMap::from_iter));
         Vec::from_iter(crate::checker::check(&run).iter().map(|it| it.guarantee))
     }
 

@@ -128,7 +128,7 @@ impl Node {
             is_suspended: false,
             is_dark: false,
             ahead: Duration::ZERO,
-            runs_other: settings.begins_with_other,
+            runs_other: settings.options.begins_with_other,
         };
         node.set_clock("+0")?;
         fs::write(node.secret_file(), crate::nemesis::secrets::FIRST)?;
@@ -278,7 +278,7 @@ impl Node {
                 "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}{served_by}}}\n",
                 http::PROXY_PORT,
                 http::PROGRAM_PORT,
-                settings.workload.names().join(" ")
+                settings.workload.names().first().map_or("**", |name| name)
             ),
             false => String::new(),
         };

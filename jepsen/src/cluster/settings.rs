@@ -42,8 +42,6 @@ pub(crate) struct Settings {
     pub(crate) has_slow_disks: bool,
     /// Nodes use TLS.
     pub(crate) has_secret: bool,
-    /// The cluster begins with the other version.
-    pub(crate) begins_with_other: bool,
     pub(crate) options: Options,
 }
 

@@ -158,9 +158,8 @@ impl FromStr for Workloads {
         };
         let all = text.split('+').map(find).collect::<Result<_, _>>();
         let all = Workloads(all?);
-        if all.is_http() && !(all.has(&http::Http) && all.0.iter().all(|it| it.is_http())) {
-            let rule = "a run uses the mount or the proxy, and one through the proxy includes http";
-            return Err(rule.into());
+        if all.is_http() && !all.0.iter().all(|it| it.is_http()) {
+            return Err("the clients of a run use either the mount or the proxy".into());
         }
         Ok(all)
     }
@@ -528,11 +527,10 @@ mod tests {
     }
 
     #[test]
-    fn workloads_of_the_proxy_run_with_http_and_without_those_of_the_mount() {
+    fn workloads_of_the_proxy_run_without_those_of_the_mount() {
         assert!("http".parse::<Workloads>().is_ok());
         let beside: Workloads = "http+tenants".parse().unwrap();
         assert_eq!(beside.names(), ["http-wal.db"]);
-        assert!("tenants".parse::<Workloads>().is_err());
         assert!("set+http".parse::<Workloads>().is_err());
     }
 

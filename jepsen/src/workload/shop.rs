@@ -1,5 +1,5 @@
-//! The workloads that run beside `http`. They have databases and checkers of their own, and
-//! `http::shop` has their clients.
+//! The shop: workloads of the proxy with databases and checkers of their own. `http::shop` has
+//! their clients.
 
 use super::Workload;
 
@@ -11,19 +11,19 @@ pub(crate) struct Part {
 
 pub(crate) const NUMBERS: Part = Part {
     name: "numbers",
-    says: "beside http: a counter and a job queue, whose results must be unique",
+    says: "through the proxy: a counter and a job queue, whose results must be unique",
 };
 pub(crate) const LARGE_REPORTS: Part = Part {
     name: "large-reports",
-    says: "beside http: numbers, and transactions that replicas get as snapshots",
+    says: "through the proxy: numbers, and transactions that replicas get as snapshots",
 };
 pub(crate) const TENANTS: Part = Part {
     name: "tenants",
-    says: "beside http: sign-ups, which make a database by a copy of a template",
+    says: "through the proxy: sign-ups, which make a database by a copy of a template",
 };
 pub(crate) const OPERATOR: Part = Part {
     name: "operator",
-    says: "beside http: commands that import, branch, restore and switch the durability",
+    says: "through the proxy: commands that import, branch, restore and switch the durability",
 };
 
 impl Workload for Part {

@@ -45,8 +45,8 @@ impl Customer {
     /// commit with which a former primary could compare its own.
     pub(super) fn take_numbers(mut self, db: &'static str, has_reports: bool) {
         let mut is_new_primary = false;
-        while self.shared.pause(NUMBER_PAUSE_MS, &mut self.dice) {
-            let is_large = has_reports && (is_new_primary || self.dice.below(REPORTS) == 0);
+        while is_new_primary || self.shared.pause(NUMBER_PAUSE_MS, &mut self.dice) {
+            let is_large = is_new_primary || has_reports && self.dice.below(REPORTS) == 0;
             let begin = now();
             let body = self.post(if is_large { "report" } else { "number" }, db);
             let body = body.unwrap_or_default();
@@ -62,8 +62,9 @@ impl Customer {
                 begin,
                 end: now(),
             });
-            let mut last = (self.shared.server.lock()).unwrap_or_else(PoisonError::into_inner);
-            is_new_primary = std::mem::replace(&mut *last, server.to_owned()) != server;
+            let mut servers = (self.shared.servers.lock()).unwrap_or_else(PoisonError::into_inner);
+            let last = servers.insert(db, server.to_owned());
+            is_new_primary = has_reports && last.is_some_and(|last| last != server);
         }
     }
 

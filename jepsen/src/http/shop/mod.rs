@@ -1,4 +1,4 @@
-//! The clients of the workloads beside `http`: customers of the proxy, and operators.
+//! The clients of the shop's workloads: customers of the proxy, and operators.
 //!
 //! Their transactions add no unique row. So two histories reach the same position whenever they run
 //! the same statement, and the checkers of rows do not apply. `checker::numbers` and
@@ -74,8 +74,8 @@ fn durability_of(db: &str) -> String {
 struct Shared {
     is_over: AtomicBool,
     receipts: Mutex<Receipts>,
-    /// The process that has given out the last number.
-    server: Mutex<String>,
+    /// For each database, the process that has given out its last number.
+    servers: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl Shared {
@@ -112,7 +112,8 @@ impl Shop {
             write_file(&cluster.settings.template(), TEMPLATE_ROW)?;
         }
         for node in 0..setup.node_count {
-            let dice = |kind: u64| Dice::new(setup.seed ^ (0x5409 + kind) << 32 ^ (node as u64) << 24);
+            let dice =
+                |kind: u64| Dice::new(setup.seed ^ (0x5409 + kind) << 32 ^ (node as u64) << 24);
             let customer = |kind| Customer {
                 setup: setup.clone(),
                 shared: shared.clone(),
@@ -161,7 +162,11 @@ pub(crate) fn reported_databases(receipts: &Receipts) -> BTreeSet<String> {
 
 /// Reads what each node has of the subjects of all changes.
 pub(crate) fn read_finals(cluster: &Cluster, receipts: &mut Receipts) -> Result<()> {
-    for node in cluster.nodes.iter().filter(|_| !receipts.changes.is_empty()) {
+    for node in cluster
+        .nodes
+        .iter()
+        .filter(|_| !receipts.changes.is_empty())
+    {
         let mut values = durabilities(node)?;
         for (name, content) in cluster.contents(&node.mount(), OWN)? {
             let value = match content {
@@ -183,6 +188,7 @@ fn durabilities(node: &Node) -> Result<BTreeMap<String, String>> {
     let all: BTreeMap<String, String> =
         serde_json::from_value(status["databaseDurability"].take())?;
     Ok(BTreeMap::from_iter(
-        all.into_iter().map(|(db, level)| (durability_of(&db), level)),
+        all.into_iter()
+            .map(|(db, level)| (durability_of(&db), level)),
     ))
 }

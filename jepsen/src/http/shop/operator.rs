@@ -19,8 +19,8 @@ use crate::history::now;
 use crate::os;
 
 /// The longest pause between two commands.
-const PAUSE_MS: u64 = 2000;
-const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE_MS: u64 = 1200;
+const PATIENCE: Duration = Duration::from_secs(10);
 /// The only row of the first import of a story, and of the second.
 const ROWS: [i64; 2] = [1, 2];
 
@@ -93,7 +93,7 @@ impl Operator {
 
     /// Pauses, and decides whether the story goes on.
     fn go_on(&mut self) -> Option<()> {
-        (self.dice.below(5) != 0 && self.shared.pause(PAUSE_MS, &mut self.dice)).then_some(())
+        (self.dice.below(7) != 0 && self.shared.pause(PAUSE_MS, &mut self.dice)).then_some(())
     }
 
     fn import(&self, db: &str, row: i64) -> Option<String> {

@@ -1,4 +1,4 @@
-//! The program's routes for the workloads beside `http`.
+//! The program's routes for the shop's workloads.
 //!
 //! | `POST /shop/...` | does | response |
 //! |---|---|---|
