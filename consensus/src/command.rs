@@ -67,6 +67,9 @@ pub struct ClusterState {
     pub cluster_id: String,
     /// What databases without a setting of their own have.
     pub durability: Durability,
+    /// Whether a command has set `durability` to `async`, which is also the default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_async_chosen: bool,
     /// Settings of single databases.
     pub databases: BTreeMap<String, Durability>,
     /// The region whose voters are to lead, if one is preferred.
@@ -136,6 +139,7 @@ impl ClusterState {
             Command::SetClusterId(_) => {}
             Command::SetDurability { db: None, value } => {
                 self.durability = value.unwrap_or_default();
+                self.is_async_chosen = value == Some(Durability::Async);
             }
             Command::SetDurability {
                 db: Some(db),

@@ -48,6 +48,10 @@ lease:
   # On a replica, the databases to follow; all of them when left out.
   # databases: ["app.db", "tenants/*"]
 
+# What a failover can lose (docs/develop/consistency.md). Write gated for a program behind the proxy,
+# and quorum for others; both need `type: raft` under lease.
+# durability: gated # (Default: async, which can lose the last commits.)
+
 # The primary uploads all commits here; credentials come from the environment (docs/operate/backups.md).
 # There is no backup without url; the other values are the defaults.
 # backup:

@@ -42,4 +42,7 @@ pub struct Checkup {
     pub ignored: Vec<String>,
     /// Whether it has seen a backup being made, if it has looked.
     pub has_backup: Option<bool>,
+    /// The `durability` of its litefs.yml, if the file has the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub durability: Option<String>,
 }

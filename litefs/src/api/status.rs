@@ -21,7 +21,7 @@ use super::findings::{Checkup, Finding};
 use super::routes::{Kind, Need, Route, Table};
 use super::summary::{Choice, Counters, DbCounts, Pick};
 use super::verdict::Verdict;
-use crate::base::illness::Illness;
+use crate::base::illness::{HeldOutput, Illness};
 
 /// How the primary is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +175,9 @@ pub struct NodeStatus {
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
+    /// Why it cannot respond, if it holds the output of its programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_output: Option<HeldOutput>,
     /// Whether it drains before a stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
@@ -187,6 +190,9 @@ pub struct NodeStatus {
     /// The same for single databases that have their own setting.
     #[serde(default)]
     pub database_durability: BTreeMap<String, String>,
+    /// Whether a command has set the cluster's durability to `async`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_async_chosen: bool,
     /// The history number, for `/v1/wait?confirmed=true`. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<u64>,
@@ -460,6 +466,9 @@ pub struct NodeRow {
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
+    /// Why it cannot respond, if it holds the output of its programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_output: Option<HeldOutput>,
     /// Whether it drains before a stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,

@@ -23,6 +23,8 @@ const PARDON: Duration = Duration::from_secs(3600);
 const REPORT_LIFE: Duration = Duration::from_secs(5);
 /// The most reports that a node keeps.
 const MAX_REPORT_COUNT: usize = 256;
+/// The most databases that a [`HeldOutput`] names.
+const MAX_HELD_COUNT: usize = 5;
 
 /// The kind of an illness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +96,81 @@ pub struct Illness {
 impl std::fmt::Display for Illness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.why, self.cause.remedy())
+    }
+}
+
+/// The reason why a node holds the output of its programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// The node cannot capture commits that programs see.
+    Uncaptured,
+    /// No majority is known to have them. A reason of a later release counts as this one.
+    #[serde(other)]
+    Unconfirmed,
+}
+
+impl Hold {
+    /// Says what the operator should do.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Hold::Uncaptured => {
+                "let the program that locks or copies the database finish, or see the node's log"
+            }
+            Hold::Unconfirmed => {
+                "start the voters that are down, or mend the network; a witness confirms nothing. \
+                 A large transaction may only need time"
+            }
+        }
+    }
+}
+
+/// With `gated`, a node has held the output of its programs for so long that responses fail.
+///
+/// That is no illness: the cause usually lies with other nodes, so a handoff would not help.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HeldOutput {
+    /// The reason.
+    pub cause: Hold,
+    /// The first few databases that the output waits for.
+    pub databases: Vec<String>,
+    /// For how long it has been held, in milliseconds.
+    pub for_ms: u64,
+}
+
+impl HeldOutput {
+    /// Keeps the first few of `databases`.
+    #[must_use]
+    pub fn new(cause: Hold, mut databases: Vec<String>) -> HeldOutput {
+        databases.sort();
+        databases.truncate(MAX_HELD_COUNT);
+        HeldOutput {
+            cause,
+            databases,
+            for_ms: 0,
+        }
+    }
+
+    /// Says why, without the names of databases.
+    #[must_use]
+    pub fn why(&self) -> &'static str {
+        match self.cause {
+            Hold::Uncaptured => "`gated` holds all responses, because commits cannot be captured",
+            Hold::Unconfirmed => {
+                "`gated` holds all responses, because no majority has confirmed the last commits"
+            }
+        }
+    }
+}
+
+impl std::fmt::Display for HeldOutput {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.databases.is_empty() {
+            true => f.write_str(self.why()),
+            false => write!(f, "{} ({})", self.why(), self.databases.join(", ")),
+        }
     }
 }
 
@@ -182,6 +259,8 @@ struct State {
     disk_well_since: Option<Instant>,
     free_len: Option<u64>,
     programs: Failures,
+    /// The output that is held, and since when.
+    held: Option<(HeldOutput, Instant)>,
     is_draining: bool,
     reports: HashMap<u64, Heard>,
     primary_url: Option<String>,
@@ -209,6 +288,19 @@ impl Condition {
         let mut state = self.state.lock();
         let of_programs = (state.programs.illness(Instant::now())).and(state.programs.ill_since);
         Some(state.disk_ill_since.or(of_programs)?.elapsed())
+    }
+
+    /// Returns why this node holds the output of its programs, if it has done so for too long.
+    #[must_use]
+    pub fn held_output(&self) -> Option<HeldOutput> {
+        let (held, since) = self.state.lock().held.clone()?;
+        let for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Some(HeldOutput { for_ms, ..held })
+    }
+
+    /// Notes whether output is held, and since when. Returns the cause that it had before.
+    pub fn set_held_output(&self, held: Option<(HeldOutput, Instant)>) -> Option<Hold> {
+        std::mem::replace(&mut self.state.lock().held, held).map(|(before, _)| before.cause)
     }
 
     /// Returns whether this node drains before a stop.

@@ -35,7 +35,7 @@ impl Roster {
             identity,
             joining: Joining::new(&config.lease.election.peers),
             outsider: AtomicBool::new(false),
-            first_durability: config.durability,
+            first_durability: config.durability.unwrap_or_default(),
             review: tokio::sync::Mutex::default(),
             ready_at: OnceLock::new(),
             rivals: Mutex::default(),

@@ -28,7 +28,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("cluster add", &["cluster add http://node4:20202"]),
     ("cluster remove", &["cluster remove node4"]),
     ("cluster recover", &["cluster recover --url http://node1:20202"]),
-    ("cluster durability", &["cluster durability quorum", "cluster durability async --db log.db"]),
+    ("cluster durability", &["cluster durability gated", "cluster durability async --db log.db"]),
     ("cluster prefer", &["cluster prefer fra"]),
     ("cost", &["cost", "cost --window 10m", "cost --regions fra,ams,lhr --followers iad --commits 2 --backup s3"]),
     ("dashboard", &["dashboard", "dashboard --url http://node2:20202 --port 20280"]),

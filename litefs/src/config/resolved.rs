@@ -48,8 +48,8 @@ pub struct Resolved {
     pub security: Option<super::Security>,
     /// Who is primary.
     pub lease: Lease,
-    /// When commits return, in a cluster that this node begins.
-    pub durability: Durability,
+    /// When commits return, in a cluster that this node begins. Without the key, that is `async`.
+    pub durability: Option<Durability>,
     /// Whether programs write databases on this node though another is the primary
     /// (`write-forwarding: sqlite`).
     pub forwards_writes: bool,
@@ -578,9 +578,12 @@ fn write_forwarding(text: Option<&str>) -> Result<bool, ConfigError> {
     }
 }
 
-fn durability(text: Option<&str>, lease: Option<&file::Lease>) -> Result<Durability, ConfigError> {
+fn durability(
+    text: Option<&str>,
+    lease: Option<&file::Lease>,
+) -> Result<Option<Durability>, ConfigError> {
     let Some(text) = text.filter(|text| !text.is_empty()) else {
-        return Ok(Durability::Async);
+        return Ok(None);
     };
     let refuse = |problem: String, remedy| Err(ConfigError::setting("durability", problem, remedy));
     let durability = match parse_durability(text) {
@@ -595,7 +598,7 @@ fn durability(text: Option<&str>, lease: Option<&file::Lease>) -> Result<Durabil
             "write `type: raft` under lease, or `durability: async`",
         );
     }
-    Ok(durability)
+    Ok(Some(durability))
 }
 
 fn primary_unnamed() -> ConfigError {

@@ -76,6 +76,8 @@ checks! {
         "A short stall ends the lease. Writes then stop, and the primary changes for no reason.";
     TWO_VOTERS "two-voters" Danger
         "A majority of two is two, so writes stop whenever either node is down.";
+    DEFAULT_ASYNC "default-async" Warning
+        "A failover can lose commits that clients have been told of.";
 
     NO_FUSE "no-fuse" Danger
         "litefs cannot mount its directory, and does not start.";
@@ -87,7 +89,7 @@ checks! {
     NETWORK_DATA "network-data-dir" Danger
         "litefs needs the locks, syncs and change notifications of a local file system.";
     SLOW_SYNCS "slow-syncs" Warning
-        "Each `quorum` commit waits for a sync, and a failover waits for several.";
+        "Each `gated` response and `quorum` commit waits for a sync, and a failover for several.";
     LOW_DISK "low-disk" Warning
         "A migration, a VACUUM or a snapshot needs room for a second copy of the database. \
          Without it, commits fail or a replica stays behind.";
@@ -121,6 +123,8 @@ checks! {
         "The cluster survives fewer failures than it was built for.";
     ILL_NODE "ill-node" Danger
         "An ill node cannot become the primary.";
+    HELD_OUTPUT "held-output" Danger
+        "Clients of this node wait, and then get 502 or 503.";
     OTHER_CLUSTER "other-cluster" Danger
         "Two clusters with the same peers take writes apart from each other.";
     NOT_REPLICATED "not-replicated" Danger
@@ -129,6 +133,8 @@ checks! {
         "Queries that read these pages fail on this node.";
     NOT_WAITING "commits-do-not-wait" Danger
         "A failover can lose these commits, whatever the durability says.";
+    UNUSED_DURABILITY "durability-not-in-force" Warning
+        "The key counts only for a new cluster, so a failover can still lose the last commits.";
     MIXED_VERSIONS "mixed-versions" Warning
         "Mixed versions are for the time of an upgrade. Older nodes lack fixes and checks.";
     FAR_QUORUM "far-quorum" Warning

@@ -59,16 +59,47 @@ pub(crate) fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
         let fix = "Remove the cause, and check with `litefs backup verify`.";
         found.push(checks::BACKUP_FAILS.found(problem, fix));
     }
+    let is_default = primary.is_some_and(|primary| has_default_durability(primary));
+    let has_witness = status.nodes.iter().any(|row| row.is_witness && row.votes);
     for (node, checkup) in checkups {
-        // A node guesses the number of voters from its file. The cluster knows it.
+        let unused = checkup.durability.as_deref().filter(|_| is_default);
+        found.extend(unused_durability(unused).map(|it| it.on(&node.node.hostname)));
+        // A node guesses the voters and the durability from its file. The cluster knows them.
         let own = checkup
             .findings
             .iter()
-            .filter(|one| !checks::TWO_VOTERS.is_of(one));
+            .filter(|one| !checks::TWO_VOTERS.is_of(one))
+            .filter(|one| !needs_cluster(one) || is_default && !has_witness);
         found.extend(own.map(|finding| finding.clone().on(&node.node.hostname)));
     }
     let asked = heard.first().and_then(|node| node.checkup.as_ref());
     super::arrange(found, asked.map_or(&[], |checkup| &checkup.ignored))
+}
+
+/// Returns whether only the cluster can tell if this finding of a node's file is true.
+pub(crate) fn needs_cluster(finding: &Finding) -> bool {
+    checks::DEFAULT_ASYNC.is_of(finding)
+}
+
+/// Returns whether the cluster has `async`, and no command has ever chosen a durability.
+pub(crate) fn has_default_durability(primary: &NodeStatus) -> bool {
+    primary.durability.as_deref() == Some("async")
+        && !primary.is_async_chosen
+        && primary.database_durability.is_empty()
+}
+
+fn unused_durability(of_file: Option<&str>) -> Option<Finding> {
+    let level = of_file.filter(|level| *level != "async")?;
+    Some(checks::UNUSED_DURABILITY.found(
+        format!("litefs.yml says `durability: {level}`, and the cluster has `async`"),
+        format!("Run `litefs cluster durability {level}`."),
+    ))
+}
+
+/// Makes a sentence of advice that begins in lowercase.
+fn sentence(advice: &str) -> String {
+    let (first, rest) = advice.split_at_checked(1).unwrap_or(("", advice));
+    format!("{}{rest}.", first.to_ascii_uppercase())
 }
 
 pub(super) fn name(row: &NodeRow) -> &str {
@@ -120,6 +151,9 @@ fn node(status: &Status, row: &NodeRow) -> Vec<Finding> {
         };
         found.push(checks::ILL_NODE.found(illness.to_string(), fix));
     }
+    if let Some(held) = &row.held_output {
+        found.push(checks::HELD_OUTPUT.found(held.to_string(), sentence(held.cause.remedy())));
+    }
     if let Some((ms, needed)) = row.lease_length.and_then(|l| Some((l.ms, l.needed_ms?))) {
         let problem = format!("lease.ttl is {ms}ms, and the voters need {needed}ms");
         let fix = "Remove lease.ttl. The lease then follows the round trips and stalls.";
@@ -163,8 +197,7 @@ fn not_replicated(row: &NodeRow) -> Vec<Finding> {
         by_advice.entry(advice).or_default().push(path);
     }
     let finding = |(advice, paths): (&str, Vec<&String>)| {
-        let (first, rest) = advice.split_at_checked(1).unwrap_or(("", advice));
-        let fix = format!("{}{rest}.", first.to_ascii_uppercase());
+        let fix = sentence(advice);
         checks::NOT_REPLICATED.found(format!("not replicated: {}", some_of(paths)), fix)
     };
     by_advice.into_iter().map(finding).collect()
@@ -198,9 +231,9 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
             checks::FAR_QUORUM.found(
                 problem,
                 format!(
-"If your clients come through the proxy, run `litefs cluster durability gated`: \
-                     commits then share a round trip. {near} Or ignore this check."
-),
+                    "If your clients come through the proxy, run `litefs cluster durability \
+                     gated`: commits then share a round trip. {near} Or ignore this check."
+                ),
             )
         });
     let lease_ms = primary.lease_length.map_or(0, |lease| lease.ms);

@@ -16,8 +16,9 @@ use crate::api::verdict::{Problem, State, Verdict};
 
 const WAITING_WITNESS: &str =
     "the witness has no vote yet: if that lasts, see its log and that of the primary";
-const QUORUM_OF_ONE: &str =
-    "one node is the whole majority, so a `quorum` commit is only on its disk";
+const NO_SECOND_COPY: &str = "too few voters with data respond, and a witness confirms no commit. \
+    So `quorum` commits fail, and with `gated` all responses fail after the next commit. Start the \
+    others, or accept losses with `litefs cluster durability async`";
 
 /// Returns the verdict on a cluster. It ignores `status.verdict`.
 pub(crate) fn verdict(status: &Status) -> Verdict {
@@ -25,6 +26,7 @@ pub(crate) fn verdict(status: &Status) -> Verdict {
     problems.extend(status.nodes.iter().filter_map(diverged));
     for row in &status.nodes {
         problems.extend(illness(status, row));
+        problems.extend(held_output(status, row));
         problems.extend(damaged(row));
         problems.extend(lagging(status, row));
         problems.extend(not_replicated(row));
@@ -118,7 +120,17 @@ fn availability(status: &Status) -> Vec<Problem> {
         found.push(down(problem("no-primary", &[], text)));
     }
     if !silent.is_empty() {
-        let margin = status.failure_tolerance.unwrap_or_default();
+        let mut margin = status.failure_tolerance.unwrap_or_default();
+        let witnesses = rows(status, |row| row.votes && row.is_witness);
+        let has_copies = there_count.saturating_sub(witnesses.len()) > voter_count / 2;
+        if !has_copies && waiting_level(status).is_some() {
+            margin = -1;
+            found.push(Problem {
+                state: State::Down,
+                since_ms: silent_since(status, &silent),
+                ..problem("no-second-copy", &silent, NO_SECOND_COPY)
+            });
+        }
         let text = silent_voters_warning(&names(&silent), margin);
         found.push(Problem {
             since_ms: silent_since(status, &silent),
@@ -126,6 +138,26 @@ fn availability(status: &Status) -> Vec<Problem> {
         });
     }
     found
+}
+
+/// Returns a durability in use that needs a majority.
+fn waiting_level(status: &Status) -> Option<&'static str> {
+    (["gated", "quorum"].into_iter()).find(|level| status.uses(level))
+}
+
+fn held_output(status: &Status, row: &NodeRow) -> Option<Problem> {
+    let held = row.held_output.as_ref()?;
+    let (node, remedy) = (label(&row.node), held.cause.remedy());
+    let text = format!("{node} cannot respond: {held}: {remedy}");
+    Some(Problem {
+        state: match row.role {
+            NodeRole::Primary => State::Down,
+            _ => State::Degraded,
+        },
+        since_ms: before(status, Some(held.for_ms)),
+        databases: held.databases.clone(),
+        ..problem("held-output", &[row], text)
+    })
 }
 
 fn diverged(row: &NodeRow) -> Option<Problem> {
@@ -248,8 +280,11 @@ fn seats(status: &Status) -> Vec<Problem> {
         // With more voters, such an address is more often one that is out of date.
         let silent = status.silent_peers.iter();
         waiting.extend(silent.map(|url| format!("{url} (no answer)")));
-        if !waiting.is_empty() && (status.uses("quorum") || status.uses("gated")) {
-            found.push(problem("quorum-of-one", &[], QUORUM_OF_ONE));
+        if let Some(level) = waiting_level(status).filter(|_| !waiting.is_empty()) {
+            let text = format!(
+                "one node is the whole majority, so a `{level}` commit is only on its disk"
+            );
+            found.push(problem("quorum-of-one", &[], text));
         }
     }
     found.extend(match voter_count {

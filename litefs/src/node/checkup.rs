@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::api::findings::Checkup;
 use crate::base::{clock, files};
 use crate::cluster::ports::Ports;
-use crate::config::Resolved;
+use crate::config::{Resolved, show_durability};
 use crate::db::Db;
 use crate::doctor::machine::{self, Load};
 use crate::doctor::usage::{self, Usage};
@@ -56,9 +56,11 @@ impl Checker {
         tokio::task::spawn_blocking(move || {
             let found = first.of_node(None, Load::default());
             let found = doctor::arrange(found, &first.config.log.ignored_checks);
-            if !found.is_empty() {
-                let ids = Vec::from_iter(found.iter().map(|finding| finding.id.as_str()));
-                let count = doctor::count_in_words(&found);
+            let mut certain = found.clone();
+            certain.retain(|finding| !doctor::cluster::needs_cluster(finding));
+            if !certain.is_empty() {
+                let ids = Vec::from_iter(certain.iter().map(|finding| finding.id.as_str()));
+                let count = doctor::count_in_words(&certain);
                 tracing::warn!(
                     "`litefs doctor` has {count} for this node: {}",
                     ids.join(", ")
@@ -67,7 +69,7 @@ impl Checker {
             let checkup = Checkup {
                 findings: found,
                 ignored: first.config.log.ignored_checks.clone(),
-                has_backup: None,
+                ..Checkup::default()
             };
             first.last.lock().get_or_insert((Instant::now(), checkup));
         });
@@ -147,6 +149,7 @@ impl Checker {
         Checkup {
             findings: doctor::arrange(findings, &ignored),
             ignored,
+            durability: self.config.durability.map(show_durability),
             has_backup: Some(
                 exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
                     || host::is_running("litestream")

@@ -22,6 +22,7 @@ mod incidents;
 mod logs;
 mod marks;
 mod metrics;
+mod output_watch;
 mod phases;
 mod privileges;
 mod programs;

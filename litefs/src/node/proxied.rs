@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::base::illness::Illness;
+use crate::base::illness::{HeldOutput, Illness};
 use crate::base::{Changes, DbName, chain};
 use crate::cluster::election::Election;
 use crate::cluster::ports::Ports;
@@ -159,6 +159,10 @@ impl ProxyNode for Proxied {
 
     fn illness(&self) -> Option<Illness> {
         self.ports.condition().acute_illness()
+    }
+
+    fn held_output(&self) -> Option<HeldOutput> {
+        self.ports.condition().held_output()
     }
 
     fn is_draining(&self) -> bool {

@@ -29,6 +29,7 @@ use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
 use crate::config::{NodeUrl, Resolved, Role, show_durability};
 use crate::doctor::verdict::verdict;
+use crate::doctor::{self, Finding};
 use crate::replication::replicas::{ReplicaStatus, Replicas};
 
 /// How long a disconnected replica is listed. A member is always listed.
@@ -138,6 +139,7 @@ impl Desk {
                 None => self.ports.epochs.followed.load(Ordering::Acquire),
             },
             illness: self.ports.condition().illness(),
+            held_output: self.ports.condition().held_output(),
             is_draining: self.ports.condition().is_draining()
                 || self.election.iter().any(|e| e.is_leaving()),
             lag_ms: lag.map(i64::unsigned_abs),
@@ -147,6 +149,7 @@ impl Desk {
                 .flat_map(|s| &s.databases)
                 .map(|(db, value)| (db.clone(), show_durability(*value)))
                 .collect(),
+            is_async_chosen: state.is_some_and(|s| s.is_async_chosen),
             history: Some(self.ports.node.gates().history()),
             preferred_region: state
                 .map(|s| s.preferred_region.clone())
@@ -225,6 +228,33 @@ impl StatusApi for Desk {
 }
 
 impl Desk {
+    /// Tells a web program in the log which line it lacks, once the cluster's durability is known.
+    pub(super) fn advise_on_durability(
+        self: Arc<Self>,
+        config: &Resolved,
+    ) -> impl Future<Output = ()> + use<> {
+        let is_wanted = |finding: &Finding| !config.log.ignored_checks.contains(&finding.id);
+        let advice = doctor::settings::default_async(config).filter(is_wanted);
+        async move {
+            let Some(advice) = advice else { return };
+            let (mut role, mut ready) = (self.ports.role.subscribe(), self.ports.ready.subscribe());
+            tokio::select! {
+                _ = role.wait_for(|_| self.ports.node.is_primary()) => {}
+                _ = ready.wait_for(|is_ready| *is_ready) => {}
+            }
+            let own = self.own_status(Detail::Nodes, None);
+            // A node that is no member does not know the cluster's settings by itself.
+            let primary = self.target.borrow().clone().filter(|_| !own.is_primary);
+            let known = match primary {
+                Some(url) => self.peers.status(&url, Detail::Nodes).await.ok(),
+                None => Some(own),
+            };
+            if known.is_some_and(|known| doctor::cluster::has_default_durability(&known)) {
+                tracing::warn!("{}. {} {}", advice.problem, advice.reason, advice.fix);
+            }
+        }
+    }
+
     /// Returns this node's status with its findings.
     async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let checkup = match detail {
@@ -504,7 +534,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         databases,
         database_counts: None,
     };
-    status.findings = Some(crate::doctor::cluster::check(&status, &heard));
+    status.findings = Some(doctor::cluster::check(&status, &heard));
     status
 }
 
@@ -538,6 +568,7 @@ fn members_of(
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
                 illness: status.illness.clone(),
+                held_output: status.held_output.clone(),
                 is_draining: status.is_draining,
                 error: None,
                 local: status.local.clone(),

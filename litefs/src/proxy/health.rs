@@ -33,6 +33,8 @@ pub(super) enum State {
     Ready,
     /// Its databases are older than `proxy.max-lag`.
     Behind,
+    /// It holds the responses of its program, which then fail (`durability: gated`).
+    Held,
     Ill,
     /// It is about to stop, and wants no more clients.
     Draining,
@@ -45,6 +47,7 @@ impl State {
             State::Forwarding => "forwarding",
             State::Ready => "ready",
             State::Behind => "behind",
+            State::Held => "held",
             State::Ill => "ill",
             State::Draining => "draining",
         }
@@ -133,6 +136,11 @@ impl Health {
         if node.awaits_vote() {
             // A deploy must not stop the old voters before the new ones can take their place.
             return Some((without_program, "this node has no vote yet".to_owned()));
+        }
+        if let Some(held) = node.held_output().filter(|_| should_listen) {
+            // Every visitor can read this, so it names no database.
+            let why = format!("{}: {}", held.why(), held.cause.remedy());
+            return Some((State::Held, why));
         }
         match config.max_lag.map(|limit| (limit, node.lag_ms())) {
             Some((_, None)) => {

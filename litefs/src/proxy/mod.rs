@@ -145,6 +145,12 @@ impl Front {
         self.proxy.as_ref().map(|proxy| proxy.requests.read())
     }
 
+    /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.
+    #[must_use]
+    pub fn mark(&self) -> Option<Marking> {
+        self.positions.node.mark()
+    }
+
     /// Returns the text of `GET /litefs/health`, if there is a proxy.
     pub async fn health(&self) -> Option<String> {
         Some(self.proxy.as_ref()?.health_text().await)

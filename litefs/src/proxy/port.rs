@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use super::token::Standing;
-use crate::base::illness::Illness;
+use crate::base::illness::{HeldOutput, Illness};
 use crate::base::{Changes, DbName};
 
 /// Where writes go, as this node knows.
@@ -96,6 +96,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// Why this node is too ill to serve clients, if it is.
     fn illness(&self) -> Option<Illness> {
+        None
+    }
+    /// Returns why this node holds the output of its programs, if it has done so for too long.
+    fn held_output(&self) -> Option<HeldOutput> {
         None
     }
     /// Returns whether this node drains before a stop.

@@ -160,8 +160,8 @@ impl<'a> Losses<'a> {
             Promise::Quorum => "With `quorum`, no program was told that they had succeeded.",
             Promise::Gated => "With `gated`, no client of the proxy has learned of them.",
             Promise::Nothing => {
-                "Programs may have been told that they had succeeded; `durability: quorum` \
-                 prevents that, and `gated` hides such commits from the proxy's clients."
+                "Programs may have been told that they had succeeded; `durability: gated` hides \
+                 such commits from the proxy's clients, and `quorum` from programs too."
             }
         };
         let (count, dbs, nodes) = (self.count(), list(&dbs), list(&nodes));

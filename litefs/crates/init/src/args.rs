@@ -40,7 +40,7 @@ pub struct Args {
     /// Fly's regions, Compose's services, or the host names of systemd's machines.
     #[arg(long, value_name = "A,B,C", value_delimiter = ',', value_parser = host)]
     regions: Vec<String>,
-    /// The durability of a new cluster. With gated responses wait, and with quorum commits do.
+    /// The durability of a new cluster. The default is gated, where the layout allows it.
     #[arg(long, value_parser = ["async", "gated", "quorum"])]
     durability: Option<String>,
 

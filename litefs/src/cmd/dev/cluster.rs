@@ -96,6 +96,7 @@ impl Cluster {
             "Starting {names}, with durability {}.",
             self.plan.durability
         ));
+        self.plan.durability_note().into_iter().for_each(say);
         let done = self.dir.join(".nodes/setup-status");
         fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
         let script = self.setup_script(&done)?;

@@ -82,7 +82,7 @@ pub(super) struct Args {
     #[arg(long)]
     if_primary: bool,
     /// When commits return: async, gated, quorum or bounded:TIME,COUNT. The default is that of
-    /// litefs.yml, or quorum.
+    /// litefs.yml. Without that file, it is gated for a program, and quorum without one.
     #[arg(long, value_name = "LEVEL")]
     durability: Option<String>,
     /// Take the proxy's rules, write-forwarding and if-primary from this file. The default is

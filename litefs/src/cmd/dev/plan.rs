@@ -29,10 +29,22 @@ pub(super) struct Plan {
     pub(super) candidate_count: usize,
     pub(super) db: DbName,
     pub(super) durability: String,
+    origin: Origin,
     command: Vec<String>,
     is_primary_only: bool,
     proxy: Map<String, Value>,
     write_forwarding: Value,
+}
+
+/// Where the durability comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The flag, or the project's file.
+    User,
+    /// The project's file lacks the key, so its deployment has `async`.
+    MissingKey,
+    /// `litefs dev` has chosen it.
+    Dev,
 }
 
 /// The ports of one region, all on loopback.
@@ -85,18 +97,20 @@ impl Plan {
         let last = project["exec"]
             .as_array()
             .and_then(|entries| entries.last());
-        let of_project = project["durability"].as_str();
-        let default = if project.is_null() { "quorum" } else { "async" };
+        let named = (args.durability.as_deref()).or(project["durability"].as_str());
+        let (durability, origin) = match named {
+            Some(named) => (named, Origin::User),
+            None if !project.is_null() => ("async", Origin::MissingKey),
+            // Without a program there is no proxy.
+            None if args.command.is_empty() => ("quorum", Origin::Dev),
+            None => ("gated", Origin::Dev),
+        };
         let plan = Plan {
             regions,
             candidate_count: args.regions.len(),
             db: db.unwrap_or_else(|| "app.db".parse().expect("the name is valid")),
-            durability: args
-                .durability
-                .as_deref()
-                .or(of_project)
-                .unwrap_or(default)
-                .to_owned(),
+            durability: durability.to_owned(),
+            origin,
             command: args.command.clone(),
             is_primary_only: args.if_primary || last.is_some_and(|e| is_true(&e["if-primary"])),
             proxy,
@@ -138,6 +152,24 @@ impl Plan {
             1 => region.to_string(),
             no => format!("{region}-{no}"),
         }
+    }
+
+    /// Says what a durability costs that the user has not named.
+    pub(super) fn durability_note(&self) -> Option<&'static str> {
+        Some(match (self.origin, self.has_program()) {
+            (Origin::User, _) | (Origin::MissingKey, false) => return None,
+            (Origin::MissingKey, true) => {
+                "A failover can lose commits that clients have seen. Add `durability: gated` to \
+                 litefs.yml: a response then waits one round trip to a majority."
+            }
+            (Origin::Dev, true) => {
+                "A response waits one round trip to a majority, so a failover loses nothing that a \
+                 client saw."
+            }
+            (Origin::Dev, false) => {
+                "Each commit waits one round trip to a majority. A program behind `--` gets gated."
+            }
+        })
     }
 
     pub(super) fn has_program(&self) -> bool {
@@ -196,6 +228,8 @@ impl Plan {
             format!("localhost:{}", site.ports.program).into(),
         );
         proxy.insert("served-by".into(), true.into());
+        let own_choice = (self.origin == Origin::Dev).then_some("far-quorum");
+        let ignored = Vec::from_iter(IGNORED_CHECKS.into_iter().chain(own_choice));
         let config = json!({
             "data": {"dir": site.data.to_string_lossy()},
             "fuse": {"dir": site.mount.to_string_lossy()},
@@ -215,7 +249,7 @@ impl Plan {
             "proxy": self.has_program().then_some(proxy),
             "exec": exec,
             "log": {"timestamp": true},
-            "doctor": {"ignore": IGNORED_CHECKS},
+            "doctor": {"ignore": ignored},
         });
         yaml_serde::to_string(&config).expect("JSON is YAML")
     }
@@ -295,7 +329,35 @@ mod tests {
                 "{other}"
             ]
         );
-        assert_eq!(config.durability, consensus::Durability::Quorum);
+    }
+
+    #[test]
+    fn a_program_behind_the_proxy_is_gated_unless_the_user_or_a_file_says_otherwise() {
+        for (words, project, level, note) in [
+            (&["--", "app"][..], None, "gated", "round trip"),
+            (&[], None, "quorum", "round trip"),
+            (
+                &["--", "app"],
+                Some("exec: app"),
+                "async",
+                "`durability: gated`",
+            ),
+            (&["--", "app"], Some("durability: async"), "async", ""),
+            (&["--durability", "quorum"], None, "quorum", ""),
+        ] {
+            let plan = plan(words, project).unwrap();
+            let said = plan.durability_note().unwrap_or_default();
+            assert_eq!(plan.durability, level);
+            assert!(said.contains(note) && said.is_empty() == note.is_empty());
+        }
+    }
+
+    #[test]
+    fn the_doctor_has_no_finding_about_a_durability_that_the_user_has_not_chosen() {
+        for (words, is_ignored) in [(&[][..], true), (&["--durability", "quorum"], false)] {
+            let ignored = resolved(&plan(words, None).unwrap()).log.ignored_checks;
+            assert_eq!(ignored.contains(&"far-quorum".to_owned()), is_ignored);
+        }
     }
 
     #[test]

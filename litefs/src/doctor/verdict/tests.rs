@@ -3,7 +3,7 @@ use super::*;
 use crate::api::backup::BackupStatus;
 use crate::api::status::DbDiverged;
 use crate::api::status::LeaseLength;
-use crate::base::illness::{Cause, Illness};
+use crate::base::illness::{Cause, HeldOutput, Hold, Illness};
 
 type Change = fn(&mut Status);
 
@@ -16,6 +16,16 @@ fn after(change: Change) -> Verdict {
 fn fill_disk(row: &mut NodeRow) {
     let (cause, why) = (Cause::DiskFull, "the disk is full".to_owned());
     (row.illness, row.ill_for_ms) = (Some(Illness { cause, why }), Some(4000));
+}
+
+fn hold(row: &mut NodeRow, cause: Hold) {
+    row.held_output = Some(HeldOutput::new(cause, vec!["a.db".to_owned()]));
+}
+
+/// Makes n3 a witness, and n2 silent.
+fn lose_second_copy(status: &mut Status, durability: &str) {
+    (status.nodes[2].is_witness, status.durability) = (true, Some(durability.to_owned()));
+    silence(status, 1, None);
 }
 
 fn fail_backup(status: &mut Status) {
@@ -49,6 +59,16 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
         (|s| (0..2).for_each(|i| silence(s, i, None)), Down, "no-majority", "reaches 1 of the 3"),
         (|s| fill_disk(&mut s.nodes[1]), Degraded, "ill-node", "is ill: the disk is full: remove"),
         (|s| { silence(s, 2, None); fill_disk(&mut s.nodes[0]) }, Down, "ill-node silent-voters", "n1"),
+        (|s| hold(&mut s.nodes[0], Hold::Unconfirmed), Down, "held-output", "(a.db): start the voters"),
+        (|s| hold(&mut s.nodes[1], Hold::Uncaptured), Degraded, "held-output", "cannot be captured"),
+        (|s| lose_second_copy(s, "gated"), Down, "no-second-copy silent-voters", "all responses fail"),
+        (|s| lose_second_copy(s, "async"), Degraded, "silent-voters", "if one more fails"),
+        (
+            |s| { one_voter(s, true); s.durability = Some("gated".into()) },
+            Degraded,
+            "quorum-of-one without-vote",
+            "a `gated` commit",
+        ),
         (|s| s.nodes[1].diverged = Some(vec![]), Healthy, "", ""),
         (
             |s| s.nodes[1].diverged = Some(vec![DbDiverged { is_exact: true, ..kept("a.db", Some(5), 1) }]),

@@ -141,6 +141,7 @@ impl Serving {
             target.subscribe(),
         );
         let feeds = Feeds::new(ports.clone());
+        let advising = desk.clone().advise_on_durability(config);
         let table = routes::table(Some(&Handlers {
             server: server.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
@@ -173,6 +174,8 @@ impl Serving {
         let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
         let mut tasks = verifier.start();
         tasks.spawn(backups.clone().follow_role(seat(config, joined)));
+        tasks.spawn(crate::node::output_watch::run(front.clone(), ports.clone()));
+        tasks.spawn(advising);
         Serving {
             front,
             sender,

@@ -29,7 +29,9 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         epoch: 4,
         lag_ms: Some(7),
         illness: None,
+        held_output: None,
         is_draining: false,
+        is_async_chosen: false,
         durability: Some("quorum".to_owned()),
         history: None,
         preferred_region: String::new(),
@@ -240,4 +242,45 @@ fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
     let far = status.nodes.iter().find(|row| row.node.hostname == "far");
     let far = far.map(|row| (row.role, row.primary_round_trip_ms));
     assert_eq!(far, Some((NodeRole::Follower, Some(201))));
+}
+
+#[test]
+fn a_web_program_is_told_of_gated_only_while_no_durability_was_chosen() {
+    use crate::api::findings::Checkup;
+    type Change = fn(&mut NodeStatus);
+    fn file_says(node: &mut NodeStatus, level: &str) {
+        let checkup = node.checkup.insert(Checkup::default());
+        checkup.durability = Some(level.to_owned());
+    }
+    let text = "lease: {type: raft}\nproxy: {addr: ':80', target: 'localhost:81', db: a.db}";
+    let env = crate::config::Env::new([], "a".to_owned());
+    let config = crate::config::parse(text, &Default::default(), &env).unwrap();
+    #[rustfmt::skip]
+    let cases: [(Change, bool, &str); 8] = [
+        (|_| {}, false, "default-async"),
+        (|_| {}, true, ""),
+        (|n| n.durability = Some("gated".into()), false, ""),
+        (|n| n.is_async_chosen = true, false, ""),
+        (|n| n.database_durability = [("a.db".into(), "gated".into())].into(), false, ""),
+        (|n| file_says(n, "async"), false, ""),
+        (|n| file_says(n, "gated"), false, "durability-not-in-force"),
+        (|n| { file_says(n, "gated"); n.is_async_chosen = true }, false, ""),
+    ];
+    for (index, (change, is_witness, expected)) in cases.into_iter().enumerate() {
+        let mut own = primary(1, &[]);
+        (own.durability, own.database_durability) = (Some("async".into()), BTreeMap::new());
+        own.checkup = Some(Checkup {
+            findings: Vec::from_iter(doctor::settings::default_async(&config)),
+            ..Checkup::default()
+        });
+        change(&mut own);
+        let third = NodeStatus {
+            is_witness,
+            ..node(3, &[])
+        };
+        let others = [node(2, &[]), third].map(|it| (it.node.url.clone(), Ok(it)));
+        let findings = put_together(own, others.into()).findings.unwrap();
+        let ids = Vec::from_iter(findings.iter().map(|it| it.id.as_str()));
+        assert_eq!(ids.join(" "), expected, "case {index}");
+    }
 }

@@ -41,13 +41,13 @@ echo q >&3
 ended 0
 says 'The data stays in'
 
-# The next run has the data. With fra and ams near each other, `quorum` costs little.
+# The next run has the data. Without a flag, a program is gated.
 rm out
 "${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd -- python3 notes.py <keys >out &
 started 0
 says '^Ready'
 eventually prints 'hello' curl -sf http://localhost:8081
-prints '^durability +quorum' user litefs status
+prints '^durability +gated' user litefs status
 stop 0
 
 # A program that ends, or a setup that fails, ends the command with the cause.

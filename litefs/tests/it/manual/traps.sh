@@ -7,7 +7,7 @@ proxy="proxy: {addr: ':8080', target: 'localhost:3000', db: app.db}"
 # configure LINES: writes a sound litefs.yml, in which LINES replace the keys that they name.
 configure() {
   printf '%s\n' "$1" "data: {dir: data}" "fuse: {dir: /litefs}" "security: {secret-file: secret}" \
-    "lease: {$lease}" "$proxy" "exec: app /litefs/app.db" "$(accept_this_machine)" |
+    "lease: {$lease}" "$proxy" "durability: gated" "exec: app /litefs/app.db" "$(accept_this_machine)" |
     awk -F: 'NF && !seen[$1]++' >litefs.yml
 }
 # file_has IDS LINES: the file with these lines has exactly these findings.
@@ -29,6 +29,8 @@ file_has stays-up-after-error 'exit-on-error: false'
 file_has debug-log 'fuse: {dir: /litefs, debug: true}'
 file_has short-lease "lease: {$lease, ttl: 300ms}"
 file_has two-voters "lease: {type: raft, advertise-url: 'http://a:1', peers: ['http://a:1', 'http://b:1']}"
+file_has default-async 'durability:'
+file_has '' 'durability: async'
 file_has '' $'skip-sync: true\ndoctor: {ignore: [skip-sync]}'
 
 # machine_has ID LINES [PREFIX...]: this machine has that finding, if the command runs behind PREFIX.

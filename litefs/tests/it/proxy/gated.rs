@@ -342,6 +342,64 @@ fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
 }
 
 #[test]
+fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
+    let health = || get(world.proxies[primary], "/litefs/health", "");
+    wait_for("health", || health().status == 200);
+
+    world.signal(&others, Signal::STOP);
+    let _write = world.send(primary, "POST /?a.db", "unconfirmed");
+    wait_for("the health check to fail", || {
+        health().body.starts_with("held: ")
+    });
+    assert_eq!(health().status, 503);
+    let status = get(node.port, "/v1/status", "").body;
+    for part in [r#""kind":"held-output""#, r#""id":"held-output""#, "(a.db)"] {
+        assert!(status.contains(part), "{part}: {status}");
+    }
+    wait_for("the log", || {
+        node.log().contains("this node cannot respond")
+    });
+
+    world.signal(&others, Signal::CONT);
+    wait_for("health", || health().status == 200);
+    assert!(
+        !get(node.port, "/v1/status", "")
+            .body
+            .contains("held-output")
+    );
+}
+
+#[test]
+fn a_web_program_without_the_key_is_told_the_line_until_a_command_chooses() {
+    let dir = testkit::fixture!();
+    let ports = free_ports(3);
+    let (proxy, program) = (ports[1], ports[2]);
+    let options = Options {
+        keys: format!(
+            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: a.db}}\n"
+        ),
+        ..Options::default()
+    };
+    let mut node = Node::elector(dir.path(), 0, &ports[..1], options);
+    node.spawn();
+    node.wait_until_ready();
+    let is_told = || {
+        get(node.port, "/v1/status", "")
+            .body
+            .contains("default-async")
+    };
+    wait_for("the log", || node.log().contains("Add `durability: gated`"));
+    wait_for("the finding", is_told);
+    let answer = node.ask("POST", "/v1/cluster/durability?value=async");
+    assert!(answer.unwrap().starts_with("HTTP/1.1 200"));
+    wait_for("the finding to end", || !is_told());
+}
+
+#[test]
 fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
     let dir = testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "");

@@ -1,6 +1,7 @@
 //! Finds out what the project runs. A fact comes from a flag, or from the first file that has it.
 
 mod database;
+mod durability;
 mod framework;
 mod mentions;
 mod placement;
@@ -34,6 +35,8 @@ pub(crate) struct App {
     /// Variables that the program needs in addition.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) placement: Placement,
+    /// Nothing if the project's own litefs.yml keeps what it has.
+    pub(crate) durability: Option<String>,
     pub(crate) mount: String,
     pub(crate) data_dir: String,
 }
@@ -54,6 +57,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     let ports = ports::find(inputs, &framework, program.as_ref(), reasons);
     let databases = database::find(inputs, &framework, program.as_ref(), reasons);
     let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
+    let durability = durability::choose(inputs, &regions, reasons);
     let mut env = databases.env.clone();
     if let (Some(program), Some(ports)) = (&program, ports) {
         env.extend(program::variables(
@@ -73,6 +77,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         databases,
         env,
         placement,
+        durability,
         mount: own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned()),
         data_dir: data_dir(inputs),
     };

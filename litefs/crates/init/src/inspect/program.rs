@@ -24,7 +24,7 @@ pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reaso
         return reasons.lack("command", remedy);
     }
     reasons.say("command", "as it is", &format!("{path} is yours"));
-    let flags = "command migrate user runs-on database database-env durability".split(' ');
+    let flags = "command migrate user runs-on database database-env".split(' ');
     for flag in flags.filter(|flag| inputs.flag(flag).is_some()) {
         reasons.warn(format!("--{flag} has no effect: edit {path}."));
     }

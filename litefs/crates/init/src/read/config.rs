@@ -39,11 +39,16 @@ impl OwnConfig {
         !self.keys[section][key].is_null()
     }
 
+    /// Returns the value of a key that has no section.
+    pub(crate) fn top(&self, key: &str) -> Option<String> {
+        Some(unmask_braces(&scalar(&self.keys[key])?))
+    }
+
     /// Returns a key's value, with its variables as they are written.
     pub(crate) fn get(&self, section: &str, key: &str) -> Option<String> {
         let value = &self.keys[section][key];
         let text = scalar(value).or(value.as_bool().map(|flag| flag.to_string()))?;
-        Some(text.replace(OPEN, "{").replace(CLOSE, "}"))
+        Some(unmask_braces(&text))
     }
 
     /// Tells whether the file is one of LiteFS 0.5, or has a fixed primary.
@@ -74,6 +79,10 @@ impl OwnConfig {
 
 const OPEN: char = '\u{e000}';
 const CLOSE: char = '\u{e001}';
+
+fn unmask_braces(text: &str) -> String {
+    text.replace(OPEN, "{").replace(CLOSE, "}")
+}
 
 fn mask_braces(text: &str) -> String {
     let mut parts = text.split("${");

@@ -32,7 +32,7 @@ pub(super) fn file(
 ) -> Result<Output, Error> {
     let output = match &cx.inputs.config {
         Some(own) => adapted(cx, own, reasons),
-        None => Output::text("litefs.yml", new(cx, reasons), "the same on all nodes"),
+        None => Output::text("litefs.yml", new(cx), "the same on all nodes"),
     };
     let variables = cx.inputs.variables();
     let of_program = variables.iter().map(|it| (&*it.name, &*it.value));
@@ -43,16 +43,9 @@ pub(super) fn file(
     Ok(output)
 }
 
-fn new(cx: &Context<'_>, reasons: &mut Reasons) -> String {
+fn new(cx: &Context<'_>) -> String {
     let app = cx.app;
-    let durability = cx.inputs.flag("durability").map(|flag| flag.value);
-    let durability = durability.as_deref().unwrap_or("async");
-    let reason = match durability {
-        "async" => "a failover can lose the last commits; --durability gated protects web programs",
-        "gated" => "responses wait for a majority; without the proxy, use quorum",
-        _ => "each commit waits for a majority of the voters",
-    };
-    reasons.say("durability", durability, reason);
+    let durability = app.durability.as_deref().unwrap_or_default();
     let names: Vec<String> = app.databases.names.iter().map(|it| text(it)).collect();
     let mut more = String::new();
     if let Some(path) = app.placement.always_forward {
@@ -113,6 +106,9 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
             "as it is",
             &format!("the peers in {} must name these nodes", own.path),
         );
+    }
+    if let Some(durability) = &cx.app.durability {
+        new = new.with_section("durability", &format!("durability: {durability}\n"));
     }
     for section in ["tracing", "backup"].into_iter().filter(|it| own.has(it)) {
         new = new.with_section(section, "");

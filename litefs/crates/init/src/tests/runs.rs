@@ -48,6 +48,50 @@ fn a_second_run_without_flags_changes_nothing() {
 }
 
 #[test]
+fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
+    for (flags, level, reason) in [
+        ("", "gated", "one round trip"),
+        ("--target kubernetes", "gated", "one round trip"),
+        ("--target fly --regions fra,ams", "gated", "one round trip"),
+        ("--target systemd --regions a,b", "async", "witness"),
+        (
+            "--regions a,b --durability gated",
+            "gated",
+            "one round trip",
+        ),
+        ("--durability async", "async", "can lose"),
+    ] {
+        let dir = Dir::with(&NODE);
+        let report = dir.init(flags);
+        assert_eq!(report.value("durability"), level, "{flags}");
+        assert!(report.says(reason), "{flags}");
+        dir.assert_has("litefs.yml", &[&format!("\ndurability: {level} ")]);
+    }
+}
+
+#[test]
+fn a_projects_own_file_gets_gated_only_with_a_proxy_and_without_a_durability() {
+    let proxy = "proxy: {addr: ':8080', target: 'localhost:3000', db: a.db}\n";
+    for (keys, is_gated) in [
+        (format!("{proxy}lease: {{type: consul}}\n"), true),
+        (format!("{proxy}lease: {{type: raft}}\n"), true),
+        (
+            format!("{proxy}lease: {{type: raft, witness: '${{W}}'}}\n"),
+            false,
+        ),
+        (format!("{proxy}durability: async\n"), false),
+        ("lease: {type: raft}\n".to_owned(), false),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.write("litefs.yml", format!("exec: app\n{keys}"));
+        assert_eq!(dir.init("").0["outcome"], "written", "{keys}");
+        let text = dir.read("litefs.yml");
+        assert_eq!(text.contains("durability: gated"), is_gated, "{text}");
+        assert_eq!(dir.init("").0["outcome"], "up-to-date", "{keys}");
+    }
+}
+
+#[test]
 fn a_new_region_changes_only_the_compose_file() {
     let dir = Dir::with(&NODE);
     dir.init("");
