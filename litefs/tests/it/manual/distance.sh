@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # `litefs doctor` says what the distance between the voters costs, with either durability.
-litefs dev --dir cluster >out &
+litefs dev --dir cluster --durability quorum >out &
 started 0
 eventually grep '^Ready' out
 eventually finds far-quorum litefs doctor

@@ -214,7 +214,7 @@ fn a_configuration_of_litefs_0_5_gets_an_election_and_keeps_the_rest() {
     let parts = [
         kept,
         "type: raft",
-        "== PRIMARY_REGION}\n\n# the program\nexec: app\nsecurity:",
+        "== PRIMARY_REGION}\n\n# the program\nexec: app\ndurability: gated\nsecurity:",
     ];
     dir.assert_has("a/litefs.yml", &parts);
     assert!(!dir.read("a/litefs.yml").contains("consul"));

@@ -51,7 +51,11 @@ fn a_second_run_without_flags_changes_nothing() {
 fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
     for (flags, level, reason) in [
         ("", "gated", "one round trip"),
-        ("--target kubernetes", "gated", "one round trip"),
+        (
+            "--target kubernetes --app-image a",
+            "gated",
+            "one round trip",
+        ),
         ("--target fly --regions fra,ams", "gated", "one round trip"),
         ("--target systemd --regions a,b", "async", "witness"),
         (
@@ -62,7 +66,7 @@ fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
         ("--durability async", "async", "can lose"),
     ] {
         let dir = Dir::with(&NODE);
-        let report = dir.init(flags);
+        let report = dir.init(&format!("--command app --port 81 --database a.db {flags}"));
         assert_eq!(report.value("durability"), level, "{flags}");
         assert!(report.says(reason), "{flags}");
         dir.assert_has("litefs.yml", &[&format!("\ndurability: {level} ")]);
