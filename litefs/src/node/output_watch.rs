@@ -34,7 +34,8 @@ pub(super) async fn run(front: Arc<Front>, ports: Arc<Ports>) {
 /// Returns the databases that a mark waits for.
 fn databases(ports: &Ports, cause: Hold) -> Vec<String> {
     let found = ports.store.matching(|db: &Db| match cause {
-        Hold::Uncaptured => db.is_writable() && db.gate().is_on() && !db.primary().has_no_news(),
+        _ if !db.gate().is_in_marks() => false,
+        Hold::Uncaptured => db.is_writable() && !db.primary().has_no_news(),
         Hold::Unconfirmed => db.gate().is_ahead(),
     });
     found.iter().map(|db| db.name().to_string()).collect()
