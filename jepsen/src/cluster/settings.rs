@@ -11,6 +11,9 @@ use crate::workload::{self, Workloads};
 /// A node under a quota of CPU asks for a longer lease, and a failover waits for its end.
 const SMALL_ALLOWANCE: Duration = Duration::from_secs(5);
 
+/// A large report follows each failover, and all responses wait until it is confirmed.
+const REPORT_ALLOWANCE: Duration = Duration::from_secs(5);
+
 /// The program under test, and how it is started.
 #[derive(Debug, Clone)]
 pub(crate) struct Daemon {
@@ -46,7 +49,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns what the distance and small machines may add to a failover and the commit after it.
+    /// Returns what distance, reports and small machines may add to a failover and the next commit.
     pub(crate) fn allowance(&self) -> Duration {
         let largest = if self.is_large() {
             workload::most_mib() << 20
@@ -56,7 +59,10 @@ impl Settings {
         let largest = usize::try_from(largest).unwrap_or(0);
         let distance = self.options.distance.as_ref();
         let for_distance = distance.map_or(Duration::ZERO, |distance| distance.allowance(largest));
-        for_distance + SMALL_ALLOWANCE * u32::from(self.options.is_small)
+        let has_reports = self.workload.has(&workload::shop::LARGE_REPORTS);
+        for_distance
+            + REPORT_ALLOWANCE * u32::from(has_reports)
+            + SMALL_ALLOWANCE * u32::from(self.options.is_small)
     }
 
     /// Returns whether transactions have megabytes.

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -18,6 +19,8 @@ const NUMBER_PAUSE_MS: u64 = 400;
 const TENANT_PAUSE_MS: u64 = 3000;
 /// One of so many requests is for a report, apart from those after a change of the primary.
 const REPORTS: u64 = 200;
+/// The proxy waits longer for a large transaction than for others.
+const REPORT_PATIENCE: Duration = Duration::from_secs(15);
 
 pub(super) struct Customer {
     pub(super) setup: Setup,
@@ -30,6 +33,9 @@ impl Customer {
     /// Returns the body of a response with the status 200.
     fn post(&self, route: &str, name: &str) -> Result<String> {
         let mut connection = self.setup.connect(self.node)?;
+        if route == "report" {
+            (connection.get_ref()).set_read_timeout(Some(REPORT_PATIENCE))?;
+        }
         let request =
             format!("POST /shop/{route}/{name} HTTP/1.1\r\nHost: app\r\nContent-Length: 0\r\n\r\n");
         connection.get_ref().write_all(request.as_bytes())?;

@@ -71,7 +71,8 @@ fn take_number(path: &Path, is_large: bool) -> rusqlite::Result<i64> {
     let number: i64 = tx.query_row(take, [], |row| row.get(0))?;
     if is_large {
         // Each page changes, and narrow links can still carry it.
-        let write = "REPLACE INTO report VALUES(0, printf('%.*c', ?1, char(65 + ?2 % 26)))";
+        let write = "INSERT INTO report VALUES(0, printf('%.*c', ?1, char(65 + ?2 % 53)))
+                     ON CONFLICT DO UPDATE SET text = excluded.text";
         tx.execute(write, [REPORT_LEN, number])?;
     }
     tx.commit()?;
