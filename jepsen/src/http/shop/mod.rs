@@ -103,7 +103,7 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    /// Starts those that the workloads name. Each node gets one of each kind.
+    /// Starts those that the workloads name.
     pub(crate) fn start(cluster: &Cluster, setup: &Setup) -> Result<Shop> {
         let (workloads, shared) = (&cluster.settings.workload, Arc::<Shared>::default());
         shared.receipts().sources = sources(workloads).into_iter().map(String::from).collect();
@@ -120,8 +120,12 @@ impl Shop {
                 node,
                 dice: dice(kind),
             };
-            for (kind, db) in (2..).zip(sources(workloads)) {
-                let (customer, has_reports) = (customer(kind), workloads.has(&LARGE_REPORTS));
+            // With two customers, a former primary and the next one each give out one number before
+            // the report. Only then are they at the same position.
+            let has_reports = workloads.has(&LARGE_REPORTS);
+            let takes_numbers = !has_reports || node < 2;
+            for (kind, db) in (2..).zip(sources(workloads)).filter(|_| takes_numbers) {
+                let customer = customer(kind);
                 threads.push((cluster.hub).spawn(move || customer.take_numbers(db, has_reports)));
             }
             if workloads.has(&TENANTS) {
