@@ -616,7 +616,8 @@ pub(crate) fn regions(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
-/// Runs so many for `durability: gated`, and repeats a run as the slice does. Returns whether all was well.
+/// Runs so many for `durability: gated`, and repeats a run as the slice does. Returns whether all
+/// was well.
 pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let far = GATED_FAR.repeat(GATED_FAR_SEEDS).into_iter();
     let cells = far.chain(gated_cells()).cycle().take(runs);

@@ -2,7 +2,7 @@
 //!
 //! | `POST /shop/...` | does | response |
 //! |---|---|---|
-//! | `number/DB` | increments the counter, or claims the oldest job and queues a new one | the number and the process id |
+//! | `number/DB` | increments the counter, or claims a job and queues one | number, process id |
 //! | `report/DB` | the same in a large transaction | the same |
 //! | `copy/NAME` | copies the template | nothing |
 //! | `rename/NAME` | copies it under another name, and renames it | nothing |
