@@ -35,6 +35,8 @@ pub(crate) struct Options {
     pub(crate) distance: Option<Distance>,
     /// Each machine has a control group (`group`), and a small disk.
     pub(crate) is_small: bool,
+    /// The cluster begins with the other version.
+    pub(crate) begins_with_other: bool,
 }
 
 impl Options {
@@ -59,6 +61,7 @@ impl Options {
                 links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
             }),
             is_small: asked.is_small || faults.iter().any(|f| f.is_busy),
+            begins_with_other: faults.iter().any(|f| f.name == "upgrade"),
         }
     }
 
@@ -81,7 +84,7 @@ impl Options {
     }
 }
 
-/// Draws the interval of the backup, for three runs of four. An older release has no backups.
+/// Draws the interval of the backup, for three runs of four. A downgrade need not keep it.
 fn draw_backup(seed: u64, asked: &Asked, faults: &[Fault]) -> Option<&'static str> {
     let mut dice = Dice::new(seed ^ 0xbac0);
     let is_drawn = dice.below(4) != 0 && faults.iter().all(|f| f.name != "versions");

@@ -21,6 +21,7 @@ mod first_sync;
 mod incidents;
 mod logs;
 mod metrics;
+mod output_watch;
 mod phases;
 mod privileges;
 mod programs;
