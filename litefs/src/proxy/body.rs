@@ -243,9 +243,13 @@ pub(super) struct AnswerBody {
     _in_flight: Option<InFlight>,
     running: Option<Running>,
     map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
+    /// The last poll gave a frame, which may still be in hyper's buffer.
+    is_unflushed: bool,
 }
 
 enum Kind {
+    /// The body has failed, and the next poll says so.
+    Broken(Option<BodyError>),
     Ours(Option<Bytes>),
     Theirs(Incoming),
     /// The body of this node's program, behind its gate.
@@ -272,6 +276,7 @@ impl AnswerBody {
             map_trailers: None,
             deadline: None,
             busy: None,
+            is_unflushed: false,
         }
     }
 
@@ -338,10 +343,20 @@ impl Body for AnswerBody {
             )));
         }
         let polled = match &mut this.kind {
+            Kind::Broken(error) => Poll::Ready(error.take().map(Err)),
             Kind::Ours(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Kind::Theirs(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Kind::Held(body) => Pin::new(&mut **body).poll_frame(cx),
         };
+        let is_frame = matches!(polled, Poll::Ready(Some(Ok(_))));
+        if std::mem::replace(&mut this.is_unflushed, is_frame)
+            && let Poll::Ready(Some(Err(error))) = polled
+        {
+            // hyper drops its buffer at an error. It writes the buffer out while a body is pending.
+            this.kind = Kind::Broken(Some(error));
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         polled.map_ok(|frame| match this.map_trailers.zip(frame.trailers_ref()) {
             Some((map, trailers)) => Frame::trailers(map(trailers)),
             None => frame,
@@ -350,6 +365,7 @@ impl Body for AnswerBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.kind {
+            Kind::Broken(_) => false,
             Kind::Ours(text) => text.is_none(),
             Kind::Theirs(body) => body.is_end_stream(),
             Kind::Held(body) => body.is_end_stream(),
@@ -359,6 +375,7 @@ impl Body for AnswerBody {
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             Kind::Ours(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Kind::Broken(_) => SizeHint::default(),
             // In HTTP/1.1, a body of known length has no trailers.
             _ if self.map_trailers.is_some() => SizeHint::default(),
             Kind::Held(body) => body.size_hint(),

@@ -19,12 +19,15 @@ pub(super) struct FakeNode {
     hides_last: AtomicBool,
     /// The next `is_seen` ends this node's role, and with it the last commit.
     pub(super) is_being_demoted: AtomicBool,
+    /// Marks wait while this is `false`.
+    pub(super) is_confirming: watch::Sender<bool>,
 }
 
 impl FakeNode {
     pub(super) fn new() -> Arc<FakeNode> {
         crate::survive_broken_pipes();
         Arc::new(FakeNode {
+            is_confirming: watch::Sender::new(true),
             dbs: Mutex::default(),
             hub: ChangeHub::new(),
             primary: watch::Sender::new(Primary::Unknown),
@@ -121,6 +124,14 @@ impl ProxyNode for FakeNode {
 
     fn may_come(&self, _: &DbName) -> bool {
         true
+    }
+
+    fn mark(&self) -> Option<super::Marking> {
+        let is_held = !*self.is_confirming.borrow();
+        let mut is_confirming = is_held.then(|| self.is_confirming.subscribe())?;
+        let confirming: super::Confirming =
+            Box::pin(async move { is_confirming.wait_for(|it| *it).await.is_ok() });
+        Some(Box::pin(std::future::ready(confirming)))
     }
 
     fn is_captured(&self, _: &DbName) -> bool {

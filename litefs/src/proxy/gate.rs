@@ -14,13 +14,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body, Frame, SizeHint};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
-use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::body::BodyError;
 use super::port::{Confirming, Marking, ProxyNode};
@@ -29,8 +28,9 @@ use crate::base::timeouts::COMMIT_PATIENCE;
 
 /// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
 const LEAST_LEN: usize = 1 << 10;
-/// Bytes that are read at a time from an upgraded connection.
-const READ_LEN: usize = 8 << 10;
+
+/// The bytes that come from the program on an upgraded connection.
+pub(super) type Chunks = BoxStream<'static, Result<Bytes, BodyError>>;
 
 /// How often a wait for a snapshot checks that it still has a reason.
 const LOOK: std::time::Duration = std::time::Duration::from_millis(500);
@@ -89,15 +89,9 @@ impl Gate {
     }
 
     /// Holds the bytes that the program sends on an upgraded connection. It parses none of them.
-    pub(super) fn upgraded(
-        self,
-        program: impl AsyncRead + AsyncWrite + Send + 'static,
-    ) -> impl AsyncRead + AsyncWrite + Send + Unpin {
-        let (read, write) = tokio::io::split(program);
-        let frames = ReaderStream::with_capacity(read, READ_LEN).map_ok(Frame::data);
-        let held = Held::new(Some(StreamBody::new(frames)), self);
-        let chunks = held.into_data_stream().map_err(std::io::Error::other);
-        tokio::io::join(StreamReader::new(chunks), write)
+    pub(super) fn upgraded(self, chunks: Chunks) -> Chunks {
+        let frames = StreamBody::new(chunks.map_ok(Frame::data));
+        Box::pin(Held::new(Some(frames), self).into_data_stream())
     }
 }
 
@@ -222,7 +216,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
         if let Some(confirming) = &mut first.confirming
             && !ready!(confirming.poll_unpin(cx))
         {
-            // An error makes hyper break the connection off, so the body does not look complete.
+            // An error breaks the response off, so that it does not look complete (`socket`).
             (this.source, this.len) = (None, 0);
             this.queue.clear();
             let error = "no majority has confirmed what the program could see";

@@ -43,6 +43,7 @@ mod room;
 mod rules;
 mod server;
 mod sessions;
+mod socket;
 mod spans;
 #[cfg(test)]
 mod tests;

@@ -5,21 +5,17 @@
 //! disconnected.
 
 use std::future::Future;
-use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsFd as _;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -27,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::body::AnswerBody;
 use super::handle::Proxy;
+use super::socket::Socket;
 use crate::net::{Clients, Slot, begins_with_http2, listen};
 
 /// Connections at a time; more wait in the kernel's backlog.
@@ -44,9 +41,6 @@ const DRAIN: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(15);
 const ASKED_EVERY: Duration = Duration::from_secs(5);
 const ASKED_TIMES: u32 = 3;
-/// For how long, and how much of it, is read what a client goes on to send after its last answer.
-const LINGER: Duration = Duration::from_secs(10);
-const LINGER_LEN: u64 = 256 << 20;
 /// An answer of which something still leaves ends by itself at `proxy.write-timeout`; this much
 /// later, its connection does.
 const STUCK: Duration = Duration::from_secs(1);
@@ -142,21 +136,18 @@ async fn connection(
         () = stop.cancelled() => return,
     };
     let activity = Arc::new(Activity::new(is_http2));
-    let (tcp, write) = tcp.into_split();
-    let read = Watched {
-        tcp,
-        activity: activity.clone(),
-        has_ended: false,
-        slot: Arc::new(slot),
-    };
-    let io = TokioIo::new(tokio::io::join(read, write));
+    let io = TokioIo::new(Socket::new(tcp, activity.clone(), slot));
     let service = service_fn({
         let activity = activity.clone();
         move |request: Request<Incoming>| {
             let busy = Busy::new(activity.clone());
             let proxy = proxy.clone();
             async move {
+                let lacks_chunks = request.version() == Version::HTTP_10;
                 let answer = proxy.serve(request, client).await;
+                if lacks_chunks && answer.body().size_hint().exact().is_none() {
+                    (busy.activity.is_delimited_by_close).store(true, Ordering::Relaxed);
+                }
                 Ok::<Response<AnswerBody>, std::convert::Infallible>(
                     answer.map(|body| body.holding(busy)),
                 )
@@ -235,9 +226,10 @@ struct Limits {
 
 /// What a connection is at.
 #[derive(Debug)]
-struct Activity {
+pub(super) struct Activity {
     state: Mutex<State>,
     is_http2: bool,
+    is_delimited_by_close: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -265,10 +257,16 @@ impl Activity {
                 idle_since: now,
             }),
             is_http2,
+            is_delimited_by_close: AtomicBool::new(false),
         }
     }
 
-    fn received(&self) {
+    /// Returns whether only the close tells the client where the response ends.
+    pub(super) fn is_delimited_by_close(&self) -> bool {
+        self.is_delimited_by_close.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn received(&self) {
         if self.is_http2 {
             return; // pings, among others
         }
@@ -336,60 +334,6 @@ impl Drop for Busy {
             state.under_way.swap_remove(ours);
         }
         state.idle_since = Instant::now();
-    }
-}
-
-/// A socket that tells when something came in, and has its slot for as long as it lives, as a
-/// WebSocket too.
-struct Watched {
-    tcp: OwnedReadHalf,
-    activity: Arc<Activity>,
-    /// The client sends no more.
-    has_ended: bool,
-    slot: Arc<Slot>,
-}
-
-impl Drop for Watched {
-    fn drop(&mut self) {
-        if self.has_ended {
-            return;
-        }
-        // Without a descriptor to spare, it just ends.
-        if let Ok(same) = self.tcp.as_ref().as_fd().try_clone_to_owned()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn(linger(same.into(), self.slot.clone()));
-        }
-    }
-}
-
-/// Ends a connection once its client has stopped sending. If something came in that nobody reads,
-/// the kernel would tell the client that the connection broke, and the answer would be lost to it.
-async fn linger(tcp: std::net::TcpStream, slot: Arc<Slot>) {
-    let Ok(mut tcp) = TcpStream::from_std(tcp) else {
-        return;
-    };
-    // Who has closed already has all it wants.
-    let _ = tcp.shutdown().await;
-    let mut rest = tcp.take(LINGER_LEN);
-    let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
-    drop(slot);
-}
-
-impl AsyncRead for Watched {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let polled = Pin::new(&mut self.tcp).poll_read(cx, buf);
-        if buf.filled().len() > before {
-            self.activity.received();
-        } else if polled.is_ready() {
-            self.has_ended = true;
-        }
-        polled
     }
 }
 

@@ -364,3 +364,76 @@ fn a_response_names_its_node_only_if_the_operator_wants_that() {
         }
     }
 }
+
+/// Returns the body of a response up to the end of its connection, and whether that was a reset.
+fn read_to_the_end(mut tcp: TcpStream) -> (String, bool) {
+    read_head(&mut tcp).unwrap();
+    let mut body = Vec::new();
+    let error = tcp.read_to_end(&mut body).err().map(|error| error.kind());
+    let is_reset = error == Some(std::io::ErrorKind::ConnectionReset);
+    assert!(is_reset || error.is_none(), "{error:?}");
+    (String::from_utf8(body).unwrap(), is_reset)
+}
+
+const FIRST_CHUNK: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n";
+
+#[test]
+fn only_a_whole_response_of_http_1_0_ends_with_an_orderly_close() {
+    for (end, is_reset) in [("0\r\n\r\n", false), ("", true), ("no chunk\r\n", true)] {
+        let site = site(
+            |_| {},
+            move |_, mut tcp| {
+                tcp.write_all([FIRST_CHUNK, end].concat().as_bytes())
+                    .unwrap()
+            },
+        );
+        let got = read_to_the_end(site.connect("GET / HTTP/1.0"));
+        assert_eq!(got, ("half".to_owned(), is_reset), "{end:?}");
+    }
+}
+
+#[test]
+fn a_response_of_http_1_0_that_takes_too_long_ends_with_a_reset() {
+    let site = site(
+        |config| config.timeouts.write = Some(Duration::from_secs(2)),
+        |_, mut tcp| {
+            tcp.write_all(FIRST_CHUNK.as_bytes()).unwrap();
+            let _ = tcp.read(&mut [0]);
+        },
+    );
+    let got = read_to_the_end(site.connect("GET / HTTP/1.0"));
+    assert_eq!(got, ("half".to_owned(), true));
+}
+
+#[test]
+fn an_upgraded_connection_delivers_held_bytes_whatever_has_ended_it() {
+    for loses_role in [false, true] {
+        let site = site(
+            |config| config.routing.always_forward = vec![config::PathPattern::new("/*".into())],
+            move |node, mut tcp| {
+                let head = "HTTP/1.1 101 Go\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n";
+                tcp.write_all(head.as_bytes()).unwrap();
+                tcp.read_exact(&mut [0]).unwrap();
+                node.is_confirming.send_replace(false);
+                tcp.write_all(b"last").unwrap();
+                if loses_role {
+                    let _ = std::io::copy(&mut tcp, &mut std::io::sink());
+                }
+            },
+        );
+        let mut tcp = site.connect("GET / HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: a");
+        assert!(read_head(&mut tcp).unwrap().starts_with("HTTP/1.1 101"));
+        while site.node.is_confirming.receiver_count() == 0 {
+            tcp.write_all(b"more").unwrap();
+        }
+        if loses_role {
+            site.node.set_primary(Primary::Unknown);
+        }
+        // This is more than all buffers hold, so the proxy has tried to pass it on.
+        tcp.write_all(&vec![0; 32 << 20]).unwrap();
+        site.node.is_confirming.send_replace(true);
+        let mut got = String::new();
+        tcp.read_to_string(&mut got).unwrap();
+        assert_eq!(got, "last", "{loses_role}");
+    }
+}
