@@ -7,10 +7,11 @@
 //!
 //! 1. lets the kernel write back its cache, if programs have written to it (`cache::drain`);
 //! 2. ends the connection, and releases the directory below the mount ([`BareDir`](crate::BareDir));
-//! 3. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
-//! 4. saves the cached pages that the backing files still lack (`cache::rescue`).
+//! 3. runs the owner's last step, which ends the writes that passthrough would go on serving;
+//! 4. closes the daemon's descriptors, which it shares (`CLONE_FILES` in clone(2));
+//! 5. saves the cached pages that the backing files still lack (`cache::rescue`).
 //!
-//! A daemon with such a cache does not end before the guard (`cache::holder`).
+//! The daemon does not end before the guard (`cache::holder`).
 //! `last_resort` covers some of the cases in which the guard is killed too.
 //!
 //! The guard waits for a robust mutex that the daemon holds. The kernel releases such a mutex
@@ -76,6 +77,10 @@ impl Guard {
     /// mount if that is protected. The guard keeps `held` open until it is done, so that the next
     /// daemon can wait for a lock on it. Both must stay open for as long as the guard lives.
     ///
+    /// `last_step` runs in the guard, after the connection has ended, and while the daemon's files
+    /// are still open. The guard is the child of a process with threads, so the step may only make
+    /// system calls: it must not allocate, lock or log.
+    ///
     /// # Errors
     /// When no process can be made.
     pub fn start(
@@ -83,6 +88,7 @@ impl Guard {
         connection: Option<u32>,
         bare: Option<BorrowedFd<'_>>,
         held: Option<BorrowedFd<'_>>,
+        last_step: Option<&dyn Fn()>,
     ) -> io::Result<Guard> {
         let daemon = rustix::process::getpid();
         if !is_lasting_thread() {
@@ -106,7 +112,7 @@ impl Guard {
         match unsafe { fork_with_descriptors() } {
             -1 => Err(io::Error::last_os_error()),
             // SAFETY: we are the only thread of a new process.
-            0 => unsafe { watch(&watched) },
+            0 => unsafe { watch(&watched, last_step) },
             pid => Ok(Guard { pid, abort }),
         }
     }
@@ -206,7 +212,7 @@ unsafe fn fork_with_descriptors() -> libc::pid_t {
 
 /// # Safety
 /// In a process of its own, with `life` from [`lock_until_death`].
-unsafe fn watch(watched: &Watched) -> ! {
+unsafe fn watch(watched: &Watched, last_step: Option<&dyn Fn()>) -> ! {
     // SAFETY: system calls with arguments that live through them. The daemon's threads never return
     // from the kernel once the mutex is free, so they do not miss their descriptors.
     unsafe {
@@ -247,6 +253,10 @@ unsafe fn watch(watched: &Watched) -> ! {
             end_connection();
         }
         crate::bare_dir::release_raw(watched.bare);
+        if let Some(last_step) = last_step {
+            close_network_sockets();
+            last_step();
+        }
         let kept = watched.holder.into_iter().flat_map(Holder::descriptors);
         watched.list.close_others(kept.chain([watched.held]));
         let deadline = Instant::now() + THREADS_WAIT;
@@ -269,22 +279,35 @@ unsafe fn watch(watched: &Watched) -> ! {
 /// # Safety
 /// The daemon must have died.
 unsafe fn close_network_sockets() {
-    let how = OFlags::RDONLY | OFlags::DIRECTORY;
-    // After an error, the sockets are closed with the other descriptors.
+    // Sockets that this misses are closed with the other descriptors.
+    for_each_descriptor(|fd, _| {
+        if matches!(
+            socket_domain(fd),
+            Ok(AddressFamily::INET | AddressFamily::INET6)
+        ) {
+            // SAFETY: the guard itself uses no such socket.
+            unsafe { libc::close(fd.as_raw_fd()) };
+        }
+    });
+}
+
+/// Calls `visit` with each descriptor of this process, and with the path of its link in `/proc`.
+/// This only makes system calls. A descriptor that another thread closes meanwhile may be included.
+pub fn for_each_descriptor(mut visit: impl FnMut(BorrowedFd<'_>, &[u8])) {
+    let how = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let Ok(dir) = rustix::fs::open(c"/proc/thread-self/fd", how, Mode::empty()) else {
         return;
     };
     let mut buffer = [MaybeUninit::uninit(); 4096];
-    let mut entries = RawDir::new(dir, &mut buffer);
+    let mut path = [0_u8; libc::PATH_MAX as usize];
+    let mut entries = RawDir::new(&dir, &mut buffer);
     while let Some(Ok(entry)) = entries.next() {
-        let name = entry.file_name().to_str().unwrap_or_default();
-        let Ok(fd) = name.parse() else { continue };
-        // SAFETY: the descriptor is open, and the guard itself uses no such socket.
-        unsafe {
-            let domain = socket_domain(BorrowedFd::borrow_raw(fd));
-            if matches!(domain, Ok(AddressFamily::INET | AddressFamily::INET6)) {
-                libc::close(fd);
-            }
+        let name = entry.file_name();
+        if let Ok(fd) = name.to_str().unwrap_or_default().parse()
+            && let Ok(len) = rustix::fs::readlinkat_raw(&dir, name, &mut path[..])
+        {
+            // SAFETY: the descriptor was open a moment ago, and `visit` cannot keep it.
+            visit(unsafe { BorrowedFd::borrow_raw(fd) }, &path[..len]);
         }
     }
 }

@@ -42,7 +42,7 @@ pub use cache::holder::{also_on_main_thread, run_daemon};
 pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
 pub use gate::Gate;
-pub use guard::{Guard, abort_connection};
+pub use guard::{Guard, abort_connection, for_each_descriptor};
 pub use last_resort::end_dead_connections;
 pub use mirror::KEEP_FILE_ATTRIBUTES;
 pub use mount::{

@@ -52,6 +52,7 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
         && crate::passthrough::probe(&options.backing)
             .inspect_err(|error| tracing::debug!(%error, "no passthrough"))
             .is_ok();
+    crate::cache::holder::Holder::start_once();
     let thread_count = options.threads.max(2) + if passthrough { 0 } else { KEPT_THREADS };
     let fs = MirrorFs::new(volume.clone(), options, passthrough, thread_count)?;
     let invalidator = fs.invalidator();

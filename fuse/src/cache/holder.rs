@@ -1,4 +1,5 @@
-//! The thread `holder`: keeps a killed daemon from ending before its guard has saved the cache.
+//! The thread `holder`: keeps a killed daemon from ending before its guard has saved the cache,
+//! or has ended the writes of programs.
 //!
 //! systemd and a container's kernel kill the guard as soon as the daemon has ended. A process has
 //! ended only when all its threads have, so one thread needs a wait that a kill cannot end:
@@ -92,7 +93,7 @@ pub(crate) struct Holder {
 
 impl Holder {
     /// Starts the holder of this process, unless it runs. Call it before the mount is used.
-    pub(super) fn start_once() {
+    pub(crate) fn start_once() {
         let warn = |error: &io::Error| {
             tracing::warn!(
                 %error,
@@ -182,7 +183,7 @@ fn check_kernel() {
         Ok(true) => {}
         Ok(false) => tracing::warn!(
             "this kernel does not let a killed daemon wait for its guard: if this process is killed \
-             under systemd or in a container, the last commits may be lost; use passthrough, \
+             under systemd or in a container, the last commits may be lost; use \
              `synchronous=FULL` or `durability: quorum`"
         ),
         Err(error) => tracing::warn!(

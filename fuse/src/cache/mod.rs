@@ -114,7 +114,6 @@ struct Written {
 impl Cache {
     /// Starts the thread that closes files and writes them back. It ends with the cache.
     pub(crate) fn start(mount_point: &Path, kernel: Kernel) -> io::Result<Arc<Cache>> {
-        holder::Holder::start_once();
         let (jobs, queue) = mpsc::channel();
         let cache = Arc::new(Cache {
             mount_point: std::path::absolute(mount_point)?,

@@ -23,7 +23,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
+use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader, refuse};
 
 /// The part of a database's header that changes: page size, versions, and the change counter.
 const CHANGED: Range<usize> = 16..28;
@@ -50,10 +50,10 @@ pub(super) type IndexHeaders = [u8; 2 * HEADER_LEN];
 /// Returns headers that SQLite refuses, in place of valid ones. Invalid headers need no change:
 /// SQLite tries to rebuild the wal-index then, and fails on the dead mount.
 pub(super) fn refused_headers(copies: &IndexHeaders) -> Option<IndexHeaders> {
-    let header = WalIndexHeader::decode_copies(copies)
-        .ok()?
-        .encode_to_be_refused();
-    Some(std::array::from_fn(|i| header[i % HEADER_LEN]))
+    WalIndexHeader::decode_copies(copies).ok()?;
+    let mut refused = *copies;
+    refuse(&mut refused);
+    Some(refused)
 }
 
 /// Changes the header of a file whose copy is in its place, so that no transaction can begin on it.

@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `last_writers` | ends the commits of programs when the daemon ends |
 //! | `survivors` | finds programs that have outlived a daemon |
 //! | `lock_holders` | finds programs that never release SQLite's lock |
 //! | `replace` | freezes their files, and puts copies in the places of those |
@@ -10,6 +11,7 @@
 //! `db::write_access::cut_off` keeps the role of a database unchanged while its files are replaced.
 
 mod frozen;
+pub(crate) mod last_writers;
 pub(crate) mod lock_holders;
 mod mapped_index;
 pub mod replace;

@@ -81,7 +81,7 @@ pub fn replace(main: &Path, tmp: &Path, marker: &Path, may_write: bool) -> Resul
     Ok(fs::remove_file(marker).map_err(DbError::io("remove", marker))?)
 }
 
-/// Makes files writable again that an interrupted [`cut_off`] left immutable.
+/// Makes files writable again that an interrupted [`cut_off`] or `last_writers` left immutable.
 pub fn resume(marker: &Path) {
     let Ok(text) = fs::read_to_string(marker) else {
         return;
@@ -211,10 +211,7 @@ pub fn freeze(file: &File, path: &Path) -> Result<(), CutOffError> {
         path: path.to_owned(),
         source,
     };
-    let kind = rustix::fs::fstatfs(file)
-        .map_err(|e| cannot_freeze(e.into()))?
-        .f_type;
-    if kind != EXT4_MAGIC {
+    if !is_on_ext4(file) {
         // Others look at the flag when a file is opened, not at each write.
         return Err(cannot_freeze(io::Error::other(
             "only ext4 looks at the flag at each write",
@@ -223,9 +220,12 @@ pub fn freeze(file: &File, path: &Path) -> Result<(), CutOffError> {
     set_immutable(file, true).map_err(cannot_freeze)
 }
 
-const EXT4_MAGIC: rustix::fs::FsWord = 0xef53;
+pub(super) fn is_on_ext4(file: &File) -> bool {
+    const EXT4_MAGIC: rustix::fs::FsWord = 0xef53;
+    rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == EXT4_MAGIC)
+}
 
-fn set_immutable(file: &File, is_immutable: bool) -> io::Result<()> {
+pub(super) fn set_immutable(file: &File, is_immutable: bool) -> io::Result<()> {
     use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
     let mut flags = ioctl_getflags(file)?;
     flags.set(IFlags::IMMUTABLE, is_immutable);

@@ -1,9 +1,9 @@
 //! Finds programs that still have database files open after the litefs daemon has exited. They keep
 //! descriptors that the next daemon cannot see.
 //!
-//! Passthrough needs no daemon, so a program can still commit after its daemon was killed. Its
-//! locks do not conflict with locks in the next mount, and two such writers would destroy the file.
-//! So litefs takes these steps before it mounts again:
+//! Passthrough needs no daemon, and `last_writers` cannot stop every program. Its locks do not
+//! conflict with locks in the next mount, and two such writers would destroy the file. So litefs
+//! takes these steps before it mounts again:
 //!
 //! 1. It freezes the old files. A commit through an open descriptor fails with `SQLITE_IOERR`.
 //! 2. It puts copies in their places, and captures from the copies what was committed until then.

@@ -31,7 +31,7 @@ pub mod watcher;
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -43,6 +43,7 @@ use fuse::{
 use crate::base::chain;
 use crate::base::lag::Lag;
 use crate::base::mounts::MountRecord;
+use crate::cut_off::last_writers::LastWriters;
 use crate::cut_off::survivors::Survivors;
 use crate::db::{Db, DbError, NodeContext, is_same_file};
 use crate::mount::watcher::Watcher;
@@ -75,6 +76,8 @@ pub struct LiteVolume {
     watcher: Arc<Watcher>,
     lag: Arc<Lag>,
     survivors: Arc<Survivors>,
+    /// The file that lists the frozen files.
+    fenced: PathBuf,
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
     bound_files: bound_files::BoundFiles,
@@ -89,6 +92,7 @@ impl LiteVolume {
         watcher: Arc<Watcher>,
         lag: Arc<Lag>,
         survivors: Arc<Survivors>,
+        fenced: PathBuf,
         list_virtual: bool,
     ) -> LiteVolume {
         LiteVolume {
@@ -97,6 +101,7 @@ impl LiteVolume {
             watcher,
             lag,
             survivors,
+            fenced,
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
@@ -597,7 +602,10 @@ impl fuse::Volume for LiteVolume {
         let connection = own.as_ref().and_then(MountRecord::connection);
         let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
         let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);
-        match fuse::Guard::start(&invalidator, connection, bare, held) {
+        let writers = LastWriters::of(&self.node, &self.fenced, connection);
+        let end = writers.map(|writers| move || writers.end());
+        let last_step = end.as_ref().map(|end| end as &dyn Fn());
+        match fuse::Guard::start(&invalidator, connection, bare, held, last_step) {
             Ok(guard) => *self.node.mount.guard.lock() = Some(guard),
             Err(error) => tracing::warn!(
                 %error,

@@ -339,14 +339,25 @@ impl Node {
         self.signal(libc::SIGTERM);
     }
 
+    /// Kills the daemon, and lets the test change its files. `signal` leaves them frozen.
     pub(crate) fn kill(&mut self) {
         self.signal(libc::SIGKILL);
+        self.thaw();
+    }
+
+    /// Clears the flags that the daemon's end has set beside programs with a write lock.
+    fn thaw(&self) {
+        if let Ok(frozen) = fs::read_to_string(self.data().join("fenced")) {
+            let paths = frozen.lines().filter(|path| !path.is_empty());
+            let _ = Command::new("chattr").arg("-i").args(paths).output();
+        }
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         self.stop();
+        self.thaw();
         let _ = fuse::clean_stale_mount(&self.dir.join("mnt"));
         if std::thread::panicking() {
             eprintln!("--- log of {}\n{}", self.dir.display(), self.log());

@@ -249,7 +249,7 @@ fn a_kill_loses_no_write_to_an_ordinary_file_that_is_open() {
     assert_eq!(fs::read(primary.path("notes.txt")).unwrap(), written);
 }
 
-fn guard_of(node: &Node) -> i32 {
+pub(crate) fn guard_of(node: &Node) -> i32 {
     child_of(node, "fuse-guard")
 }
 

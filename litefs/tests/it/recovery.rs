@@ -612,10 +612,6 @@ fn own_transactions_not_captured_are_kept() {
     fs::write(&armed, "").unwrap();
     insert(&db).unwrap();
     wait_for("the daemon to die", || old.has_ended());
-    // Without passthrough no program can write once the daemon has ended.
-    for _ in 0..3 {
-        assert_eq!(insert(&db).is_ok(), old.has_passthrough());
-    }
     drop(db);
     let meta = old.meta("a.db");
     new.stop();

@@ -48,9 +48,8 @@ fn commits_without_a_daemon_are_kept_and_the_next_daemon_cuts_the_writer_off() {
     assert_same(&primary, &replica, "a.db");
 
     primary.kill();
-    // Without passthrough the kernel takes commits only until the lease of their file ends.
+    // The kernel takes commits until the guard, or the end of their file's lease, stops them.
     let count = (0..5).take_while(|_| insert(&old).is_ok()).count();
-    assert!(count == 5 || !primary.log().contains("passthrough=true"));
     let acknowledged = 1 + i64::try_from(count).unwrap();
     primary.launch();
     assert!(primary.log().contains("restart them"), "{}", primary.log());
@@ -94,6 +93,79 @@ fn commits_without_a_daemon_are_kept_and_the_next_daemon_cuts_the_writer_off() {
     wait_for("the last connection to remove the wal", || {
         !primary.path("a.db-wal").exists()
     });
+}
+
+/// Waits until the guard of a daemon that has ended is done: it has the daemon's lock until then.
+fn wait_for_guard(node: &Node) {
+    let lock = std::fs::File::open(node.data().join("lock")).unwrap();
+    wait_for("the guard", || lock.try_lock().is_ok());
+}
+
+#[test]
+fn no_program_commits_after_the_end_of_the_daemon_and_the_next_one_starts() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
+        return;
+    }
+    let exclusive = "PRAGMA locking_mode=EXCLUSIVE; PRAGMA synchronous=OFF; DELETE FROM t";
+    let programs = [
+        ("idle", "wal", "DELETE FROM t"),
+        ("open", "wal", "DELETE FROM t; BEGIN IMMEDIATE"),
+        ("exclusive", "wal", exclusive),
+        ("journal", "delete", exclusive),
+    ];
+    let mut node = Node::primary(dir.path(), "");
+    if !node.has_passthrough() {
+        testkit::skip!("no passthrough, so leases end the writes");
+    }
+    for signal in [libc::SIGKILL, libc::SIGTERM] {
+        let all = programs.map(|(name, mode, sql)| {
+            let name = format!("{name}-{signal}");
+            let db = create(&node, &name, mode);
+            db.execute_batch(sql).unwrap();
+            (name, db)
+        });
+        node.signal(signal);
+        wait_for_guard(&node);
+        for (name, db) in &all {
+            let committed = insert(db).and_then(|_| match db.is_autocommit() {
+                true => Ok(()),
+                false => db.execute_batch("COMMIT"),
+            });
+            let is_refused = committed.as_ref().is_err_and(is_told_to_open_again);
+            assert!(is_refused, "{name}: {committed:?}");
+        }
+        let frozen = std::fs::read_to_string(node.data().join("fenced")).unwrap();
+        assert!(!frozen.contains("idle"), "{frozen}");
+        // The next start finds the flags with their programs, and also without them.
+        let names = all.each_ref().map(|(name, _)| name.clone());
+        let _survivors = (signal == libc::SIGKILL).then_some(all);
+        node.launch();
+        for name in names {
+            let new = node.open(&name);
+            insert(&new).unwrap();
+            assert_eq!(rows(&new), 1, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_busy_writer_is_stopped_after_a_kill_and_keeps_its_commits() {
+    let dir = testkit::fixture!();
+    if !is_on_ext4(dir.path()) {
+        return;
+    }
+    let mut node = Node::primary(dir.path(), "");
+    let db = create(&node, "a.db", "wal");
+    let before = node.pos("a.db");
+    let writer = std::thread::spawn(move || (1..).find(|_| insert(&db).is_err()).zip(Some(db)));
+    wait_for("commits", || node.pos("a.db") != before);
+    node.signal(libc::SIGKILL);
+    let (acknowledged, db) = writer.join().unwrap().unwrap();
+    wait_for_guard(&node);
+    insert(&db).unwrap_err();
+    node.launch();
+    assert!((acknowledged..=acknowledged + 1).contains(&rows(&node.open("a.db"))));
 }
 
 #[test]

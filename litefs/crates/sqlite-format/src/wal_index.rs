@@ -189,23 +189,12 @@ impl WalIndexHeader {
     /// Encodes one copy of the header, with version and checksum.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
-        self.encode_as(WAL_INDEX_VERSION)
-    }
-
-    /// Encodes one copy of a header that every SQLite refuses with `SQLITE_CANTOPEN`, and none
-    /// takes for a damaged one, which it would mend.
-    #[must_use]
-    pub fn encode_to_be_refused(&self) -> [u8; HEADER_LEN] {
-        self.encode_as(u32::MAX)
-    }
-
-    fn encode_as(&self, version: u32) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];
         let page_size = self.page_size.map_or(0, encode_page_size).to_ne_bytes();
         let mut put = |at: usize, word: u32| {
             bytes[at..at + 4].copy_from_slice(&word.to_ne_bytes());
         };
-        put(0, version);
+        put(0, WAL_INDEX_VERSION);
         put(8, self.change);
         put(16, self.mx_frame);
         put(20, self.n_page);
@@ -270,6 +259,20 @@ impl WalIndexHeader {
                 len: bytes.len() as u64,
             }),
         }
+    }
+}
+
+/// The bytes of the two copies of the header that [`refuse`] changes: the versions and checksums.
+pub const REFUSED_BYTES: [std::ops::Range<usize>; 3] = [0..4, 40..52, 88..96];
+
+/// Gives both copies of a header a version that every SQLite refuses with `SQLITE_CANTOPEN`
+/// (`walIndexReadHdr` in wal.c), and the checksum for it. The other fields stay as they are.
+pub fn refuse(copies: &mut [u8; 2 * HEADER_LEN]) {
+    for copy in copies.as_chunks_mut::<HEADER_LEN>().0 {
+        copy[..4].fill(0xff);
+        let sum = WalChecksum::default().update(ByteOrder::NATIVE, &copy[..SUMMED_HEADER_LEN]);
+        copy[40..44].copy_from_slice(&sum.0.to_ne_bytes());
+        copy[44..].copy_from_slice(&sum.1.to_ne_bytes());
     }
 }
 

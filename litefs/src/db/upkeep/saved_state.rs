@@ -5,7 +5,7 @@ use ltx::PageSize;
 use serde::{Deserialize, Serialize};
 
 use crate::db::log::WalCursor;
-use crate::db::{DbError, Inner, Marker, Stamp, Upkeep};
+use crate::db::{DbError, Inner, Marker, Stamp, Upkeep, View};
 
 /// The state that is saved with the page checksums.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub(in crate::db) struct SavedState {
     /// The name of the database, in case the file that holds the name is damaged.
     #[serde(default)]
     pub(in crate::db) name: String,
-    /// The database file as a clean end left it.
+    /// The database file as a clean end left it, unless it may have commits that the log lacks.
     #[serde(default)]
     pub(in crate::db) end: Option<(u64, i64, i64, u64)>,
 }
@@ -46,6 +46,7 @@ impl Upkeep<'_> {
             }
         }
         let end = durable.then(|| self.files.stamp()).flatten();
+        let end = end.filter(|end| !self.may_have_uncaptured_commits(inner, *end));
         let extra = SavedState {
             name: self.name.to_string(),
             end: end.map(stamp_into),
@@ -68,6 +69,16 @@ impl Upkeep<'_> {
                 durable,
             )
             .map_err(|e| DbError::io("write", &self.paths.meta)(std::io::Error::other(e)))
+    }
+
+    /// Returns whether a program has written a file in a rollback mode since its last capture. The
+    /// next start must compare it, and must not take the differences for damage.
+    fn may_have_uncaptured_commits(&self, inner: &Inner, now: Stamp) -> bool {
+        self.status.is_writable()
+            && inner.in_doubt().is_none()
+            && inner.stamp.is_some_and(|captured| captured != now)
+            && !self.files.has_wal_bytes()
+            && matches!(View::open(self.paths, false), Ok(Some(view)) if !view.header.is_wal())
     }
 
     /// Returns the stamp of a replica's file that alone has the position, if any later write

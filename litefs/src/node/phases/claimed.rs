@@ -103,7 +103,6 @@ async fn cut_off_survivors(
     mut mounts: Vec<MountRecord>,
     signals: &mut Signals,
 ) -> anyhow::Result<Option<Outlived>> {
-    replace::resume(&data_dir.fenced());
     let files = data_dir.files();
     let mut waits = 0_u32;
     loop {
@@ -112,6 +111,12 @@ async fn cut_off_survivors(
         };
         let fresh: Vec<MountRecord> = mounts.iter().filter(|m| !m.is_cut_off).cloned().collect();
         let found = holders(&fresh);
+        if waits == 0 && !found.is_empty() {
+            // From then on no transaction begins on the files that these programs have open.
+            tokio::time::sleep(fuse::KEEP_FILE_ATTRIBUTES).await;
+        }
+        // Not sooner, because the flags keep these programs from committing.
+        replace::resume(&data_dir.fenced());
         if found.is_empty() {
             let programs = holders(&mounts);
             mounts.retain(|m| m.is_cut_off);
@@ -122,10 +127,6 @@ async fn cut_off_survivors(
         }
         let list: Vec<String> = found.iter().map(ToString::to_string).collect();
         let list = list.join(", ");
-        if waits == 0 {
-            // From then on no transaction begins on the files that these programs have open.
-            tokio::time::sleep(fuse::KEEP_FILE_ATTRIBUTES).await;
-        }
         let may_write = config.lease.role != Role::Replica;
         match replace::cut_off(
             &found,

@@ -9,6 +9,7 @@ use crate::base::chain;
 use crate::base::lag::Lag;
 use crate::base::mounts::MountRecord;
 use crate::config::{Passthrough, Resolved, Role};
+use crate::cut_off::last_writers::LastWriters;
 use crate::db::NodeContext;
 use crate::mount::LiteVolume;
 use crate::mount::watcher::{Running, Watcher};
@@ -45,6 +46,7 @@ impl Mounted {
             watcher.clone(),
             lag.clone(),
             opened.survivors.clone(),
+            data_dir.fenced(),
             config.fuse.list_virtual,
         );
         let mount = || {
@@ -120,11 +122,19 @@ impl Mounted {
         {
             self.mounts.pop();
             data_dir.set_mounts(&self.mounts)?;
-        } else if node.role.forwards_writes
-            && let Some(connection) = self.connection
-        {
-            // This process serves the locks, so closing its own files in the mount would deadlock.
-            fuse::abort_connection(connection).context("end the mount")?;
+        } else if let Some(connection) = self.connection {
+            let writers = LastWriters::of(node, &data_dir.fenced(), self.connection);
+            let writers = writers.filter(|_| is_in_use);
+            if node.role.forwards_writes {
+                // This process serves the locks, so closing its own files in the mount would
+                // deadlock.
+                fuse::abort_connection(connection).context("end the mount")?;
+            } else if writers.is_some() {
+                // A program could otherwise open its database again, with a new wal-index. Where
+                // this fails, the connection ends with the process.
+                let _ = fuse::abort_connection(connection);
+            }
+            writers.inspect(LastWriters::end);
         }
         release_bare(node);
         *node.mount.invalidator.lock() = None;

@@ -131,6 +131,11 @@ fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksu
         oldest.as_str() > "0000000000000010"
     });
     assert_same(&primary, &replica, "a.db");
+    if primary.has_passthrough() {
+        // The guard would stop the program.
+        // SAFETY: the process is a child of the daemon, which has not waited for it.
+        unsafe { libc::kill(crate::kills::guard_of(&primary), libc::SIGKILL) };
+    }
     primary.kill();
     // Without passthrough no program can write once the daemon has ended.
     for _ in 0..3 {
