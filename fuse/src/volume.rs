@@ -51,7 +51,7 @@ pub struct OpenRequest<'a> {
 pub struct OpenAnswer {
     /// How to serve the inode, if this is its first handle.
     pub serve: Serve,
-    /// A mark that comes back with the release of the handle; 0 to 255.
+    /// A mark that comes back with each sync and with the release of the handle; 0 to 255.
     pub mark: u8,
 }
 
@@ -106,6 +106,8 @@ pub enum Op<'a> {
     Fsync {
         /// Path relative to the mount.
         path: &'a Path,
+        /// The mark of the handle, from its [`OpenAnswer`].
+        mark: u8,
     },
 }
 

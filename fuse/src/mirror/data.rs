@@ -105,15 +105,26 @@ impl<V: Volume> Shared<V> {
         Ok(u32::try_from(written).unwrap_or(u32::MAX))
     }
 
-    pub(super) fn fsync(&self, node: &Node, is_data_only: bool, caller: Caller) -> Res<()> {
+    pub(super) fn fsync(
+        &self,
+        node: &Node,
+        mark: u8,
+        is_data_only: bool,
+        caller: Caller,
+    ) -> Res<()> {
         if node.is_virtual {
             return Ok(());
         }
         let file = node.open_file().ok_or(Errno::EBADF)?;
         node.cached.backlog.write_to(&file)?;
-        self.with_before(&Op::Fsync { path: &node.path() }, caller, || {
-            sync(&file, is_data_only)
-        })
+        self.with_before(
+            &Op::Fsync {
+                path: &node.path(),
+                mark,
+            },
+            caller,
+            || sync(&file, is_data_only),
+        )
     }
 
     /// Answers `lseek(2)` for the next hole or the next data.

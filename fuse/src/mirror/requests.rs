@@ -486,7 +486,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         &self,
         req: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         datasync: bool,
         reply: ReplyEmpty,
     ) {
@@ -496,7 +496,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         };
         let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&node.path()));
         (self.shared).do_hooked(may_wait, move |s| {
-            done(reply, s.fsync(&node, datasync, caller))
+            done(reply, s.fsync(&node, mark(fh), datasync, caller))
         });
     }
 

@@ -119,6 +119,9 @@ pub struct NodeRole {
     pub has_new_damage: AtomicBool,
     /// Counts the commits of programs on this node, in all databases. A borrower's count too.
     pub commit_count: AtomicU64,
+    /// A time after the last write to a gated database that could not be captured
+    /// (`db::uncaptured`). Order: after `Status::uncaptured`.
+    pub uncaptured_at: Mutex<Option<std::time::Instant>>,
 }
 
 /// Whether a node is the primary.

@@ -27,6 +27,7 @@
 //! | `gate` | what is confirmed, with `durability: gated` |
 //! | `tap` | the queue of recorded ranges |
 //! | `diverged` | saves transactions that the new primary lacks |
+//! | `uncaptured` | writes that cannot be captured, until they are named as a problem |
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
 //! | `gating` | the marks for which the output of programs waits |
@@ -80,6 +81,7 @@ pub mod steps;
 mod tap;
 mod tap_reader;
 mod tap_recorder;
+mod uncaptured;
 mod upkeep;
 pub mod write_access;
 
@@ -116,5 +118,6 @@ pub use status::{Attention, Status};
 pub use tap::{TapRoom, TappedRange};
 pub use tap_reader::TapReader;
 pub use txlog as log;
+pub use uncaptured::UNCAPTURED_ADVICE;
 pub use upkeep::{LogLimit, Upkeep};
 pub use write_access::WriteAccess;

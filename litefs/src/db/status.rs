@@ -16,6 +16,7 @@ use super::gate::Gate;
 use super::log::Log;
 use super::range::{Applied, with_wrong_checksum};
 use super::tap::Tap;
+use super::uncaptured::Uncaptured;
 use super::{Content, DbFiles, Published, Stamp};
 use crate::base::clock;
 
@@ -43,13 +44,14 @@ pub struct Status {
     pub(super) activity: Activity,
     pub(super) gate: Arc<Gate>,
     pub(super) last_scan: Mutex<Option<LastScan>>,
+    pub(super) uncaptured: Uncaptured,
     /// The queue of the feed of changes, while there is one.
     tap: Mutex<Weak<Tap>>,
     /// When the database was opened, in milliseconds since 1970.
     pub(super) opened_ms: i64,
 }
 
-/// The last scan of a gated database that left no commit out.
+/// The last scan that left no commit out.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LastScan {
     pub(super) began: Instant,
@@ -87,6 +89,7 @@ impl Status {
         Status {
             gate: Gate::new(files),
             last_scan: Mutex::default(),
+            uncaptured: Uncaptured::default(),
             files: files.clone(),
             is_writable: is_writable.into(),
             loan: Loan::None.encode().into(),
@@ -104,6 +107,7 @@ impl Status {
 
     /// Announces a change of the role. The caller holds the lock of the database.
     pub(super) fn set_writable(&self, is_writable: bool) {
+        self.uncaptured.clear();
         let count = &self.files.node.gates().writable_count;
         match (
             self.is_writable.swap(is_writable, Ordering::AcqRel),
@@ -232,6 +236,13 @@ impl Status {
         }
         lag.store(lag_ms.try_into().unwrap_or(0), Ordering::Relaxed);
         on_position(&self.files.name, now);
+    }
+
+    /// Returns whether the database is named as a problem, because litefs cannot capture what a
+    /// program has written (`db::uncaptured`).
+    #[must_use]
+    pub fn has_uncaptured_writes(&self) -> bool {
+        self.is_writable() && self.uncaptured.is_named()
     }
 
     /// Returns how soon the upkeep has to look after this database.

@@ -8,7 +8,7 @@ use fuse::{Caller, Errno, Flow, Op};
 use sqlite_format::journal;
 
 use super::names::Role;
-use super::{LiteVolume, refuse, report};
+use super::{BY_SQLITE, LiteVolume, refuse, report};
 use crate::base::chain;
 use crate::db::Db;
 use crate::mount::watcher::may_become_database;
@@ -54,7 +54,7 @@ impl LiteVolume {
                     self.before_wal_write(&main, file, *offset, data)?;
                 }
             }
-            Op::Fsync { path } => {
+            Op::Fsync { path, .. } => {
                 if let Role::Wal(main) = Role::of(path) {
                     match self.owner(&main).filter(|db| db.is_borrowed()) {
                         Some(db) => self.before_wal_sync(&db)?,
@@ -131,7 +131,7 @@ impl LiteVolume {
                 // The checkpoint hook.
                 let captured = match size {
                     0 => primary.capture_wal(),
-                    _ => primary.capture_at_checkpoint(),
+                    _ => (primary.capture_synced()).and_then(|()| primary.capture_at_checkpoint()),
                 };
                 captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
             }
@@ -249,6 +249,25 @@ impl LiteVolume {
         })
     }
 
+    fn after_sync(&self, path: &Path, mark: u8) {
+        let role = Role::of(path);
+        if let Role::Wal(main) = role {
+            // SQLite shows the commit in shared memory after this returns. That causes no inotify
+            // event.
+            return self.watcher.wal_grew(main);
+        }
+        // Another program may sync a file in the middle of a transaction.
+        let Some(db) = (self.owner(role.main(path))).filter(|_| mark & BY_SQLITE != 0) else {
+            return;
+        };
+        let noted = match role {
+            Role::Main => db.primary().file_synced(),
+            Role::Journal(_) => db.primary().journal_synced(),
+            _ => Ok(()),
+        };
+        report(&db, "follow a sync", noted);
+    }
+
     pub(super) fn after_on_primary(&self, op: &Op<'_>) {
         match op {
             Op::Truncate { path, .. } => {
@@ -271,13 +290,7 @@ impl LiteVolume {
                 Role::Main => self.watcher.file_opened(path, true),
                 _ => {}
             },
-            Op::Fsync { path } => {
-                // SQLite shows the commit in shared memory after this returns. That causes no
-                // inotify event.
-                if let Role::Wal(main) = Role::of(path) {
-                    self.watcher.wal_grew(main);
-                }
-            }
+            Op::Fsync { path, mark } => self.after_sync(path, *mark),
             Op::Unlink { path } => match Role::of(path) {
                 Role::Main => {
                     self.recheck_hard_links(path);

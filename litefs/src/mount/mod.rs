@@ -62,6 +62,8 @@ const MARK_INDEX: u8 = 3;
 const MARK_LOCK: u8 = 4;
 /// A program's writable handle of a journal.
 const MARK_JOURNAL: u8 = 5;
+/// A bit beside any of these marks: SQLite has opened the handle, for writing.
+const BY_SQLITE: u8 = 0x80;
 /// SQLite's lock for writers, in a wal-index (`sqlite_format::locks`).
 const WRITE: LockRange = LockRange {
     start: 120,
@@ -190,7 +192,7 @@ impl LiteVolume {
             | Op::Unlink { path }
             | Op::Truncate { path, .. }
             | Op::Write { path, .. }
-            | Op::Fsync { path } => self.is_primary_at(path),
+            | Op::Fsync { path, .. } => self.is_primary_at(path),
             Op::Rename { from, to, .. } => {
                 let all = self.renamed_by(from, to);
                 let is_ours = |db: Arc<Db>| db.is_writable() || db.published().page_count == 0;
@@ -461,7 +463,7 @@ impl fuse::Volume for LiteVolume {
         {
             db.replica().end_orphans();
         }
-        let answer = self.open_in_role(request)?;
+        let mut answer = self.open_in_role(request)?;
         if answer.mark != MARK_OWN
             && let Some(db) = self.store.at(request.path)
             && self.bound_files.has(request.caller.pid, request.path)
@@ -472,10 +474,14 @@ impl fuse::Volume for LiteVolume {
         if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
             db.programs().wal_opened();
         }
+        if request.writable && open::is_sqlite(request) {
+            answer.mark |= BY_SQLITE;
+        }
         Ok(answer)
     }
 
     fn released(&self, path: &Path, writable: bool, mark: u8) {
+        let mark = mark & !BY_SQLITE;
         if let Some(db) = self.wal_user_of(path, writable, mark) {
             db.programs().wal_closed();
         }
@@ -549,7 +555,7 @@ impl fuse::Volume for LiteVolume {
             }
             Op::Link { from, to } => is_database(from) || is_database(to),
             Op::Write { path, file, .. } => self.may_write_cached(path, file).is_err(),
-            Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
+            Op::Fsync { path, .. } => self.replica_at(path).is_some_and(|db| {
                 matches!(Role::of(path), Role::Wal(_)) || db.replica().was_written_by_program()
             }),
         };

@@ -15,7 +15,7 @@ use super::{
 use crate::db::Db;
 
 /// SQLite opens with O_NOFOLLOW, and never for writing alone (`unixOpen` in os_unix.c).
-fn is_sqlite(request: &OpenRequest<'_>) -> bool {
+pub(super) fn is_sqlite(request: &OpenRequest<'_>) -> bool {
     request.flags & libc::O_NOFOLLOW != 0 && request.flags & libc::O_ACCMODE != libc::O_WRONLY
 }
 

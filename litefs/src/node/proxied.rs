@@ -255,6 +255,16 @@ impl ProxyNode for Proxied {
         self.ports.node.gates().history()
     }
 
+    fn uncaptured_at(&self) -> Option<std::time::Instant> {
+        *self.ports.node.role.uncaptured_at.lock()
+    }
+
+    fn uncaptured(&self) -> Option<DbName> {
+        self.uncaptured_at()?;
+        let mut all = self.ports.store.uncaptured().into_iter();
+        Some(all.find(|db| db.gate().is_on())?.name().clone())
+    }
+
     fn is_program_outdated(&self) -> bool {
         self.ports.node.gates().are_programs_outdated()
     }

@@ -222,7 +222,9 @@ impl BackupApi for Restores {
 
     fn upload(&self, name: Option<&DbName>, takes_over: bool) -> Result<BackedUp, NodeError> {
         let (only, until) = (self.only(name)?, Instant::now() + UPLOAD_PATIENCE);
+        let captured = self.api.backups.capture(only, until);
         let uploaded = self.api.backups.writer()?.flush(only, takes_over, until)?;
+        captured?;
         let databases = Vec::from_iter(uploaded.into_iter().map(|(name, pos)| BackedUpDb {
             name,
             pos: Some(pos.to_string()),

@@ -40,6 +40,7 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<Response, NodeError> {
     let history = history.unwrap_or_else(|| node.history());
+    let uncaptured = node.uncaptured();
     let confirmed = match node.mark().filter(|_| node.history() == history) {
         Some(marking) => tokio::time::timeout(timeout, marking.flatten()).await,
         None => Ok(true),
@@ -50,13 +51,21 @@ pub(super) async fn wait(
             remedy: "do not act on what was read or written: read it again".to_owned(),
         });
     }
+    if let Some(db) = uncaptured.or_else(|| node.uncaptured()) {
+        let error = format!("{db} may have commits that no other node gets");
+        return Ok(unconfirmed(&error, "see `litefs status`"));
+    }
     if confirmed.is_err() {
-        let body = serde_json::json!({
-            "error": format!("after {timeout:?}, no majority has confirmed what programs here can see"),
-            "action": "wait again before you act on it; see `litefs status`",
-        });
-        return Ok((StatusCode::GATEWAY_TIMEOUT, Json(body)).into_response());
+        return Ok(unconfirmed(
+            &format!("after {timeout:?}, no majority has confirmed what programs here can see"),
+            "wait again before you act on it; see `litefs status`",
+        ));
     }
     let is_gated = node.is_gating();
     Ok(Json(Confirmed { history, is_gated }).into_response())
+}
+
+fn unconfirmed(error: &str, action: &str) -> Response {
+    let body = serde_json::json!({"error": error, "action": action});
+    (StatusCode::GATEWAY_TIMEOUT, Json(body)).into_response()
 }

@@ -41,6 +41,8 @@ pub(super) struct Gate {
     pub(super) node: Arc<dyn ProxyNode>,
     /// The history number from before the program got the request.
     pub(super) history: u64,
+    /// A time before the program got the request.
+    pub(super) asked_at: std::time::Instant,
     /// The bytes that all responses together may still read ahead.
     pub(super) room: Arc<Semaphore>,
 }
@@ -66,7 +68,9 @@ impl Gate {
                 Some(confirming) => self.in_time(began, confirming).await == Some(true),
                 None => false,
             };
-            is_confirmed && self.node.history() == self.history
+            // INV-SYNC-2
+            let is_covered = (self.node.uncaptured_at()).is_none_or(|at| at < self.asked_at);
+            is_confirmed && is_covered && self.node.history() == self.history
         })
     }
 

@@ -594,6 +594,7 @@ impl Proxy {
                         answer.extensions_mut().insert(Gate {
                             node,
                             history,
+                            asked_at: inbound.started,
                             room,
                         });
                     }

@@ -142,6 +142,17 @@ pub trait ProxyNode: Send + Sync + 'static {
         0
     }
 
+    /// Returns a time after the last write to a gated database that could not be captured. No mark
+    /// covers such a write.
+    fn uncaptured_at(&self) -> Option<std::time::Instant> {
+        None
+    }
+
+    /// Returns a gated database that has such writes now.
+    fn uncaptured(&self) -> Option<DbName> {
+        None
+    }
+
     /// Returns whether the program may remember a lost commit, and is about to restart.
     fn is_program_outdated(&self) -> bool {
         false

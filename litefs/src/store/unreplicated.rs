@@ -16,6 +16,7 @@ use sqlite_format::header::DB_HEADER_LEN;
 use super::Store;
 use crate::base::DbName;
 use crate::base::files::is_database;
+use crate::db::{Db, UNCAPTURED_ADVICE};
 
 /// The most names that a walk reads in all, below one top directory, and behind one link.
 const NAMES_PER_WALK: u32 = 10_000;
@@ -78,11 +79,20 @@ impl Store {
     /// Returns the paths that are not replicated, each with its cause and the remedy.
     #[must_use]
     pub fn unreplicated(&self) -> BTreeMap<String, String> {
+        let uncaptured = self.uncaptured().into_iter();
+        let uncaptured = uncaptured.map(|db| (db.name().to_string(), UNCAPTURED_ADVICE.to_owned()));
         let found = self.unreplicated.lock();
         found
             .iter()
             .map(|(path, cause)| (show(path), cause.advice().to_owned()))
+            .chain(uncaptured)
             .collect()
+    }
+
+    /// Returns the databases whose writes litefs cannot capture (`db::uncaptured`).
+    #[must_use]
+    pub fn uncaptured(&self) -> Vec<Arc<Db>> {
+        self.matching(|db| db.status().has_uncaptured_writes())
     }
 
     /// Returns whether a file has several names, and this one is not yet that of a database.

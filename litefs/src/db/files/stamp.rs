@@ -63,6 +63,21 @@ impl Stamp {
         let mtime = i128::from(self.mtime.0) * 1000 + i128::from(self.mtime.1) / 1_000_000;
         (now - mtime).unsigned_abs() > COARSE_TICK.as_millis()
     }
+
+    /// Returns whether a write that begins now would give `file` another time than this stamp has.
+    ///
+    /// A file's time is that of the coarse clock, or a later one (`current_time` in fs/inode.c).
+    pub(in crate::db) fn is_past(&self, file: &Current, has_passthrough: bool) -> bool {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse);
+        match self.mtime {
+            // The file system may store whole seconds.
+            (seconds, 0) => now.tv_sec > seconds,
+            mtime => {
+                (now.tv_sec, now.tv_nsec) > mtime
+                    || has_passthrough && has_fine_times() && is_multigrain(file)
+            }
+        }
+    }
 }
 
 impl DbFiles {
@@ -83,6 +98,13 @@ impl DbFiles {
             std::thread::sleep(COARSE_TICK / 4);
         }
     }
+}
+
+/// Returns whether a file is on ext4, XFS, Btrfs or tmpfs. They have `FS_MGTIME`, so the first
+/// write after a `stat` gets a finer time (Documentation/filesystems/multigrain-ts.rst).
+fn is_multigrain(file: &File) -> bool {
+    const MAGICS: [i64; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];
+    rustix::fs::fstatfs(file).is_ok_and(|found| MAGICS.contains(&found.f_type))
 }
 
 fn has_fine_times() -> bool {

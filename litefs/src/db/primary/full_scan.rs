@@ -16,12 +16,17 @@ use ltx::Pgno;
 use super::commit::Range;
 use super::page_buffer::PageBuffer;
 use super::stand_in::Found;
+use crate::base::complaint::is_news;
 use crate::db::error::open_if_found;
+use crate::db::files::content::FileState;
 use crate::db::files::inspect::JournalState;
 use crate::db::files::view::cursor_of;
 use crate::db::log::WalCursor;
 use crate::db::status::LastScan;
-use crate::db::{Busy, DbError, PageChecksums, Primary, Stamp, View, Writable, steps};
+use crate::db::{
+    Busy, COARSE_TICK, DbError, PageChecksums, Primary, Stamp, UNCAPTURED_ADVICE, View, Writable,
+    steps,
+};
 
 /// The most bytes of changed pages in one range, whatever the memory budget.
 pub(crate) const MAX_RANGE_LEN: usize = 64 << 20;
@@ -45,7 +50,7 @@ impl Primary<'_> {
     /// `nobody_writes` returns whether SQLite's write locks are free. It is called before and after
     /// the scan. If the file did not change either, the scan saw a state between two transactions.
     /// A journal header that stays zeroed proves the same, because SQLite writes it before the
-    /// database.
+    /// database. So does the stamp of SQLite's last sync (`synced`).
     ///
     /// # Errors
     /// The disk or the log fails.
@@ -53,13 +58,35 @@ impl Primary<'_> {
         &self,
         nobody_writes: Option<&dyn Fn() -> bool>,
     ) -> Result<Scanned, DbError> {
-        let before = (self.status.gate.is_on()).then(|| (Instant::now(), self.files.stamp()));
+        let began = Instant::now();
+        let before = (self.status.gate.is_on()).then(|| self.files.stamp());
         let scanned = self.scan_untraced(nobody_writes)?;
-        if let (Some((began, stamp)), Scanned::Clean | Scanned::StandIn) = (before, scanned) {
-            let stand_in = stamp.filter(|_| scanned == Scanned::StandIn);
+        if scanned == Scanned::Busy {
+            self.note_uncaptured(nobody_writes.is_some_and(|ask| !ask()));
+            return Ok(scanned);
+        }
+        self.status.uncaptured.clear();
+        if scanned != Scanned::Traced {
+            let stand_in = before.flatten().filter(|_| scanned == Scanned::StandIn);
             *self.status.last_scan.lock() = Some(LastScan { began, stand_in });
         }
         Ok(scanned)
+    }
+
+    /// Notes writes that a scan could not capture, and names the database if that lasts.
+    fn note_uncaptured(&self, is_locked: bool) {
+        let Some(stamp) = self.files.stamp() else {
+            return;
+        };
+        let uncaptured = &self.status.uncaptured;
+        let (was_named, is_gated) = (uncaptured.is_named(), self.status.gate.is_on());
+        uncaptured.note(stamp, is_locked, Instant::now(), |written_at| {
+            let mut last = self.node.role.uncaptured_at.lock();
+            *last = (*last).max(is_gated.then_some(written_at));
+        });
+        if !was_named && uncaptured.is_named() && is_news(self.name, UNCAPTURED_ADVICE) {
+            tracing::warn!(db = %self.name, "not replicated: {UNCAPTURED_ADVICE}");
+        }
     }
 
     fn scan_untraced(&self, nobody_writes: Option<&dyn Fn() -> bool>) -> Result<Scanned, DbError> {
@@ -96,32 +123,46 @@ impl Primary<'_> {
                 true => self.capture_still_view(&mut inner, stamp),
             };
         }
-        let before = self.files.journal_state()?;
+        self.scan_file(&mut inner, &main, stamp, nobody_writes)
+    }
+
+    /// Scans a database in a rollback mode whose file was written.
+    fn scan_file(
+        &self,
+        inner: &mut Writable,
+        main: &Current,
+        stamp: Stamp,
+        nobody_writes: Option<&dyn Fn() -> bool>,
+    ) -> Result<Scanned, DbError> {
+        let (before, is_synced) = (self.files.journal_state()?, self.is_synced_end(stamp));
         match before {
-            JournalState::Hot => return Ok(Scanned::Traced),
-            JournalState::None if !nobody_writes.is_some_and(|ask| ask()) => {
-                return Ok(Scanned::Busy);
-            }
             JournalState::Zeroed(_) => self.note_kept_journal()?,
-            JournalState::None => {}
+            _ if is_synced => self.note_kept_lock()?,
+            JournalState::Hot if self.may_hide_commits(inner, stamp) => return Ok(Scanned::Busy),
+            JournalState::Hot => return Ok(Scanned::Traced),
+            JournalState::None => match nobody_writes.map(|ask| ask()) {
+                Some(true) => {}
+                Some(false) => return self.compare_locked(inner, stamp),
+                None => return Ok(Scanned::Busy),
+            },
         }
-        let found = self.find(&inner, false)?;
+        let found = self.find(inner, false)?;
         let seen = match &found {
-            Found::Whole(view) => Some((view, self.prepare_view(&inner, view))),
+            Found::Whole(view) => Some((view, self.prepare_view(inner, view))),
             _ => None,
         };
-        if self.files.journal_state()? != before
-            || nobody_writes.is_some_and(|ask| !ask())
-            || Stamp::of(&main).map_err(DbError::io("stat", &self.paths.main))? != stamp
-            || !stamp.is_settled(self.node.has_passthrough())
-        {
+        let is_between = is_synced
+            || self.files.journal_state()? == before
+                && nobody_writes.is_none_or(|ask| ask())
+                && stamp.is_settled(self.node.has_passthrough());
+        if !is_between || Stamp::of(main).map_err(DbError::io("stat", &self.paths.main))? != stamp {
             return Ok(Scanned::Busy);
         }
         let Some((view, seen)) = seen else {
             return match found {
-                Found::StandIn(what) => self.handle_stand_in(&mut inner, what, stamp),
+                Found::StandIn(what) => self.handle_stand_in(inner, what, stamp),
                 _ => {
-                    self.forget_provisional(&mut inner)?;
+                    self.forget_provisional(inner)?;
                     inner.stamp = Some(stamp);
                     Ok(Scanned::Clean)
                 }
@@ -136,11 +177,50 @@ impl Primary<'_> {
             }
             seen => seen?,
         };
-        self.commit_seen(&mut inner, view, seen, None)?;
-        self.forget_provisional(&mut inner)?;
-        inner.stamp = Some(stamp);
-        self.forget_kept_journal(&inner)?;
+        match self.commit_seen(inner, view, seen, None) {
+            Err(DbError::Locked {
+                why: Busy::Writing, ..
+            }) => return Ok(Scanned::Busy),
+            committed => committed?,
+        }
+        self.forget_provisional(inner)?;
+        self.note_captured(inner, stamp);
+        if !is_synced {
+            self.forget_kept_journal(inner)?;
+        }
         Ok(Scanned::Clean)
+    }
+
+    /// Compares a file that a program keeps locked, once in each pause of its writes. A file with
+    /// the log's pages has no commit to capture, as after a rollback or a truncation.
+    fn compare_locked(&self, inner: &mut Writable, stamp: Stamp) -> Result<Scanned, DbError> {
+        if inner.file != FileState::Captured
+            || !stamp.is_settled(self.node.has_passthrough())
+            || !self.status.uncaptured.take_comparison(stamp)
+        {
+            return Ok(Scanned::Busy);
+        }
+        let Found::Whole(view) = self.find(inner, false)? else {
+            return Ok(Scanned::Busy);
+        };
+        // A read fails if the program truncates the file meanwhile.
+        let is_as_logged = view.checksums().is_ok_and(|mut sums| {
+            self.damage.overlook_damage(inner, &mut sums);
+            sums.page_count() == inner.page_count && sums.total() == inner.pos.post_apply_checksum
+        });
+        if !is_as_logged || self.check_unchanged(stamp).is_err() {
+            return Ok(Scanned::Busy);
+        }
+        self.note_captured(inner, stamp);
+        Ok(Scanned::Clean)
+    }
+
+    /// Fails if a program has written the database file since `stamp`.
+    pub(super) fn check_unchanged(&self, stamp: Stamp) -> Result<(), DbError> {
+        match self.files.stamp() == Some(stamp) {
+            true => Ok(()),
+            false => Err(self.files.busy(Busy::Writing)),
+        }
     }
 
     /// Compares all pages if the database file or its WAL was replaced. No program writes through
@@ -203,12 +283,34 @@ impl Primary<'_> {
         Ok(())
     }
 
-    /// Captures the commits that programs could see at `asked`. Returns `false` if it may have
-    /// left one out. The watcher finds those that need SQLite's locks.
+    /// Captures the commits that programs could see at `asked`, for a mark. Returns `false` if it
+    /// may have left one out. A database that is named as a problem holds no mark up, and
+    /// `NodeRole::uncaptured_at` stops the responses that may have written it (INV-SYNC-2).
     ///
     /// # Errors
     /// The disk or the log fails.
     pub fn capture_visible(&self, asked: Instant) -> Result<bool, DbError> {
+        Ok(self.capture_before(asked)? || self.status.has_uncaptured_writes())
+    }
+
+    /// Captures the commits that programs could see at `asked`, and waits for the watcher if
+    /// needed. Returns `false` once the database is named as a problem, or at `until`.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn wait_for_commits(&self, asked: Instant, until: Instant) -> Result<bool, DbError> {
+        while !self.capture_before(asked)? {
+            if self.status.has_uncaptured_writes() || Instant::now() >= until {
+                return Ok(false);
+            }
+            std::thread::sleep(COARSE_TICK);
+        }
+        Ok(true)
+    }
+
+    /// Returns `false` if it may have left out a commit from before `asked`. The watcher finds
+    /// those that need SQLite's locks.
+    fn capture_before(&self, asked: Instant) -> Result<bool, DbError> {
         if !self.status.is_writable() || self.has_no_news() {
             return Ok(true);
         }
@@ -272,17 +374,18 @@ impl Primary<'_> {
             }
             Found::Nothing | Found::AsCaptured => return Ok(true),
         };
-        // Take the stamp first, so that it does not cover writes during the scan.
-        let stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
         let seen = self.prepare_view(inner, &view)?;
+        let stamp = seen.stamp;
         self.commit_seen(inner, &view, seen, cursor_of(&view))?;
-        inner.stamp = Some(stamp);
+        self.note_captured(inner, stamp);
         inner.stand_in = None;
         Ok(true)
     }
 
     pub(super) fn prepare_view(&self, inner: &Writable, view: &View) -> Result<Seen, DbError> {
         let io = || DbError::io("read", &self.paths.main);
+        // Take the stamp first, so that it does not cover writes during the scan.
+        let stamp = Stamp::of(view.main()).map_err(DbError::io("stat", &self.paths.main))?;
         let mut sums = view.checksums()?;
         self.damage.overlook_damage(inner, &mut sums); // INV-ROT-1
         if sums.page_count() < view.page_count {
@@ -309,6 +412,7 @@ impl Primary<'_> {
         };
         if changed.len() * view.page_size.len() > self.max_range_len(false) {
             return Ok(Seen {
+                stamp,
                 sums,
                 changed,
                 bytes: None,
@@ -320,6 +424,7 @@ impl Primary<'_> {
             bytes.push(*pgno, &page);
         }
         Ok(Seen {
+            stamp,
             sums,
             changed,
             bytes: Some(bytes),
@@ -333,9 +438,12 @@ impl Primary<'_> {
         seen: Seen,
         cursor: Option<WalCursor>,
     ) -> Result<(), DbError> {
-        if !seen.changed.is_empty() && self.note_uncounted(inner, view, &seen.sums)? {
+        let stamp = seen.stamp;
+        if !seen.changed.is_empty() && self.note_uncounted(inner, view, &seen.sums, stamp)? {
             drop(seen);
-            let rest = self.prepare_view(inner, view)?;
+            let rest = self.prepare_view(inner, view);
+            self.check_unchanged(stamp)?;
+            let rest = rest?;
             return self.commit_judged(inner, view, rest, cursor);
         }
         self.commit_judged(inner, view, seen, cursor)
@@ -403,6 +511,8 @@ impl Primary<'_> {
 
 /// Pages that differ, with their bytes unless they are too many for a range.
 pub(in crate::db) struct Seen {
+    /// The database file before its pages were read.
+    stamp: Stamp,
     sums: PageChecksums,
     pub(in crate::db) changed: Vec<Pgno>,
     bytes: Option<PageBuffer>,

@@ -124,7 +124,8 @@ impl Primary<'_> {
         }
 
         self.commit_changed(inner, &main, header.page_size, page_count, candidates)?;
-        inner.stamp = Some(stamp);
+        self.note_captured(inner, stamp);
+        self.programs.syncs.lock().count_commit(stamp);
         Ok(())
     }
 

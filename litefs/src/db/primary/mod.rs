@@ -9,6 +9,7 @@
 //! | `wal` | COMMIT in WAL mode; `mount::watcher` calls it afterwards |
 //! | `journal` | COMMIT in a rollback mode; `mount::commits` calls it while the program waits |
 //! | `full_scan`, `uncounted` | writes that leave no trace, and how they differ from damage |
+//! | `synced` | the ends of transactions of a program that keeps its lock |
 //! | `commit` | logs the range and publishes the position, for all of these |
 //! | `wal_round`, `wal_removal` | the last capture before a WAL is reset or removed |
 //! | `replaced`, `stand_in` | other files that take the database's name |
@@ -31,6 +32,7 @@ mod replaced;
 #[cfg(test)]
 mod sqlite_model;
 pub(super) mod stand_in;
+mod synced;
 #[cfg(test)]
 mod tests;
 mod uncounted;

@@ -12,6 +12,10 @@
 //!
 //! Once a database has had one of the last three, its changes count as commits until the node
 //! stops. A rollback removes the journal, so `Marker::Uncounted` records one that has stayed open.
+//! It also records a capture beside a lock without a journal.
+//!
+//! The counter is not needed if each transaction since the last capture has synced its journal
+//! (`synced`). A page that differs is then damaged unless one of those journals names it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -22,7 +26,7 @@ use sqlite_format::journal;
 
 use crate::db::files::content::FileState;
 use crate::db::log::WalCursor;
-use crate::db::{DbError, Marker, PageChecksums, Primary, View, Writable};
+use crate::db::{DbError, Marker, PageChecksums, Primary, Stamp, View, Writable};
 
 impl Primary<'_> {
     /// Notes on disk whether litefs serves the journal that a program opens for writing. `is_kept`
@@ -31,6 +35,8 @@ impl Primary<'_> {
     /// # Errors
     /// The disk fails.
     pub fn journal_opened(&self, is_served: bool, is_kept: bool) -> Result<(), DbError> {
+        (self.programs.is_journal_served).store(is_served, Ordering::Release);
+        (self.programs.syncs.lock()).journal_opened(crate::base::clock::wall_ms() / 1000);
         let was_traced = self.programs.is_traced.load(Ordering::Acquire);
         let is_captured = |inner: MappedMutexGuard<'_, Writable>| {
             inner.trouble.is_none() && inner.stamp.is_some() && inner.stamp == self.files.stamp()
@@ -55,9 +61,18 @@ impl Primary<'_> {
     /// first commit. If it dies in a transaction, the rollback removes that journal. The commits
     /// since the last scan would then look like damage.
     pub(super) fn note_kept_journal(&self) -> Result<(), DbError> {
-        match self.files.is_journal_open() && !self.files.is_marked(Marker::Uncounted) {
-            true => self.files.mark(Marker::Uncounted),
+        match self.files.is_journal_open() {
+            true => self.note_kept_lock(),
             false => Ok(()),
+        }
+    }
+
+    /// Notes a program that may keep its lock, before a scan captures the commit that has changed
+    /// the counter. A start would otherwise take its later commits for damage.
+    pub(super) fn note_kept_lock(&self) -> Result<(), DbError> {
+        match self.files.is_marked(Marker::Uncounted) {
+            true => Ok(()),
+            false => self.files.mark(Marker::Uncounted),
         }
     }
 
@@ -109,28 +124,70 @@ impl Primary<'_> {
     }
 
     /// Lists the changed pages as damaged, if SQLite cannot have written them. Returns whether it
-    /// did. `actual` has the checksums of `view`, as of a moment between two transactions.
+    /// did. `actual` has the checksums of `view` at `stamp`, a moment between two transactions.
     pub(super) fn note_uncounted(
         &self,
         inner: &Writable,
         view: &View,
         actual: &PageChecksums,
+        stamp: Stamp,
     ) -> Result<bool, DbError> {
         if self.files.has_wal_bytes() {
             return Ok(false);
         }
-        let is_uncounted = (inner.page_size, inner.page_count)
-            == (Some(view.page_size), view.page_count)
-            && self.has_same_counter(inner, view, actual)?;
-        if is_uncounted && self.are_writes_counted(inner) {
-            let pages = self.differing_pages_in_use(inner, view, actual)?;
-            self.damage.note_differing(inner, actual, &pages);
-            return Ok(!pages.is_empty());
-        }
-        if !self.paths.journal.exists() && !view.header.is_wal() {
-            self.programs.expect_uncounted_writes();
-        }
-        Ok(false)
+        let suspects = match self.pages_outside_journals(inner, view, actual, stamp) {
+            Some(pages) if pages.is_empty() => return Ok(false),
+            Some(pages) => pages,
+            None if self.is_unwritten_by_counter(inner, view, actual)? => {
+                inner.checksums.differing_pages(actual).collect()
+            }
+            None => {
+                if !self.paths.journal.exists() && !view.header.is_wal() {
+                    self.programs.expect_uncounted_writes();
+                }
+                return Ok(false);
+            }
+        };
+        let in_use = self.differing_pages_in_use(inner, view, actual);
+        // A program may have gone on, and changed the free list.
+        self.check_unchanged(stamp)?;
+        let pages = &suspects & &in_use?;
+        self.damage.note_differing(inner, actual, &pages);
+        Ok(!pages.is_empty())
+    }
+
+    /// Returns whether the counter shows that no transaction has committed since the last capture.
+    fn is_unwritten_by_counter(
+        &self,
+        inner: &Writable,
+        view: &View,
+        actual: &PageChecksums,
+    ) -> Result<bool, DbError> {
+        Ok(
+            (inner.page_size, inner.page_count) == (Some(view.page_size), view.page_count)
+                && self.has_same_counter(inner, view, actual)?
+                && self.are_writes_counted(inner),
+        )
+    }
+
+    /// Returns the logged pages that differ and that no journal names, if the journals of all
+    /// transactions since the last capture are known (INV-JOURNAL-1).
+    fn pages_outside_journals(
+        &self,
+        inner: &Writable,
+        view: &View,
+        actual: &PageChecksums,
+        stamp: Stamp,
+    ) -> Option<BTreeSet<Pgno>> {
+        let is_followed = inner.file == FileState::Captured
+            && inner.trouble.is_none()
+            && inner.page_size == Some(view.page_size);
+        let syncs = self.programs.syncs.lock();
+        let written = syncs.written(inner.stamp.filter(|_| is_followed)?, stamp)?;
+        let page_count = inner.page_count.min(view.page_count);
+        let differing = inner.checksums.differing_pages(actual);
+        let is_outside = |pgno: &Pgno| pgno.get() <= page_count && !written.contains(pgno);
+        Some(differing.filter(is_outside).collect())
     }
 
     /// Lists page 1 as damaged, if it is the only page that differs in a file without a header.

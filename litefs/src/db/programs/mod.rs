@@ -6,10 +6,12 @@
 //! | `live_index` | reads their wal-index, which says which frames are committed |
 //! | `journal_writers` | counts those that may write the journal |
 //! | `removed_wal` | notices those that write a WAL without a name |
+//! | `syncs` | remembers what their syncs have shown of their transactions |
 
 pub(super) mod journal_writers;
 pub(super) mod live_index;
 pub(super) mod removed_wal;
+pub(super) mod syncs;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -18,6 +20,7 @@ use parking_lot::Mutex;
 
 use self::journal_writers::JournalWriters;
 use self::removed_wal::Removed;
+use self::syncs::Syncs;
 use crate::db::{DbFiles, Marker, Status};
 
 /// The programs that use one database.
@@ -36,6 +39,10 @@ pub struct Programs {
     pub(super) is_replacing: AtomicBool,
     /// [`Marker::Traced`] exists. SQLite's write lock guards it.
     pub(super) is_traced: AtomicBool,
+    /// The writes of the journal that was opened last come to litefs, and so do its commits.
+    pub(super) is_journal_served: AtomicBool,
+    /// Lock order: after the database's lock. The journal's header is read under it.
+    pub(super) syncs: Mutex<Syncs>,
     /// Lock order: take this lock before the locks in `Status`. Never hold it together with the
     /// database's lock.
     journal_writers: Mutex<JournalWriters>,
@@ -54,6 +61,8 @@ impl Programs {
             has_uncounted_writer: AtomicBool::new(false),
             is_replacing: AtomicBool::new(false),
             is_traced: files.is_marked(Marker::Traced).into(),
+            is_journal_served: AtomicBool::new(false),
+            syncs: Mutex::default(),
             journal_writers: Mutex::default(),
             removed: Mutex::default(),
         }

@@ -3,6 +3,7 @@
 //! The crate `backup` does the work. `source` gives it the node and its databases.
 
 mod source;
+mod uncaptured;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -206,7 +207,8 @@ impl Backups {
             problem: Some(error.to_string()),
             ..Health::default()
         };
-        let health = writer.map_or_else(failed, |writer| writer.health());
+        let mut health = writer.map_or_else(failed, |writer| writer.health());
+        health.problem = health.problem.or_else(|| self.uncaptured_problem());
         let mut since = self.problem_since.lock();
         *since = (health.problem.is_some()).then(|| since.unwrap_or_else(Instant::now));
         Some(BackupStatus {

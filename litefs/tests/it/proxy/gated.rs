@@ -419,3 +419,28 @@ fn a_lost_commit_is_not_confirmed_by_a_primary_that_is_no_longer_gated() {
     });
     world.cluster.assert_same("a.db");
 }
+
+#[test]
+fn an_idle_exclusive_database_stops_no_response_and_what_is_not_captured_is_not_confirmed() {
+    let dir = testkit::fixture!();
+    let site = Gated::start(dir.path(), 1, "", "");
+    let cache = site.cluster.nodes[0].open("cache.db");
+    let tuned = "PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=MEMORY";
+    let sql = format!("CREATE TABLE t(v); {tuned}; INSERT INTO t VALUES(1); DELETE FROM t");
+    cache.execute_batch(&sql).unwrap();
+    assert!(site.read(0, "/?a.db").contains("old"));
+    assert_eq!(site.wait(0, ""), 200);
+
+    let [mut stream, _] = site.listen(0);
+    let sql = "PRAGMA synchronous=OFF; INSERT INTO t VALUES(2)";
+    cache.execute_batch(sql).unwrap();
+    assert_eq!(site.wait(0, ""), 504);
+    site.add(0, "a.db", "new");
+    assert!(site.read(0, "/?a.db").contains("new"));
+    // The request of this stream is older than the write, and may have made it.
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).unwrap();
+    assert!(!rest.contains("new"), "{rest}");
+    drop(cache);
+    wait_for("the capture", || site.wait(0, "") == 200);
+}
