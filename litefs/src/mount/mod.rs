@@ -31,7 +31,7 @@ pub mod watcher;
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -43,6 +43,7 @@ use fuse::{
 use crate::base::chain;
 use crate::base::lag::Lag;
 use crate::base::mounts::MountRecord;
+use crate::cut_off::last_writers::LastWriters;
 use crate::cut_off::survivors::Survivors;
 use crate::db::{Db, DbError, NodeContext, is_same_file};
 use crate::mount::watcher::Watcher;
@@ -61,6 +62,8 @@ const MARK_INDEX: u8 = 3;
 const MARK_LOCK: u8 = 4;
 /// A program's writable handle of a journal.
 const MARK_JOURNAL: u8 = 5;
+/// A bit beside any of these marks: SQLite has opened the handle, for writing.
+const BY_SQLITE: u8 = 0x80;
 /// SQLite's lock for writers, in a wal-index (`sqlite_format::locks`).
 const WRITE: LockRange = LockRange {
     start: 120,
@@ -75,6 +78,8 @@ pub struct LiteVolume {
     watcher: Arc<Watcher>,
     lag: Arc<Lag>,
     survivors: Arc<Survivors>,
+    /// The file that lists the frozen files.
+    fenced: PathBuf,
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
     bound_files: bound_files::BoundFiles,
@@ -89,6 +94,7 @@ impl LiteVolume {
         watcher: Arc<Watcher>,
         lag: Arc<Lag>,
         survivors: Arc<Survivors>,
+        fenced: PathBuf,
         list_virtual: bool,
     ) -> LiteVolume {
         LiteVolume {
@@ -97,6 +103,7 @@ impl LiteVolume {
             watcher,
             lag,
             survivors,
+            fenced,
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
@@ -192,7 +199,7 @@ impl LiteVolume {
             | Op::Unlink { path }
             | Op::Truncate { path, .. }
             | Op::Write { path, .. }
-            | Op::Fsync { path } => self.is_primary_at(path),
+            | Op::Fsync { path, .. } => self.is_primary_at(path),
             Op::Rename { from, to, .. } => {
                 let all = self.renamed_by(from, to);
                 let is_ours = |db: Arc<Db>| db.is_writable() || db.published().page_count == 0;
@@ -466,7 +473,7 @@ impl fuse::Volume for LiteVolume {
         {
             db.replica().end_orphans();
         }
-        let answer = self.open_in_role(request)?;
+        let mut answer = self.open_in_role(request)?;
         if answer.mark != MARK_OWN
             && let Some(db) = self.store.at(request.path)
             && self.bound_files.has(request.caller.pid, request.path)
@@ -477,10 +484,14 @@ impl fuse::Volume for LiteVolume {
         if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
             db.programs().wal_opened();
         }
+        if request.writable && open::is_sqlite(request) {
+            answer.mark |= BY_SQLITE;
+        }
         Ok(answer)
     }
 
     fn released(&self, path: &Path, writable: bool, mark: u8) {
+        let mark = mark & !BY_SQLITE;
         if let Some(db) = self.wal_user_of(path, writable, mark) {
             db.programs().wal_closed();
         }
@@ -554,7 +565,7 @@ impl fuse::Volume for LiteVolume {
             }
             Op::Link { from, to } => is_database(from) || is_database(to),
             Op::Write { path, file, .. } => self.may_write_cached(path, file).is_err(),
-            Op::Fsync { path } => self.replica_at(path).is_some_and(|db| {
+            Op::Fsync { path, .. } => self.replica_at(path).is_some_and(|db| {
                 matches!(Role::of(path), Role::Wal(_)) || db.replica().was_written_by_program()
             }),
         };
@@ -616,7 +627,10 @@ impl fuse::Volume for LiteVolume {
         let connection = own.as_ref().and_then(MountRecord::connection);
         let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
         let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);
-        match fuse::Guard::start(&invalidator, connection, bare, held) {
+        let writers = LastWriters::of(&self.node, &self.fenced, connection);
+        let end = writers.map(|writers| move || writers.end());
+        let last_step = end.as_ref().map(|end| end as &dyn Fn());
+        match fuse::Guard::start(&invalidator, connection, bare, held, last_step) {
             Ok(guard) => *self.node.mount.guard.lock() = Some(guard),
             Err(error) => tracing::warn!(
                 %error,
