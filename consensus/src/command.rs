@@ -55,6 +55,9 @@ pub enum Command {
     SetDeparted(NodeId, Member),
     /// Shuts nodes out for good: the cluster goes on without their votes.
     Expel(BTreeSet<NodeId>),
+    /// Names the cluster that this one was recovered from; empty: there is none, or it no longer
+    /// matters.
+    SetOrigin(String),
 }
 
 /// How many departed members are remembered. An older one counts as removed.
@@ -81,6 +84,9 @@ pub struct ClusterState {
     /// Nodes that a [`Reform`](crate::Reform) has shut out.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub expelled: BTreeSet<NodeId>,
+    /// The cluster that this one was recovered from, for as long as that matters.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub origin: String,
     /// Commands of a later version, oldest first. They are kept as they came, and done by the first
     /// version that knows them, so that all nodes end with the same state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -163,12 +169,13 @@ impl ClusterState {
                 self.departed.drain(..excess);
             }
             Command::Expel(nodes) => self.expelled.extend(nodes),
+            Command::SetOrigin(cluster) => self.origin = cluster,
         }
     }
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 5;
+pub(crate) const COMMAND_VERSION: u32 = 6;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,6 +189,7 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::SetOrigin(_) => 6,
                 Command::SetDurability {
                     value: Some(Durability::Gated),
                     ..

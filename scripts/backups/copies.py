@@ -6,7 +6,7 @@ import shutil
 from typing import Any
 
 from .databases import Database, State, timestamp, writing
-from .nodes import Cluster, mounted, run
+from .nodes import Cluster, attempt, mounted, run, until
 from .scene import DB, Scene, Skip, expect, expect_refusal, quick, slow
 
 
@@ -122,3 +122,71 @@ def a_branch_shares_blocks_on_xfs(scene: Scene) -> str:
         expect(grown_mb < 20, figures[-1])
         expect(Database(db.node, name).state().digest == state.digest, f"{name} differs")
     return ", ".join(figures)
+
+
+def make_private(db: Database) -> None:
+    os.chown(db.path, 1234, 1234)
+    db.path.chmod(0o600)
+
+
+@quick
+def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(scene: Scene) -> None:
+    node, db = scene.single()
+    make_private(db)
+    txid = db.insert().txid
+    node.cli("backup", "now")
+    db.path.unlink()
+    node.cli("branch", DB, "past.db", "--at", txid)
+    node.cli("restore", "--db", DB, "--txid", txid, "--into-cluster")
+    node.cli("backup", "now")
+    staging = scene.start(scene.cluster(backup={"url": ""})).primary()
+    Database(staging, DB).create()
+    staging.cli("restore", "--all", "--from", scene.url, "--into-cluster")
+    for path in [it.mount / name for it in [node, staging] for name in [DB, "past.db"]]:
+        found = path.stat()
+        expect((found.st_mode & 0o777, found.st_uid) == (0o600, 1234), f"{path} is not private")
+
+
+@quick
+def only_the_feed_of_a_public_database_is_open_to_other_users(scene: Scene) -> None:
+    run(scene.litefs, "secret", "new", secret := scene.top / "secret")
+    node, db = scene.single(security={"secret-file": str(secret)})
+    other = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+    listen = (*other, "curl", "-sm2", "-w", "%{http_code}", f"{node.url}/v1/changes?db={DB}")
+    expect(attempt(*listen).stdout.endswith("200"), "the feed of a public database is refused")
+    make_private(db)
+    expect(attempt(*listen).stdout.endswith("401"), "the feed of a private database is open")
+
+
+@quick
+def a_restore_from_a_url_prints_an_undo_only_if_there_is_a_state_to_go_back_to(
+    scene: Scene,
+) -> None:
+    directory = scene.use_directory()
+    node, db = scene.single()
+    run("cp", "-a", directory, other := scene.top / "other")
+    restore = ("restore", "--db", DB, "--from", f"file://{other}", "--into-cluster")
+    db.insert()
+    rows = db.rows()
+    run(scene.litefs, *shlex.split(node.cli(*restore)["undo"])[1:])
+    expect(db.rows() == rows, "the undo gives other rows")
+    db.path.unlink()
+    expect(node.cli(*restore)["undo"] is None, "an undo of a removed database is promised")
+
+
+@quick
+def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
+    """A cluster that was filled from its backup has no log that could mend the page."""
+    old, db = scene.single()
+    db.execute("insert into t(x) values ('good-good')")
+    old.stop()
+    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).primary()
+    until("the backup", lambda: not node.attempt("backup", "now").returncode)
+    node.stop()
+    found = (file := node.data / "files" / DB).stat()
+    file.write_bytes(file.read_bytes().replace(b"good-good", b"evil-evil"))
+    os.utime(file, ns=(found.st_atime_ns, found.st_mtime_ns))
+    node.start()
+    until("the restart", node.is_primary)
+    node.cli("restore", "--db", DB, "--timestamp", "now", "--into-cluster")
+    expect(Database(node, DB).query("select x from t") == "good-good", "the page stays damaged")

@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from .databases import Database, writing
-from .nodes import Cluster, Node, run, until
+from .nodes import Cluster, Node, output, run, until
+from .relay import Fault
 from .scene import DB, Scene, expect, expect_refusal, quick
 
 IF_EMPTY = {"restore": "if-empty", "interval": "1s"}
@@ -108,3 +109,52 @@ def a_backup_stays_readable_when_the_key_changes(scene: Scene) -> None:
         found = scene.restore("--key-file", key, "--txid", state.txid)
         expect(found == state.key(), f"{state} differs")
     expect_refusal(scene.try_restore("--key-file", new, "--txid", states[0].txid), "--key-file")
+
+
+@quick
+def a_recovery_brings_back_the_settings_and_keeps_the_backup_through_a_handoff(
+    scene: Scene,
+) -> None:
+    lost = scene.start(scene.cluster(3, IF_EMPTY))
+    db = Database(lost.primary(), DB).create()
+    db.node.cli("cluster", "durability", "gated")
+    db.node.cli("backup", "now")
+    lost.crash()
+    scene.relay.fail(Fault.OUTAGE, "PUT")  # the first primary cannot take the backup
+    cluster = scene.start(scene.cluster(3, IF_EMPTY))
+    expect(cluster.primary().cli("status")["durability"] == "gated", "the durability is lost")
+    successor = cluster.replicas()[0]
+    cluster.primary().cli("handoff", "--to", successor.name)
+    until("the handoff", successor.is_primary)
+    scene.relay.heal()
+    until("an upload", lambda: not successor.attempt("backup", "now").returncode, 30)
+
+
+@quick
+def the_status_says_why_a_recovery_fails(scene: Scene) -> None:
+    scene.relay.fail(Fault.OUTAGE)
+    cluster = scene.cluster(1, IF_EMPTY)
+    scene.callback(cluster.crash)
+    (node := cluster.nodes[0]).start()
+    until("the reason", lambda: "cannot fill" in node.attempt("status").stdout)
+    expect_refusal(node.attempt("backup", "status"), "cannot fill")
+
+
+@quick
+def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Scene) -> None:
+    cluster = scene.start(scene.cluster(3))
+    db, survivor = Database(cluster.primary(), DB).create(), cluster.replicas()[0]
+    cluster.catch_up(DB)
+    survivor.crash()
+    db.insert()
+    rows = db.rows()
+    db.node.cli("backup", "now")
+    cluster.crash()
+    survivor.start()
+    until("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
+    said = output(survivor.attempt("cluster", "recover", "--yes"))
+    command = next(line for line in said.splitlines() if "litefs restore" in line)
+    until("the problem", lambda: "behind its backup" in (survivor.problem() or ""))
+    survivor.cli(*command.split()[1:])
+    expect(Database(survivor, DB).rows() == rows, "the printed command gives other rows")
+    expect(survivor.problem() is None, f"the problem stays: {survivor.problem()}")

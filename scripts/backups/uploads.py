@@ -300,3 +300,26 @@ def a_missing_bucket_is_named(scene: Scene) -> None:
     scene.url = stores.url(scene.relay.port, scene.path, "no-such-bucket")
     expect_refusal(scene.try_restore(url=scene.url), "no-such-bucket", "exist")
     expect_problem(scene, "no-such-bucket")
+
+
+@quick
+def the_states_of_an_outage_outlive_a_restart_and_a_handoff(scene: Scene) -> None:
+    data = {"retention": "1s", "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
+    cluster = scene.start(scene.cluster(3, data=data))
+    db, successor = Database(cluster.primary(), DB).create(), cluster.replicas()[0]
+    db.node.cli("backup", "now")
+    scene.relay.fail(Fault.OUTAGE)
+    states = []
+    for _ in range(6):
+        states.append(db.insert(20, 4000))
+        cluster.catch_up(DB)
+    successor.crash()
+    successor.start()
+    cluster.wait_until_ready()
+    time.sleep(3)  # longer than the retention
+    db.node.cli("handoff", "--to", successor.name)
+    until("the handoff", successor.is_primary)
+    scene.relay.heal()
+    until("the backup to catch up", lambda: not successor.attempt("backup", "now").returncode)
+    for state in states:
+        expect(scene.restore("--txid", state.txid) == state.key(), f"{state} is not restored")

@@ -8,9 +8,9 @@ use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use backup::Target;
 use backup::store::{Entry, Files};
 use backup::writer::Health;
+use backup::{Private, Target};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +89,41 @@ pub struct Copied {
     pub undo_txid: Option<String>,
 }
 
+/// The state that a restore or a branch is asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct Wanted {
+    /// Its place in a history.
+    pub target: Target,
+    /// The number of that history in the backup, unless it is the cluster's own.
+    pub history: Option<u32>,
+}
+
+/// Returns the parameter `restore` of an import.
+#[must_use]
+pub fn show_privacy(private: Option<Private>) -> String {
+    let show = |Private { mode, owner }| format!("{mode:o}:{}:{}", owner.0, owner.1);
+    private.map_or_else(|| "public".to_owned(), show)
+}
+
+pub(super) fn parse_privacy(text: &str) -> Result<Option<Private>, NodeError> {
+    let parse = || {
+        let (mode, owner) = text.split_once(':')?;
+        let (uid, gid) = owner.split_once(':')?;
+        Some(Private {
+            mode: (u32::from_str_radix(mode, 8).ok()).filter(|mode| mode & !0o773 == 0)?,
+            owner: (uid.parse().ok()?, gid.parse().ok()?),
+        })
+    };
+    match parse() {
+        None if text != "public" => Err(NodeError::BadParameter {
+            name: "restore",
+            why: "write `public`, or a private mode and its owner, such as 600:1000:1000"
+                .to_owned(),
+        }),
+        private => Ok(private),
+    }
+}
+
 /// What the routes need of the node. Its functions block.
 pub trait BackupApi: Send + Sync + 'static {
     /// Returns the address of the primary if that is another node, and the way to it. Does not
@@ -117,13 +152,13 @@ pub trait BackupApi: Send + Sync + 'static {
     ///
     /// # Errors
     /// The state is not kept, or the database cannot be written. Nothing has changed then.
-    fn restore(&self, name: &DbName, target: Target) -> Result<Copied, NodeError>;
+    fn restore(&self, name: &DbName, wanted: Wanted) -> Result<Copied, NodeError>;
 
     /// Makes a new database of a state.
     ///
     /// # Errors
     /// The state is not kept, or the name is taken.
-    fn branch(&self, name: &DbName, new: &DbName, target: Target) -> Result<Copied, NodeError>;
+    fn branch(&self, name: &DbName, new: &DbName, wanted: Wanted) -> Result<Copied, NodeError>;
 }
 
 type Node = Arc<dyn BackupApi>;
@@ -134,6 +169,8 @@ pub fn routes(node: Option<Node>) -> Table {
         (route.see(PAGE).relayed().required("name", "the database"))
             .optional("txid", "the state after this transaction")
             .optional("timestamp", "the state at this time, in RFC 3339")
+            .optional("history", "the number of another history in the backup")
+            .of(Form::Count)
     };
     let of_primary = [
         Route::post("/v1/backup/now", Need::ADMIN, Kind::Copy)
@@ -141,7 +178,10 @@ pub fn routes(node: Option<Node>) -> Table {
             .see(PAGE)
             .relayed()
             .optional("name", "only this database")
-            .optional("take-over", "`true` takes the backup from another cluster")
+            .optional(
+                "take-over",
+                "`true` makes this cluster's history that of the backup",
+            )
             .of(Form::Flag)
             .to(upload),
         Route::post("/v1/backup/verify", Need::ADMIN, Kind::Copy)
@@ -200,6 +240,7 @@ struct Parameters {
     new: Option<String>,
     txid: Option<String>,
     timestamp: Option<String>,
+    history: Option<u32>,
     take_over: Option<bool>,
     folder: Option<String>,
     after: Option<String>,
@@ -224,6 +265,11 @@ fn check_is_of_backup(name: &'static str, is_of_backup: bool) -> Result<(), Node
 impl Parameters {
     fn only(&self) -> Result<Option<DbName>, NodeError> {
         Ok(self.name.as_deref().map(str::parse).transpose()?)
+    }
+
+    fn wanted(&self) -> Result<Wanted, NodeError> {
+        let (target, history) = (self.target()?, self.history);
+        Ok(Wanted { target, history })
     }
 
     fn target(&self) -> Result<Target, NodeError> {
@@ -268,8 +314,8 @@ async fn verify(State(node): State<Node>, Query(query): Query<Parameters>) -> Re
 }
 
 async fn restore(State(node): State<Node>, Query(query): Query<Parameters>) -> Reply<Copied> {
-    let (name, target) = (path(query.name.as_ref(), "name")?, query.target()?);
-    blocking(move || node.restore(&name, target).map(Json)).await
+    let (name, wanted) = (path(query.name.as_ref(), "name")?, query.wanted()?);
+    blocking(move || node.restore(&name, wanted).map(Json)).await
 }
 
 async fn branch(State(node): State<Node>, Query(query): Query<Parameters>) -> Reply<Copied> {
@@ -277,7 +323,7 @@ async fn branch(State(node): State<Node>, Query(query): Query<Parameters>) -> Re
         path(query.name.as_ref(), "name")?,
         path(query.new.as_ref(), "new")?,
     );
-    blocking(move || node.branch(&name, &new, query.target()?).map(Json)).await
+    blocking(move || node.branch(&name, &new, query.wanted()?).map(Json)).await
 }
 
 async fn place(State(node): State<Node>) -> Reply<BackupPlace> {

@@ -16,6 +16,7 @@ mod tests;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, header};
@@ -27,6 +28,7 @@ use serde::Deserialize;
 pub use self::backlog::{Backlog, Subscription};
 pub use self::event::{Between, Event};
 use self::listener::Listener;
+use super::access::Granted;
 use super::error::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};
 use crate::base::{DbName, clock};
@@ -42,6 +44,9 @@ pub trait ChangesApi: Send + Sync + 'static {
     /// # Errors
     /// The database does not exist, or the node is stopping.
     fn subscribe(&self, db: &DbName) -> Result<Subscription, NodeError>;
+
+    /// Returns whether the mode of a database's file denies other users reading.
+    fn is_private(&self, db: &DbName) -> bool;
 }
 
 /// Declares the route. It sends names of tables and row ids, but no values.
@@ -70,9 +75,19 @@ struct ChangesQuery {
 async fn changes(
     State(node): State<Arc<dyn ChangesApi>>,
     Query(query): Query<ChangesQuery>,
+    granted: Option<Extension<Granted>>,
     headers: HeaderMap,
 ) -> Result<Response, NodeError> {
     let db: DbName = query.db.ok_or(NodeError::MissingParameter("db"))?.parse()?;
+    // A row id is often a key. So the feed of a private database needs the right to read it.
+    let lacks_role = matches!(granted, Some(Extension(Granted(None))));
+    let (asked, name) = (node.clone(), db.clone());
+    let is_shut_out = move || lacks_role && asked.is_private(&name);
+    if is_shut_out() {
+        return Err(NodeError::Unauthorized(
+            "the database is private, and the request came neither by TLS nor from the node's user",
+        ));
+    }
     // A client that reconnects repeats its URL, so the header is the newer of the two.
     let last_id = headers.get("last-event-id");
     let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -95,6 +110,8 @@ async fn changes(
     let batches = stream::unfold(listener, |mut listener| async {
         Some((stream::iter(listener.next().await?), listener))
     });
+    // A database may become private later.
+    let batches = batches.take_while(move |_| std::future::ready(!is_shut_out()));
     let head = [
         (header::CONTENT_TYPE, EVENT_STREAM),
         (header::CACHE_CONTROL, "no-store"),

@@ -101,6 +101,18 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// `NotPrimary`, `BadDatabase`, `Io`; the database is as it was then.
     fn import(&self, db: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError>;
+
+    /// Imports a state from another cluster's backup. Also returns the TXID that undoes this, if
+    /// the cluster's own backup has it.
+    ///
+    /// # Errors
+    /// As [`import`](NodeApi::import).
+    fn import_restored(
+        &self,
+        db: &DbName,
+        bytes: &mut dyn Read,
+        private: Option<backup::Private>,
+    ) -> Result<(Pos, Option<ltx::Txid>), NodeError>;
     /// Subscribes to what happens. Does not block.
     fn events(&self) -> broadcast::Receiver<Event>;
     /// Adds the node's own metrics to those of the router (`litefs_is_primary`, `litefs_db_count`,
@@ -263,6 +275,10 @@ pub fn routes(server: Option<Server>) -> Table {
         Route::post("/import", Need::WRITE, Kind::Copy)
             .does("replaces a database with the body")
             .required("name", "the database")
+            .optional(
+                "restore",
+                "`public`, or `MODE:UID:GID` if it is private: the body is from a backup",
+            )
             .takes(Content::Database)
             .relayed()
             .to(import),
@@ -312,6 +328,7 @@ async fn info(State(server): State<Server>) -> Json<NodeInfo> {
 #[derive(Deserialize)]
 struct DbQuery {
     name: Option<String>,
+    restore: Option<String>,
 }
 
 impl DbQuery {
@@ -408,8 +425,7 @@ async fn import_here(
         // Slower than this, it does not get the reason.
         let _ = tokio::time::timeout(DRAIN, rest).await;
     }
-    let pos = imported?;
-    Ok(Json(pos_json(&pos)).into_response())
+    Ok(Json(imported?).into_response())
 }
 
 async fn import_from(
@@ -417,8 +433,9 @@ async fn import_from(
     query: DbQuery,
     body: &mut BodyDataStream,
     is_sending: &mut bool,
-) -> Result<Pos, NodeError> {
-    let db = query.db()?;
+) -> Result<Value, NodeError> {
+    let restore = query.restore.as_deref().map(super::backup::parse_privacy);
+    let (restore, db) = (restore.transpose()?, query.db()?);
     let (chunks_in, chunks) = mpsc::channel(CHUNKS);
     // The first look at the body asks the client for it, so it waits until it is wanted.
     let (wanted, is_wanted) = oneshot::channel();
@@ -430,7 +447,13 @@ async fn import_from(
             is_complete: false,
             wanted: Some(wanted),
         };
-        node.import(&db, &mut bytes)
+        let Some(private) = restore else {
+            return node.import(&db, &mut bytes).map(|pos| pos_json(&pos));
+        };
+        let (pos, undo) = node.import_restored(&db, &mut bytes, private)?;
+        let mut json = pos_json(&pos);
+        json["undoTxid"] = json!(undo.map(|txid| txid.to_string()));
+        Ok(json)
     });
     let feeding = async move {
         if is_wanted.await.is_err() {

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Command, Durability, Reform};
+use consensus::Reform;
 
 use super::election::Election;
+use super::inheritance;
 use super::membership::{Answer, Members};
 use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
@@ -167,6 +168,8 @@ impl Members {
 impl Election {
     /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
     pub(super) async fn begin_cluster(&self, seen: u64) -> anyhow::Result<()> {
+        let origin = self.ports.store.backup.get().and_then(|it| it.origin());
+        let commands = inheritance::first_commands(origin, self.roster.first_durability)?;
         let id = match self.ports.cluster_id() {
             Some(id) => id,
             None => {
@@ -177,12 +180,8 @@ impl Election {
         };
         tracing::info!(cluster = id, "beginning a cluster");
         self.cluster.initialize(id).await?;
-        if self.roster.first_durability != Durability::Async {
-            let set = Command::SetDurability {
-                db: None,
-                value: Some(self.roster.first_durability),
-            };
-            self.cluster.propose(set).await?;
+        for command in commands {
+            self.cluster.propose(command).await?;
         }
         match seen.max(self.ports.newest_epoch()) > 1 {
             true => self.skip_epochs(seen).await,

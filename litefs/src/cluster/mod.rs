@@ -15,6 +15,7 @@ pub(crate) mod fetch;
 mod give_away;
 mod handoff;
 mod identity;
+pub(crate) mod inheritance;
 mod joining;
 mod lease_guard;
 mod leaving;

@@ -15,7 +15,7 @@ use tokio_util::io::ReaderStream;
 
 use super::NodeArgs;
 use super::output::Output;
-use crate::api::client::{Client, path_with_query};
+use crate::api::client::{Client, path_with_queries};
 use crate::base::files::with_suffix;
 use crate::base::progress;
 use crate::store::original;
@@ -47,19 +47,20 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let bar = progress::spinner("importing");
     let whole = WithCompanions::of(&args.path).with_context(context)?;
     let file = File::open(whole.path()).with_context(context)?;
-    let bytes = send(&args.node, &args.name, file, &bar).await?;
+    let bytes = file.metadata().with_context(context)?.len();
+    send(&args.node, &[("name", &args.name)], file, &bar).await?;
     let (name, path) = (&args.name, args.path.to_string_lossy());
     let text = format!("imported {path} as database {name:?} ({bytes} bytes)");
     Ok((args.output).done(text, &json!({"name": name, "path": path, "bytes": bytes})))
 }
 
-/// Sends a file to a node, and returns its length once the primary has committed it.
+/// Sends a file to a node, and returns the response once the primary has committed it.
 pub(super) async fn send(
     node: &NodeArgs,
-    name: &str,
+    query: &[(&str, &str)],
     file: File,
     bar: &indicatif::ProgressBar,
-) -> anyhow::Result<u64> {
+) -> anyhow::Result<bytes::Bytes> {
     let (bytes, file) = (file.metadata()?.len(), tokio::fs::File::from_std(file));
     progress::count_bytes(bar, bytes);
     let sent = bar.clone();
@@ -70,16 +71,16 @@ pub(super) async fn send(
         }
     });
     let body = StreamBody::new(chunks.map_ok(Frame::data));
-    let request = path_with_query("/import", "name", name);
+    let request = path_with_queries("/import", query);
     let client = Client::new(node.url.clone());
     let answer = client.post(&request, body).await?;
-    answer
+    let answer = answer
         .into_body()
         .collect()
         .await
         .with_context(|| format!("read {}{request}", client.url()))?;
     bar.finish_and_clear();
-    Ok(bytes)
+    Ok(answer.to_bytes())
 }
 
 /// Returns the directory of a database of the original LiteFS, if `path` is the file of one.

@@ -1,18 +1,22 @@
 //! `litefs cluster recover`: shows what can be lost, asks, and makes the survivors the voters.
 
+use std::collections::HashMap;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
 use super::NodeArgs;
+use super::backup::ahead;
 use super::status::{self, label};
 use crate::api::client::{Client, path_with_query};
-use crate::api::status::{DbCopy, LeaseType, NodeRole, NodeRow, Status};
+use crate::api::status::{DbCopy, DbRow, LeaseType, NodeRole, NodeRow, Status};
 
 /// How long the survivors have to elect a primary.
 const ELECTION: Duration = Duration::from_secs(60);
+/// How long the command waits for the backup, whose store may be in the lost region.
+const BACKUP: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
 
 /// Go on with the nodes that answer, when the majority of the voters is gone for good.
@@ -33,6 +37,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let before = status::ask(&client).await?;
     check_is_needed(&before)?;
     print!("{}", outlook(&before));
+    print!("{}", backup_outlook(args, &before).await);
     if !args.yes && !is_confirmed()? {
         bail!("nothing was changed");
     }
@@ -74,6 +79,47 @@ fn survivors(status: &Status) -> impl Iterator<Item = &NodeRow> + Clone {
     (status.nodes.iter().filter(answers)).filter(|row| row.version.is_some())
 }
 
+fn txid(copy: &DbCopy) -> Option<Txid> {
+    Some(copy.pos.as_ref()?.parse::<Pos>().ok()?.txid)
+}
+
+fn has_members(status: &Status) -> bool {
+    survivors(status).any(|row| row.votes || row.stands_by)
+}
+
+/// Returns the last transaction of the copies from which a recovery goes on.
+fn kept(status: &Status, copies: &[DbCopy]) -> Option<Txid> {
+    let has_members = has_members(status);
+    let counts = |copy: &&DbCopy| {
+        let is_source = |row: &NodeRow| row.votes || row.stands_by || !has_members && row.candidate;
+        survivors(status).any(|row| row.node.id == copy.node && is_source(row))
+    };
+    copies.iter().filter(counts).filter_map(txid).max()
+}
+
+/// Describes the commits that the backup has and the survivors lack, or says that it is not known.
+async fn backup_outlook(args: &Args, status: &Status) -> String {
+    let kept = |db: &DbRow| Some((db.name.clone(), kept(status, &db.copies)?));
+    let kept = HashMap::<_, _>::from_iter(status.databases.iter().filter_map(kept));
+    let (node, (sender, lines)) = (args.node.clone(), tokio::sync::oneshot::channel());
+    // The runtime would wait for a blocking task of its own before the command ends.
+    std::thread::spawn(move || sender.send(ahead::lines(node, &|name| kept.get(name).copied())));
+    let why = match tokio::time::timeout(BACKUP, lines).await {
+        Ok(Ok(Ok(lines))) => {
+            return String::from_iter(lines.iter().flat_map(|it| ["\n", it, "\n"]));
+        }
+        Ok(Ok(Err(error))) => format!("{error:#}"),
+        _ => "it does not respond in time".to_owned(),
+    };
+    match why.contains("makes no backup") || why.contains("without backups") {
+        true => String::new(),
+        false => format!(
+            "\nThe backup may have later commits, and cannot be read: {why}.\n\
+             After the recovery, see `litefs backup status`.\n"
+        ),
+    }
+}
+
 /// Describes what a recovery keeps, and what it can lose.
 fn outlook(status: &Status) -> String {
     let list = |rows: Vec<&NodeRow>| match rows.is_empty() {
@@ -88,14 +134,8 @@ fn outlook(status: &Status) -> String {
         list(survivors(status).collect()),
         list(lost.collect())
     );
-    let has_members = survivors(status).any(|row| row.votes || row.stands_by);
-    let counts = |copy: &&DbCopy| {
-        let is_source = |row: &NodeRow| row.votes || row.stands_by || !has_members && row.candidate;
-        survivors(status).any(|row| row.node.id == copy.node && is_source(row))
-    };
-    let txid = |copy: &DbCopy| Some(copy.pos.as_ref()?.parse::<Pos>().ok()?.txid);
     for db in &status.databases {
-        let kept = db.copies.iter().filter(counts).filter_map(txid).max();
+        let kept = kept(status, &db.copies);
         out.push_str(&match kept {
             Some(kept) => format!("{} goes on after transaction {kept}", db.name),
             None => format!("{} is on no surviving member", db.name),
@@ -110,7 +150,7 @@ fn outlook(status: &Status) -> String {
         out.push('\n');
     }
     out.push_str("\nLater commits that only the lost nodes have are lost, also with `quorum`.\n");
-    out.push_str(match has_members {
+    out.push_str(match has_members(status) {
         true => {
             "If those nodes still run where this one cannot reach them, there will be two primaries.\n\
              They can return only as new nodes.\n"

@@ -15,6 +15,7 @@ use sqlite_format::header::DbHeader;
 use tokio::sync::{broadcast, watch};
 
 use super::backups::Backups;
+use super::replacement::{keep_private, undo_point};
 use crate::api::{
     Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryInfo,
 };
@@ -134,6 +135,30 @@ impl Api {
             });
         }
         Ok(db.pos())
+    }
+
+    /// Writes the body of an import into a file, and checks it.
+    fn receive(
+        &self,
+        name: &DbName,
+        bytes: &mut dyn Read,
+    ) -> Result<(Remove, Connection, DbHeader), NodeError> {
+        check_name(name, &self.ports.node.dirs.files)?;
+        let (path, mut file) = self.tmp()?;
+        let remove = Remove(path.clone());
+        let header = super::upload::receive(name, bytes, &mut file)?;
+        let from = open_alone(name, &path, &header)?;
+        let bad = |why: String| NodeError::BadDatabase {
+            db: name.clone(),
+            why,
+        };
+        let check: String = from
+            .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
+            .map_err(|e| bad(e.to_string()))?;
+        if check != "ok" {
+            return Err(bad(check));
+        }
+        Ok((remove, from, header))
     }
 
     pub(super) fn tmp(&self) -> Result<(PathBuf, File), NodeError> {
@@ -349,22 +374,25 @@ impl NodeApi for Api {
 
     fn import(&self, name: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
         let epoch = self.writing_epoch()?;
-        check_name(name, &self.ports.node.dirs.files)?;
-        let (path, mut file) = self.tmp()?;
-        let _remove = Remove(path.clone());
-        let header = super::upload::receive(name, bytes, &mut file)?;
-        let from = open_alone(name, &path, &header)?;
-        let bad = |why: String| NodeError::BadDatabase {
-            db: name.clone(),
-            why,
-        };
-        let check: String = from
-            .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
-            .map_err(|e| bad(e.to_string()))?;
-        if check != "ok" {
-            return Err(bad(check));
-        }
+        let (_remove, from, header) = self.receive(name, bytes)?;
         self.replace(name, &from, &header, epoch, &mut || Ok(()))
+    }
+
+    fn import_restored(
+        &self,
+        name: &DbName,
+        bytes: &mut dyn Read,
+        private: Option<backup::Private>,
+    ) -> Result<(Pos, Option<ltx::Txid>), NodeError> {
+        let (epoch, mut undo) = (self.writing_epoch()?, None);
+        let (_remove, from, header) = self.receive(name, bytes)?;
+        keep_private(self, name, private)?;
+        let pos = self.replace(name, &from, &header, epoch, &mut || {
+            // This way in must also work for a cluster whose own backup does not.
+            undo = undo_point(self, name).ok().flatten();
+            Ok(())
+        })?;
+        Ok((pos, undo))
     }
 
     fn events(&self) -> broadcast::Receiver<Event> {

@@ -26,6 +26,7 @@ mod phases;
 mod privileges;
 mod programs;
 mod proxied;
+mod replacement;
 mod reports;
 mod restores;
 mod room;

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::store::Files;
-use backup::{Catalog, Error, Pace, PartialFile, State, Target, show_time};
+use backup::{Catalog, Error, Pace, PartialFile, Plan, State, Target, show_time};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use super::api::{Api, Remove, check_name, open_alone};
 use super::backups::{confirmed, private};
-use crate::api::backup::{BackedUp, BackedUpDb, BackupApi, Copied};
+use super::replacement::{LOCKED_UPLOAD, keep_private, undo_point};
+use crate::api::backup::{BackedUp, BackedUpDb, BackupApi, Copied, Wanted};
 use crate::api::{NodeApi, NodeError};
 use crate::base::files::with_suffix;
 use crate::base::timeouts::UPLOAD_PATIENCE;
@@ -24,8 +25,6 @@ use crate::db::{Db, copy_state};
 use crate::mount::watcher::Watcher;
 use crate::net::Dialer;
 
-/// How long a restore keeps writers waiting for the upload of the state that it replaces.
-const LOCKED_UPLOAD: Duration = Duration::from_secs(5);
 /// How long a branch waits for its capture, beside a second for so many bytes.
 const CAPTURE: Duration = Duration::from_secs(30);
 const CAPTURED_PER_SECOND: u64 = 5 << 20;
@@ -35,6 +34,13 @@ pub(super) struct Restores {
     pub(super) watcher: Arc<Watcher>,
 }
 
+/// What a copy is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Restore,
+    Branch,
+}
+
 /// A file in the data directory with one state of a database.
 struct Copy {
     path: Remove,
@@ -42,6 +48,8 @@ struct Copy {
     state: State,
     source: &'static str,
     is_diverged: bool,
+    /// The permissions of its database, if that is private.
+    private: Option<backup::Private>,
 }
 
 impl Copy {
@@ -89,46 +97,49 @@ impl Restores {
     }
 
     /// Makes a file of a state, from the log if that reaches it and else from the backup.
-    fn copy(&self, name: &DbName, target: Target, count: u64) -> Result<Copy, NodeError> {
+    fn copy(&self, name: &DbName, wanted: Wanted, purpose: Purpose) -> Result<Copy, NodeError> {
         let (path, file) = self.api.tmp()?;
         let (path, backups) = (Remove(path), &self.api.backups);
-        let (state, source, is_diverged) = match self.copy_from_log(name, target, &file, count)? {
-            Some(state) => (state, "log", false),
-            None if backups.destination().is_err() && self.database(name).is_none() => {
-                return Err(NodeError::NotFound(name.clone()));
+        let count = if purpose == Purpose::Restore { 2 } else { 1 };
+        let (db, destination) = (self.database(name), backups.destination());
+        // The log knows nothing of the commits that the cluster has lost.
+        let is_ahead = || backups.writer().is_ok_and(|it| it.is_ahead(name.as_str()));
+        let from_log = match wanted.target {
+            _ if wanted.history.is_some() => Ok(None),
+            Target::Time(_) if is_ahead() => Ok(None),
+            target => self.copy_from_log(name, target, &file, count),
+        };
+        let from_log = match from_log {
+            Err(NodeError::Backup(error)) if destination.is_ok() => {
+                tracing::warn!(db = %name, %error, "the state is taken from the backup instead");
+                None
             }
-            None => {
-                let store = backups.destination().map_err(|error| {
-                    Error::NotKept(format!(
-                        "the log of {name} does not reach that state, and {error}"
-                    ))
-                })?;
-                // The backup may have the state although the newest commits cannot be uploaded.
-                let until = Instant::now() + LOCKED_UPLOAD;
-                let uploaded = backups
-                    .writer()
-                    .and_then(|it| it.flush(Some(name.as_str()), false, until));
-                let files = &**store.store()?;
-                let plan = Catalog::open(files, name.as_str())?.plan(target);
-                let plan = match (plan, uploaded) {
-                    (Ok(plan), Err(error))
-                        if plan.is_last && !matches!(target, Target::Txid(_)) =>
-                    {
-                        return Err(error.into());
-                    }
-                    (Err(_), Err(error)) => return Err(error.into()),
-                    (plan, _) => plan?.existing()?,
+            found => found?,
+        };
+        let mut private = db.as_deref().and_then(private);
+        let (state, source, is_diverged) = match (from_log, destination) {
+            (Some(state), _) => (state, "log", false),
+            (None, Err(_)) if db.is_none() => return Err(NodeError::NotFound(name.clone())),
+            (None, Err(error)) => {
+                let why = format!("the log of {name} does not reach that state, and {error}");
+                return Err(Error::NotKept(why).into());
+            }
+            (None, Ok(destination)) => {
+                let files = &**destination.store()?;
+                let plan = match (self.plan(files, name, wanted)?, purpose) {
+                    (plan, Purpose::Restore) => plan.undiverged()?,
+                    (plan, Purpose::Branch) => plan,
                 };
+                if db.is_none() {
+                    private = backup::private(files, name.as_str())?;
+                }
                 file.set_len(0)
                     .map_err(|error| NodeError::io("empty a file", error))?;
                 check_room(&file, plan.state.file_len(), count)?;
                 let out = PartialFile::open(&path.0)?;
                 let restored = out.fill(files, &plan, Pace::MODEST, &mut |_| {});
-                (
-                    restored.inspect_err(|_| out.remove())?.state,
-                    "backup",
-                    plan.is_diverged,
-                )
+                let state = restored.inspect_err(|_| out.remove())?.state;
+                (state, "backup", plan.diverged.is_some())
             }
         };
         Ok(Copy {
@@ -137,7 +148,24 @@ impl Restores {
             state,
             source,
             is_diverged,
+            private,
         })
+    }
+
+    /// Finds a state in the backup. It may be there although the newest commits cannot be uploaded.
+    fn plan(&self, files: &dyn Files, name: &DbName, wanted: Wanted) -> Result<Plan, Error> {
+        let Wanted { target, history } = wanted;
+        let (name, until) = (name.as_str(), Instant::now() + LOCKED_UPLOAD);
+        let uploaded = (self.api.backups.writer()).and_then(|it| it.upload(Some(name), until));
+        let plan = Catalog::of_history(files, name, history)?.plan(target);
+        match (plan, uploaded) {
+            (plan, _) if history.is_some() => plan?.existing(),
+            (Ok(plan), Err(error)) if plan.is_last && !matches!(target, Target::Txid(_)) => {
+                Err(error)
+            }
+            (Err(_), Err(error)) => Err(error),
+            (plan, _) => plan?.existing(),
+        }
     }
 
     fn copy_from_log(
@@ -179,20 +207,28 @@ impl Restores {
     }
 
     /// Gives a copy its name in the mount, unless the name is taken.
-    fn place(&self, copy: &Copy, name: &DbName, new: &DbName) -> std::io::Result<()> {
+    fn place(&self, copy: &Copy, new: &DbName) -> std::io::Result<()> {
         let node = &self.api.ports.node;
         let main = node.dirs.files.join(new.as_str());
         let dir = main.parent().unwrap_or(&main);
         owner::create_like_parent(dir)?;
-        owner::as_copy(
-            &copy.file,
-            dir,
-            self.database(name).and_then(|db| private(&db)),
-        )?;
+        owner::as_copy(&copy.file, dir, copy.private)?;
         copy.file.sync_all()?;
         renameat_with(CWD, &copy.path.0, CWD, &main, RenameFlags::NOREPLACE)?;
         (Path::new(new.as_str()).ancestors()).for_each(|path| node.invalidate_name(path));
         File::open(dir)?.sync_all()
+    }
+
+    /// Ends the problem that the cluster is behind its backup, after a restore of what it lacked.
+    fn accept(&self, name: &DbName) {
+        let (only, until) = (Some(name.as_str()), Instant::now() + UPLOAD_PATIENCE);
+        let accepted = self.api.backups.writer().and_then(|writer| {
+            writer.upload(only, until)?;
+            writer.accept(only, until)
+        });
+        if let Err(error) = accepted {
+            tracing::warn!(db = %name, %error, "the backup has yet to get the restored state");
+        }
     }
 
     fn only<'a>(&self, name: Option<&'a DbName>) -> Result<Option<&'a str>, NodeError> {
@@ -242,7 +278,7 @@ impl BackupApi for Restores {
         Ok(BackedUp { databases })
     }
 
-    fn restore(&self, name: &DbName, target: Target) -> Result<Copied, NodeError> {
+    fn restore(&self, name: &DbName, wanted: Wanted) -> Result<Copied, NodeError> {
         let epoch = self.api.writing_epoch()?;
         check_name(name, &self.api.ports.node.dirs.files)?;
         if self.database(name).is_some() {
@@ -255,7 +291,7 @@ impl BackupApi for Restores {
                 )
             })?;
         }
-        let copy = self.copy(name, target, 2)?;
+        let copy = self.copy(name, wanted, Purpose::Restore)?;
         let mut head = [0; DB_HEADER_LEN];
         let header =
             (copy.file.read_exact_at(&mut head, 0).ok()).and_then(|()| DbHeader::parse(&head));
@@ -263,15 +299,18 @@ impl BackupApi for Restores {
             header.ok_or_else(|| Error::NotKept(format!("that state of {name} is no database")))?;
         let mut undo = None;
         let mut save_present = || {
-            if self.database(name).is_some() {
-                let (writer, until) = (self.api.backups.writer()?, Instant::now() + LOCKED_UPLOAD);
-                undo = writer.flush(Some(name.as_str()), false, until)?.pop();
-            }
+            undo = undo_point(&self.api, name)?;
             Ok(())
         };
+        let store = &self.api.ports.store;
+        let is_new = store.get(name.as_str()).is_none() && store.ended(name).is_none();
         let from = open_alone(name, &copy.path.0, &header)?;
+        keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
-        let undo_txid = undo.map(|(_, pos)| pos.txid.to_string());
+        if is_new || wanted.history.is_some() {
+            self.accept(name);
+        }
+        let undo_txid = undo.map(|txid| txid.to_string());
         tracing::info!(db = %name, state = %copy.state.pos.txid, before = undo_txid, %pos, "restored");
         Ok(Copied {
             undo_txid,
@@ -279,7 +318,7 @@ impl BackupApi for Restores {
         })
     }
 
-    fn branch(&self, name: &DbName, new: &DbName, target: Target) -> Result<Copied, NodeError> {
+    fn branch(&self, name: &DbName, new: &DbName, wanted: Wanted) -> Result<Copied, NodeError> {
         let (epoch, node) = (self.api.writing_epoch()?, &self.api.ports.node);
         check_name(new, &node.dirs.files)?;
         let main = node.dirs.files.join(new.as_str());
@@ -294,7 +333,7 @@ impl BackupApi for Restores {
                 "choose another name, or remove it first",
             ));
         }
-        let copy = self.copy(name, target, 1)?;
+        let copy = self.copy(name, wanted, Purpose::Branch)?;
         let is_writing = || self.api.writing_epoch().ok() == Some(epoch) && node.takes_writes();
         let changed = |remedy| {
             NodeError::conflict(format!("the primary changed while it made {new}"), remedy)
@@ -302,7 +341,7 @@ impl BackupApi for Restores {
         if !is_writing() {
             return Err(changed("try again"));
         }
-        self.place(&copy, name, new)
+        self.place(&copy, new)
             .map_err(|error| NodeError::io(format!("create {new}"), error))?;
         self.api.ports.store.adopt(Path::new(new.as_str()));
         self.watcher.look_below(Path::new(new.as_str()));

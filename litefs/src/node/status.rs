@@ -497,7 +497,11 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         preferred_region: newest.preferred_region.clone(),
         is_changing: newest.is_changing,
         unheld: newest.unheld.clone(),
-        backup: primary.and_then(|primary| primary.backup.clone()),
+        // Without a primary, a node that cannot fill its new cluster says why.
+        backup: match primary {
+            Some(primary) => primary.backup.clone(),
+            None => heard.iter().find_map(|node| node.backup.clone()),
+        },
         asked: own.node.id.clone(),
         primary: primary_id,
         nodes,

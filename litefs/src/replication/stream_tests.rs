@@ -78,6 +78,15 @@ impl NodeApi for Node {
         })
     }
 
+    fn import_restored(
+        &self,
+        db: &DbName,
+        bytes: &mut dyn Read,
+        _: Option<backup::Private>,
+    ) -> Result<(Pos, Option<ltx::Txid>), NodeError> {
+        Ok((self.import(db, bytes)?, None))
+    }
+
     fn import(&self, db: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
         let mut all = Vec::new();
         bytes

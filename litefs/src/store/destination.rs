@@ -1,7 +1,8 @@
 //! The node's backup store, and the filling of a new cluster from it (`backup.restore: if-empty`).
 //!
 //! The file `filled` in the data directory is empty while the databases are being restored. Then it
-//! names the cluster whose backup they came from, until this cluster has taken that backup over.
+//! names the cluster whose backup they came from, and has its settings on a second line, until this
+//! cluster has taken that backup over.
 //!
 //! INV-FILL-1: a cluster begins with all databases of its backup, or does not begin. Each keeps its
 //! position, so the backup continues without a new snapshot.
@@ -12,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use backup::{Contents, Error, Member, Pace, PartialFile, Private, State, show_time};
+use backup::store::has_backup;
+use backup::{Contents, Error, Location, Member, Pace, PartialFile, Private, State, show_time};
 use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
@@ -26,6 +28,8 @@ use crate::db::{Db, DbError, Ended, Trust};
 use crate::encryption::Keys;
 
 const MARKER: &str = "filled";
+/// This file has the URL of a directory in which this node has seen a backup.
+const SEEN: &str = "backup-seen";
 /// Larger databases are restored one at a time.
 const SMALL_LEN: u64 = 1 << 20;
 
@@ -37,6 +41,16 @@ pub(crate) struct Destination {
     /// A store that cannot be opened does not stop the node. The backup reports the error.
     store: Result<Arc<dyn backup::store::Store>, Error>,
     data_dir: DataDir,
+    /// Whether the file [`SEEN`] names this backup.
+    is_seen: AtomicBool,
+    /// Why the last filling has failed. A leaf lock.
+    filling_failure: Mutex<Option<String>>,
+}
+
+/// The cluster from whose backup this one was filled.
+pub(crate) struct Origin {
+    pub(crate) cluster: String,
+    pub(crate) settings: Option<serde_json::Value>,
 }
 
 impl std::fmt::Debug for Destination {
@@ -50,12 +64,16 @@ impl Destination {
     pub(crate) fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
         let key = keys.current.filter(|_| settings.encrypts);
         let location = settings.location.clone().map_err(Error::Refused);
-        let store = location.and_then(|location| backup::store::open(&location));
+        let seen = fs::read_to_string(data_dir.file(SEEN)).ok();
+        let is_seen = (location.as_ref()).is_ok_and(|it| seen == Some(format!("{it}\n")));
+        let store = location.and_then(|location| backup::store::open(&location, is_seen));
         Destination {
             settings: settings.clone(),
             key_id: key.map(|key| key.id().to_string()),
             store: store.map(|store| backup::store::with_keys(store, key, keys.all())),
             data_dir: data_dir.clone(),
+            is_seen: is_seen.into(),
+            filling_failure: Mutex::default(),
         }
     }
 
@@ -72,14 +90,45 @@ impl Destination {
         self.settings.databases.matches(name) && name.as_str().split('/').next() != Some(".litefs")
     }
 
+    /// Remembers that the backup's directory has a backup, so that this node never creates it again
+    /// in the place of a share that is not mounted. Blocks.
+    pub(crate) fn remember_directory(&self) {
+        let directory = (self.settings.location.as_ref().ok()).and_then(Location::directory);
+        if self.is_seen.load(Ordering::Relaxed) || !directory.is_some_and(has_backup) {
+            return;
+        }
+        // The store notes the directory's device with any request.
+        let _ = self.store().and_then(|store| store.list(".litefs", ""));
+        let (dir, line) = (&self.data_dir, format!("{}\n", self.url()));
+        match dir.write_durably(&dir.file(SEEN), line.as_bytes()) {
+            Ok(()) => self.is_seen.store(true, Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot write the file `{SEEN}` in data.dir"),
+        }
+    }
+
+    /// Makes this the backup of a node that starts. One that may become the primary keeps its logs,
+    /// until it has learnt which records the backup lacks.
+    pub(crate) fn attach(self, store: &Store, is_candidate: bool) {
+        if is_candidate && self.store.is_ok() {
+            let taken = store.all().into_iter().filter(|db| self.takes(db.name()));
+            taken.for_each(|db| db.history().hold_all_for_backup());
+        }
+        store.backup.get_or_init(|| Arc::new(self));
+    }
+
     fn marker(&self) -> Option<String> {
         let text = fs::read_to_string(self.data_dir.file(MARKER)).ok()?;
         Some(text.trim().to_owned())
     }
 
-    /// Returns the cluster from whose backup this one was filled.
-    pub(crate) fn origin(&self) -> Option<String> {
-        self.marker().filter(|cluster| !cluster.is_empty())
+    /// Returns the origin of the cluster, if this node has filled it.
+    pub(crate) fn origin(&self) -> Option<Origin> {
+        let text = self.marker()?;
+        let mut lines = text.lines();
+        Some(Origin {
+            cluster: lines.next()?.to_owned(),
+            settings: lines.next().and_then(|it| serde_json::from_str(it).ok()),
+        })
     }
 
     pub(crate) fn forget_origin(&self) {
@@ -106,8 +155,19 @@ impl Destination {
         self.settings.fills_new_cluster && self.marker().is_some_and(|text| text.is_empty())
     }
 
+    /// Returns why the new cluster does not begin, if it cannot be filled.
+    pub(crate) fn filling_failure(&self) -> Option<String> {
+        self.filling_failure.lock().clone()
+    }
+
     /// Restores the databases that the node lacks. Blocks.
     pub(crate) fn fill(&self, store: &Store) -> anyhow::Result<()> {
+        let filled = self.try_fill(store);
+        *self.filling_failure.lock() = filled.as_ref().err().map(|error| format!("{error:#}"));
+        filled
+    }
+
+    fn try_fill(&self, store: &Store) -> anyhow::Result<()> {
         let context = || {
             format!(
                 "cannot fill the new cluster from its backup {} (backup.restore), so it does not \
@@ -116,8 +176,7 @@ impl Destination {
             )
         };
         let files = &**self.store().with_context(context)?;
-        let Some(Contents { cluster, databases }) = Contents::read(files).with_context(context)?
-        else {
+        let Some(contents) = Contents::read(files).with_context(context)? else {
             backup::check_is_empty(files).with_context(context)?;
             tracing::info!(
                 url = self.url(),
@@ -132,7 +191,7 @@ impl Destination {
                 member,
             ))
         };
-        let names = Vec::from_iter(databases.into_iter().filter_map(named));
+        let names = Vec::from_iter(contents.databases.into_iter().filter_map(named));
         tracing::info!(
             url = self.url(),
             databases = names.len(),
@@ -148,8 +207,9 @@ impl Destination {
             restored.with_context(|| format!("restore {name}"))
         };
         parallel::try_each(&names, restore).with_context(context)?;
-        let dir = &self.data_dir;
-        dir.write_durably(&dir.file(MARKER), format!("{cluster}\n").as_bytes())
+        let settings = contents.settings.map(|settings| format!("{settings}\n"));
+        let text = format!("{}\n{}", contents.cluster, settings.unwrap_or_default());
+        (self.data_dir).write_durably(&self.data_dir.file(MARKER), text.as_bytes())
     }
 
     fn restore(

@@ -2,6 +2,10 @@
 //!
 //! Uploads have consecutive numbers, and each has its TXID and time in its header. So a search
 //! halves the numbers, and reads about twenty headers in a backup of a million uploads.
+//!
+//! INV-BACKUP-7: each uploaded state stays reachable. The number of a line names a *history*: the
+//! backup as it was while that line was the newest. Without that number, a search gives no state
+//! that another cluster has made in this one's place.
 
 use std::collections::VecDeque;
 
@@ -20,6 +24,8 @@ pub struct Contents {
     pub cluster: String,
     /// By name.
     pub databases: Vec<Member>,
+    /// The settings of that cluster, as its node gave them.
+    pub settings: Option<serde_json::Value>,
 }
 
 /// A database of a backup.
@@ -45,9 +51,18 @@ impl Contents {
         };
         Ok(claim::read(files)?.map(|(_, claim)| Contents {
             cluster: claim.writer.cluster,
+            settings: claim.settings,
             databases: claim.databases.into_iter().map(member).collect(),
         }))
     }
+}
+
+/// Returns the permissions that a backup has for a database, if it is private.
+///
+/// # Errors
+/// As [`Contents::read`].
+pub fn private(files: &dyn Files, db: &str) -> Result<Option<Private>, Error> {
+    Ok(claim::read(files)?.and_then(|(_, claim)| claim.databases.get(db)?.private))
 }
 
 /// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.
@@ -69,6 +84,12 @@ pub fn check_is_empty(store: &dyn Store) -> Result<(), Error> {
 }
 
 impl Member {
+    /// Returns whether it is of an earlier cluster, and only waits to expire.
+    #[must_use]
+    pub fn is_dropped(&self) -> bool {
+        self.listed.dropped_ms.is_some()
+    }
+
     /// Plans the restore of the state in which the cluster has left the database. Returns `None` if
     /// it is not the cluster's, or if its first upload was never finished.
     ///
@@ -80,12 +101,25 @@ impl Member {
             .settled
             .as_ref()
             .and_then(|pos| pos.parse().ok());
-        let had_pages = settled.map_or(self.listed.verified > 0, |pos| {
-            pos.post_apply_checksum != Checksum::EMPTY
-        });
-        let catalog = Catalog::open(files, &self.name)?;
-        if self.listed.dropped_ms.is_some() || catalog.snapshots.is_empty() && !had_pages {
+        if self.is_dropped() {
             return Ok(None);
+        }
+        let catalog = Catalog::open(files, &self.name)?;
+        if catalog.snapshots.is_empty() {
+            let had_pages = match settled {
+                Some(pos) => pos.post_apply_checksum != Checksum::EMPTY,
+                None => {
+                    self.listed.is_begun || self.listed.verified > 0 || catalog.has_uploads()?
+                }
+            };
+            return match had_pages {
+                true => Err(Error::NotKept(format!(
+                    "files are missing: the backup of {} has lost its snapshots. Bring them back, \
+                     or leave the database out with backup.databases",
+                    self.name
+                ))),
+                false => Ok(None),
+            };
         }
         let plan = catalog.plan(Target::Newest)?;
         match settled.filter(|pos| plan.state.pos.txid < pos.txid) {
@@ -104,11 +138,12 @@ impl Member {
 pub struct Plan {
     /// The state that they give.
     pub state: State,
-    /// Whether the cluster has since replaced this state's last commits by others.
-    pub is_diverged: bool,
+    /// The history that has this state, if the one that was asked for does not.
+    pub diverged: Option<History>,
     /// Whether the backup has no later state.
     pub is_last: bool,
     pub(crate) target: Target,
+    pub(crate) history: Option<u32>,
     pub(crate) folder: Folder,
     /// A snapshot, and the files on top of it, oldest first.
     pub(crate) files: Vec<File>,
@@ -133,11 +168,40 @@ impl Plan {
         }
     }
 
+    /// Refuses a state that is not of the history that was asked for. It must not replace a
+    /// database unless the user names its history.
+    ///
+    /// # Errors
+    /// `NotKept`, with both choices.
+    pub fn undiverged(self) -> Result<Plan, Error> {
+        let Some(History { number, first_txid }) = self.diverged else {
+            return Ok(self);
+        };
+        let common = match first_txid.prev() {
+            Txid::ZERO => String::new(),
+            txid => format!(" TXID {txid} is the last state that both histories have."),
+        };
+        Err(Error::NotKept(format!(
+            "at that time {} was at TXID {} of a history that the cluster has left, so nothing \
+             was replaced.{common} To restore that state all the same, add `--history {number}`",
+            self.folder.db, self.state.pos.txid
+        )))
+    }
+
     /// Returns the key and the length of each file to download.
     #[must_use]
     pub fn downloads(&self) -> Vec<(String, u64)> {
         Vec::from_iter(self.files.iter().map(|f| (self.folder.key(f), f.len)))
     }
+}
+
+/// A history whose last commits a later one does not have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct History {
+    /// Names it among the histories of its database.
+    pub number: u32,
+    /// Its first transaction that the later history lacks.
+    pub first_txid: Txid,
 }
 
 /// One step in the history of a database.
@@ -147,6 +211,16 @@ pub struct Change {
     pub state: State,
     /// Its first transaction, and how many pages it wrote. `None` for a snapshot.
     pub range: Option<(Txid, u32)>,
+    /// The number of the history that has the state, if the one that was asked for does not.
+    pub history: Option<u32>,
+}
+
+impl History {
+    /// Returns the one of these histories that has a state of a line, if the newest does not.
+    fn of(histories: &[History], line: u32, state: &State) -> Option<History> {
+        let has_it = |it: &&History| it.number >= line && it.first_txid <= state.pos.txid;
+        histories.iter().find(has_it).copied()
+    }
 }
 
 /// The files from a snapshot on, as far as they follow each other.
@@ -186,6 +260,7 @@ fn known_until(last: &State, next_line: &Label) -> i64 {
 pub struct Catalog<'a> {
     files: &'a dyn Files,
     folder: Folder,
+    history: Option<u32>,
     pub(crate) snapshots: Vec<File>,
 }
 
@@ -226,7 +301,41 @@ impl<'a> Catalog<'a> {
             snapshots: snapshots.filter(|file| file.max.line() > 0).collect(),
             files,
             folder,
+            history: None,
         })
+    }
+
+    /// Opens the history with this number, or else the newest.
+    ///
+    /// # Errors
+    /// `NotKept` if the database has no such history; the store fails.
+    pub fn of_history(
+        files: &'a dyn Files,
+        db: &str,
+        history: Option<u32>,
+    ) -> Result<Catalog<'a>, Error> {
+        let mut catalog = Catalog::open(files, db)?;
+        if let Some(number) = history {
+            catalog.snapshots.retain(|file| file.max.line() <= number);
+            if catalog.newest_history() != history {
+                return Err(Error::NotKept(format!(
+                    "the backup of {db} has no history {number}: `litefs backup list` shows those \
+                     that it has"
+                )));
+            }
+        }
+        Ok(Catalog { history, ..catalog })
+    }
+
+    /// Returns the number of the newest history. It keeps its states when another one begins.
+    #[must_use]
+    pub fn newest_history(&self) -> Option<u32> {
+        self.snapshots.last().map(|last| last.max.line())
+    }
+
+    fn has_uploads(&self) -> Result<bool, Error> {
+        let first = Number::first_of(1).to_string();
+        Ok(!self.files.list(&self.folder.level(0), &first)?.is_empty())
     }
 
     pub(crate) fn label(&self, file: &File) -> Result<Label, Error> {
@@ -355,15 +464,31 @@ impl<'a> Catalog<'a> {
         Ok(1)
     }
 
-    /// Returns the first TXID at which the lines after a snapshot's line have left its history.
-    fn diverged_from(&self, index: usize) -> Result<Txid, Error> {
-        let mut lowest = u64::MAX;
-        for (first, _) in self.lines().into_iter().filter(|(first, _)| *first > index) {
-            if let Break::Diverged(txid) = Break::of(&self.label(&self.snapshots[first])?) {
-                lowest = lowest.min(txid.0);
+    /// Returns the histories from a line on whose last commits the next line lacks, oldest first.
+    fn histories_from(&self, line: u32) -> Result<Vec<History>, Error> {
+        let mut found = Vec::new();
+        for pair in self.snapshots.windows(2) {
+            let number = pair[0].max.line();
+            if (line..pair[1].max.line()).contains(&number)
+                && let Break::Diverged(first_txid) = Break::of(&self.label(&pair[1])?)
+            {
+                found.push(History { number, first_txid });
             }
         }
-        Ok(Txid(lowest))
+        Ok(found)
+    }
+
+    /// Returns the histories beside the newest, each with its last state, oldest first.
+    ///
+    /// # Errors
+    /// Damage; the store fails.
+    pub fn histories(&self) -> Result<Vec<(History, State)>, Error> {
+        let with_last = |history: History| {
+            let is_upto = |file: &File| file.max.line() <= history.number;
+            let (last, _) = self.end_after(self.snapshots.partition_point(is_upto) - 1)?;
+            Ok((history, self.label_at(last)?.state))
+        };
+        self.histories_from(0)?.into_iter().map(with_last).collect()
     }
 
     /// Returns the records that an upload joins, if there are several.
@@ -391,6 +516,20 @@ impl<'a> Catalog<'a> {
             ))
         })?;
         Ok(self.label(first)?.state)
+    }
+
+    /// Returns whether the database got its first backup only after a target. That is not known
+    /// once its first states have expired.
+    ///
+    /// # Errors
+    /// Damage; the store fails.
+    pub fn began_after(&self, target: Target) -> Result<bool, Error> {
+        let first = self.snapshots.first();
+        let Some(first) = first.filter(|it| it.max == Number::first_of(it.max.line())) else {
+            return Ok(false);
+        };
+        let label = self.label(first)?;
+        Ok(Break::of(&label) == Break::Unknown && !label.state.is_upto(target))
     }
 
     /// Finds the last state that is not after the target. Also returns the state after it, if any.
@@ -436,7 +575,9 @@ impl<'a> Catalog<'a> {
     pub fn plan(&self, target: Target) -> Result<Plan, Error> {
         match self.plan_once(target) {
             // Retention may have deleted files since the snapshots were listed.
-            Err(Error::Missing(_)) => Catalog::open(self.files, &self.folder.db)?.plan_once(target),
+            Err(Error::Missing(_)) => {
+                Catalog::of_history(self.files, &self.folder.db, self.history)?.plan_once(target)
+            }
             plan => plan,
         }
     }
@@ -465,13 +606,18 @@ impl<'a> Catalog<'a> {
             (Some(record), _) => State::from(&record.meta),
             (None, last) => self.label(last.unwrap_or(&self.snapshots[index]))?.state,
         };
-        let is_diverged = state.pos.txid >= self.diverged_from(index)?;
-        match (target, next) {
-            (Target::Txid(txid), _) => self.check_txid(txid, &state, next, is_diverged)?,
-            (Target::Time(ms), Some(Next::Snapshot(next)))
+        let line = self.snapshots[index].max.line();
+        let diverged = History::of(&self.histories_from(line)?, line, &state);
+        match (target, next, diverged) {
+            (Target::Txid(txid), ..) => self.check_txid(txid, &state, next, diverged)?,
+            (Target::Time(_), _, Some(history)) => {
+                let last = chain.end.0 + u64::from(!records.is_empty());
+                let number = Number(last);
+                self.check_was_own(Spot { index, number }, &state, history)?;
+            }
+            (Target::Time(ms), Some(Next::Snapshot(next)), None)
                 if ms > known_until(&state, &next)
-                    && next.state.pos.txid > state.pos.txid.next()
-                    && !is_diverged =>
+                    && next.state.pos.txid > state.pos.txid.next() =>
             {
                 return Err(self.hole(&state, &next));
             }
@@ -479,13 +625,48 @@ impl<'a> Catalog<'a> {
         }
         Ok(Plan {
             state,
-            is_diverged,
+            diverged,
             is_last: next.is_none(),
             target,
+            history: self.history,
             folder: self.folder.clone(),
             files: chain.files,
             records,
         })
+    }
+
+    /// Returns the writer that has uploaded a state. A later one may have added empty uploads.
+    fn author(&self, mut spot: Spot) -> Result<u32, Error> {
+        loop {
+            let label = self.label_at(spot)?;
+            if label.note > 0 || spot.number == self.snapshots[spot.index].max {
+                return Ok(label.writer);
+            }
+            spot.number = spot.number.prev();
+        }
+    }
+
+    /// Returns the writer that has uploaded the newest state, if there is one.
+    pub(crate) fn last_author(&self) -> Result<Option<u32>, Error> {
+        let last = self.snapshots.len().checked_sub(1);
+        (last.map(|index| self.author(self.end_after(index)?.0))).transpose()
+    }
+
+    /// Refuses a diverged state that a copy has made, while the cluster had another one.
+    fn check_was_own(&self, spot: Spot, state: &State, history: History) -> Result<(), Error> {
+        let own_from = claim::read(self.files)?.map_or(0, |(_, claim)| claim.own_from);
+        match history.first_txid == Txid(1) || self.author(spot)? >= own_from {
+            true => Ok(()),
+            false => Err(Error::NotKept(format!(
+                "another cluster wrote the backup of {} at that time. This cluster's last state \
+                 before that has TXID {}: choose it. `--history {}` gives the other cluster's TXID \
+                 {} instead",
+                self.folder.db,
+                history.first_txid.prev(),
+                history.number,
+                state.pos.txid
+            ))),
+        }
     }
 
     fn hole(&self, before: &State, after: &Label) -> Error {
@@ -504,15 +685,17 @@ impl<'a> Catalog<'a> {
         txid: Txid,
         found: &State,
         next: Option<Next>,
-        is_diverged: bool,
+        diverged: Option<History>,
     ) -> Result<(), Error> {
         let (db, before, time) = (&self.folder.db, found.pos.txid, show_time(found.time_ms));
-        Err(Error::NotKept(match next {
-            _ if is_diverged => format!(
+        if let Some(History { number, .. }) = diverged {
+            return Err(Error::NotKept(format!(
                 "the backup does not have TXID {txid} of the history that {db} has now. It has \
-                 TXID {before} of a history that the cluster has left: to restore that, give its \
-                 time, {time}"
-            ),
+                 TXID {before} of a history that the cluster has left: `--history {number}` \
+                 restores from that one"
+            )));
+        }
+        Err(Error::NotKept(match next {
             _ if before == txid => return Ok(()),
             Some(Next::Snapshot(next)) => return Err(self.hole(found, &next)),
             Some(Next::Range(next)) => format!(
@@ -520,7 +703,17 @@ impl<'a> Catalog<'a> {
                  {next}. Choose TXID {before} or {next}",
                 before.next()
             ),
-            None => format!("the backup of {db} ends with TXID {before}, at {time}"),
+            None => {
+                let others = self.histories()?;
+                let other = others.iter().rfind(|(_, last)| last.pos.txid >= txid);
+                let hint = other.map_or_else(String::new, |(History { number, .. }, _)| {
+                    format!(
+                        ". TXID {txid} is of a history that the cluster has left: `--history \
+                         {number}` restores from that one"
+                    )
+                });
+                format!("the backup of {db} ends with TXID {before}, at {time}{hint}")
+            }
         }))
     }
 
@@ -529,39 +722,48 @@ impl<'a> Catalog<'a> {
     /// # Errors
     /// As [`plan`](Catalog::plan).
     pub fn changes(&self, until: Target, max_count: usize) -> Result<Vec<Change>, Error> {
-        let of_record = |record: &Record| {
+        // Until the end, `history` is the line of each state.
+        let change = |at: Number, state: State, range| Change {
+            history: Some(at.line()),
+            state,
+            range,
+        };
+        let of_record = |at: Number, record: &Record| {
             let page_count = ltx::verify(&record.ltx).map_or(0, |summary| summary.page_count);
-            Change {
-                state: (&record.meta).into(),
-                range: Some((record.meta.min_txid, page_count)),
-            }
+            let range = (record.meta.min_txid, page_count);
+            change(at, (&record.meta).into(), Some(range))
         };
         let (mut spot, records, _) = self.locate(until)?;
-        let mut changes = Vec::from_iter(records.iter().rev().map(of_record));
+        let mut changes = Vec::from_iter(records.iter().rev().map(|r| of_record(spot.number, r)));
         let mut label = self.label_at(spot)?;
         while changes.len() < max_count {
             let (state, number) = (label.state, spot.number);
             if self.snapshots[spot.index].max < number {
                 let records = self.records(number, &label)?;
                 let has_one = label.note == 1;
-                changes.extend(records.iter().rev().map(of_record));
+                changes.extend(records.iter().rev().map(|r| of_record(number, r)));
                 spot.number = number.prev();
                 label = self.label_at(spot)?;
                 if has_one {
                     let range = Some((label.state.pos.txid.next(), self.page_count(number)?));
-                    changes.push(Change { state, range });
+                    changes.push(change(number, state, range));
                 }
                 continue;
             }
             let earlier = spot.index.checked_sub(1).map(|i| self.end_after(i));
             let earlier = earlier.transpose()?.map(|(end, _)| end);
             if earlier.is_none_or(|end| end.number != number) {
-                changes.push(Change { state, range: None });
+                changes.push(change(number, state, None));
             }
             let Some(earlier) = earlier else { break };
             (spot, label) = (earlier, self.label_at(earlier)?);
         }
         changes.truncate(max_count);
+        let histories = self.histories_from(spot.number.line())?;
+        for change in &mut changes {
+            let of_line = |line| History::of(&histories, line, &change.state);
+            change.history = change.history.and_then(of_line).map(|it| it.number);
+        }
         Ok(changes)
     }
 

@@ -6,13 +6,16 @@
 //!
 //! INV-BACKUP-2: a primary uploads only to databases that its own version lists as not settled. So
 //! its successor need not fence a settled database, and makes no request for it.
+//!
+//! INV-BACKUP-6: a cluster whose backup has gone to its recovery does not get it back by starting.
+//! It must have run all the time, reached the store, and committed since. Else an operator decides.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
 use crate::store::{Files, Store};
+use crate::{Error, State, show_time};
 
 pub(crate) const FOLDER: &str = ".litefs/claim";
 const PROBE: &str = ".litefs/probe";
@@ -20,9 +23,6 @@ const FORMAT: u32 = 1;
 const MAX_LEN: u64 = 64 << 20;
 /// Old versions are deleted when there are twice as many.
 const KEPT_COUNT: usize = 4;
-/// A cluster that was thought dead can take its backup back for so long. Later it is more likely an
-/// old disk that somebody has started.
-const DISPLACED_MS: i64 = 7 * 24 * 3600 * 1000;
 
 /// A primary, as the writer of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +38,12 @@ pub struct Identity {
     pub app: String,
     /// Tells this process from all others.
     pub process: String,
+    /// The id of its node. Empty with a static lease.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node: String,
+    /// The ids of the nodes that `litefs cluster recover` has shut out of its cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expelled: Vec<String>,
 }
 
 /// What the claim says about one database.
@@ -61,6 +67,31 @@ pub(crate) struct Listed {
     /// deleted once that has expired, and no new cluster is filled with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dropped_ms: Option<i64>,
+    /// Whether a snapshot of it has been in the store. False if that is not known.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_begun: bool,
+    /// The histories whose last commits the cluster has lost, until an operator has decided.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost: Vec<Lost>,
+}
+
+/// The end of a history with commits that the cluster lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Lost {
+    pub(crate) history: u32,
+    pub(crate) txid: u64,
+    pub(crate) time_ms: i64,
+}
+
+impl Lost {
+    pub(crate) fn of(history: u32, last: &State) -> Lost {
+        Lost {
+            history,
+            txid: last.pos.txid.0,
+            time_ms: last.time_ms,
+        }
+    }
 }
 
 /// The permissions of a database that not everybody may use.
@@ -92,6 +123,13 @@ pub(crate) struct Claim {
     pub(crate) verified_ms: Option<i64>,
     pub(crate) faults: BTreeMap<String, String>,
     pub(crate) databases: BTreeMap<String, Listed>,
+    /// The generation with which the claim was last taken from a copy or another cluster. The
+    /// diverged uploads of earlier writers count as that one's.
+    #[serde(default)]
+    pub(crate) own_from: u32,
+    /// The settings of the writer's cluster. This crate does not look into them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<serde_json::Value>,
 }
 
 impl Claim {
@@ -192,10 +230,22 @@ pub(crate) struct Applicant {
     pub(crate) is_forced: bool,
     /// This primary has lost the claim, and has had its role for longer than a lease since.
     pub(crate) has_outlived_loss: bool,
+    /// When its cluster has last committed.
+    pub(crate) committed_ms: i64,
+    /// When the store has last failed this primary.
+    pub(crate) cut_off_ms: Option<i64>,
     pub(crate) now_ms: i64,
 }
 
 impl Applicant {
+    /// Returns whether this primary has run and reached the store since before its backup went to
+    /// a cluster that was filled from it. That cluster is then a copy, and no recovery.
+    pub(crate) fn has_outlived_displacement(&self, claim: &Claim) -> bool {
+        self.has_outlived_loss
+            && claim.displaced.as_ref() == Some(&self.me.cluster)
+            && self.cut_off_ms.is_none_or(|ms| ms < claim.displaced_ms)
+    }
+
     /// Makes this primary the writer of a claim, or says why not. `is_alive` asks whether the
     /// present writer's cluster runs beside this one.
     pub(crate) fn take(
@@ -218,8 +268,7 @@ impl Applicant {
             barred.process == me.process || barred.cluster == me.cluster && !is_same_cluster
         });
         let is_original = self.has_outlived_loss && is_same_cluster
-            || claim.displaced.as_ref() == Some(&me.cluster)
-                && self.now_ms - claim.displaced_ms < DISPLACED_MS;
+            || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms;
         let is_successor = match is_same_cluster {
             true => me.epoch >= holder.epoch,
             false => self.origin.as_ref() == Some(&holder.cluster),
@@ -231,8 +280,19 @@ impl Applicant {
             // This process has the claim already.
         } else if is_barred || claim.dismissed.as_ref() == Some(&me.process) {
             return refuse("which has taken it from this one");
+        } else if is_same_cluster && holder.expelled.contains(&me.node) {
+            return refuse("which has gone on without this node (litefs cluster recover)");
         } else if !is_same_cluster && claim.databases.is_empty() {
             // The other cluster has nothing to lose.
+        } else if !is_original && claim.displaced.as_ref() == Some(&me.cluster) {
+            return Err(Error::Refused(format!(
+                "this backup belongs to cluster {} (primary {}), which was filled from it at {}. \
+                 If that cluster has replaced this one, stop this one. If it is a copy, give it \
+                 another backup.url, and run `litefs backup now --take-over` here",
+                holder.cluster,
+                holder.url,
+                show_time(claim.displaced_ms)
+            )));
         } else if !is_original && !is_successor {
             return refuse(match is_same_cluster {
                 true => "which is newer than this primary",
@@ -277,6 +337,15 @@ mod tests {
         }
     }
 
+    /// Returns the primary of `production`, which has lost the claim and committed since.
+    fn running_production() -> Applicant {
+        Applicant {
+            has_outlived_loss: true,
+            committed_ms: 1,
+            ..applicant("prod", 5, "a")
+        }
+    }
+
     fn takes(applicant: &Applicant, claim: &mut Claim) -> bool {
         applicant.take(claim, |_| false).is_ok()
     }
@@ -304,7 +373,7 @@ mod tests {
         let (mut claim, mut staging) = (production(), applicant("staging", 1, "s"));
         staging.origin = Some("prod".into());
         assert!(takes(&staging, &mut claim));
-        assert!(takes(&applicant("prod", 6, "b"), &mut claim));
+        assert!(takes(&running_production(), &mut claim));
         staging.me.process = "restarted".into();
         assert!(!takes(&staging, &mut claim));
 
@@ -325,12 +394,23 @@ mod tests {
     }
 
     #[test]
-    fn an_old_disk_of_a_lost_cluster_does_not_get_the_backup_weeks_later() {
+    fn a_cluster_that_was_recovered_elsewhere_does_not_get_its_backup_back_by_accident() {
         let (mut claim, mut new) = (production(), applicant("new", 1, "n"));
         new.origin = Some("prod".into());
         assert!(takes(&new, &mut claim));
-        let mut old = applicant("prod", 6, "b");
-        old.now_ms = 2 * DISPLACED_MS;
+        let [mut restarted, mut idle, mut cut_off] = [(); 3].map(|()| running_production());
+        restarted.has_outlived_loss = false;
+        idle.committed_ms = 0;
+        cut_off.cut_off_ms = Some(1);
+        for old in [restarted, idle, cut_off] {
+            assert!(!takes(&old, &mut claim), "{old:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_was_shut_out_does_not_get_the_backup_with_a_later_epoch() {
+        let (mut claim, mut old) = (production(), applicant("prod", 9, "old"));
+        (claim.writer.expelled, old.me.node) = (vec!["n1".into()], "n1".into());
         assert!(!takes(&old, &mut claim));
     }
 

@@ -13,8 +13,7 @@ use bytes::{Buf, Bytes};
 use crate::Error;
 use crate::store::Files;
 
-/// The store has tried several times already for each of these tries.
-const TRY_COUNT: u32 = 4;
+/// The pause grows by so much with each try.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// How much is downloaded at a time.
@@ -22,6 +21,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Pace {
     thread_count: usize,
     part_len: u64,
+    /// The store has tried several times already for each of these tries.
+    try_count: u32,
 }
 
 impl Pace {
@@ -29,11 +30,17 @@ impl Pace {
     pub const FAST: Pace = Pace::new(8, 2 << 20);
     /// For a node, whose memory belongs to the program: 5 MiB.
     pub const MODEST: Pace = Pace::new(4, 1 << 20);
+    /// For a snapshot, which is lost if the download fails. It waits for the store for a minute.
+    pub(crate) const PATIENT: Pace = Pace {
+        try_count: 16,
+        ..Pace::MODEST
+    };
 
     pub(crate) const fn new(thread_count: usize, part_len: u64) -> Pace {
         Pace {
             thread_count,
             part_len,
+            try_count: 4,
         }
     }
 }
@@ -67,7 +74,7 @@ pub(crate) fn download<T>(
         for first in 0..thread_count {
             let (sender, receiver) = sync_channel(0);
             let own = parts.iter().skip(first).step_by(thread_count);
-            let mut fetched = own.map(|(key, range)| fetch(files, key, range));
+            let mut fetched = own.map(|(key, range)| fetch(files, key, range, pace));
             let thread = std::thread::Builder::new().name("backup-read".into());
             (thread.spawn_scoped(scope, move || {
                 fetched.try_for_each(|part| sender.send(part))
@@ -83,8 +90,8 @@ pub(crate) fn download<T>(
     })
 }
 
-fn fetch(files: &dyn Files, key: &str, range: &Range<u64>) -> Result<Bytes, Error> {
-    for try_no in 1..TRY_COUNT {
+fn fetch(files: &dyn Files, key: &str, range: &Range<u64>, pace: Pace) -> Result<Bytes, Error> {
+    for try_no in 1..pace.try_count {
         match files.read(key, range.clone()) {
             Err(Error::Store(_)) => std::thread::sleep(PAUSE * try_no),
             result => return result,

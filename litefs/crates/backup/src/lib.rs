@@ -26,7 +26,7 @@ mod target;
 mod tests;
 pub mod writer;
 
-pub use catalog::{Catalog, Change, Contents, Member, Plan, check_is_empty};
+pub use catalog::{Catalog, Change, Contents, History, Member, Plan, check_is_empty, private};
 pub use claim::{Identity, Private};
 pub use download::Pace;
 pub use error::Error;

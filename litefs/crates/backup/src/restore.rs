@@ -330,7 +330,7 @@ impl PartialFile {
         }
         if let Err(Error::Missing(_)) = result {
             // Retention may have removed a file that a newer snapshot replaces.
-            let again = Catalog::open(files, &plan.folder.db)?
+            let again = Catalog::of_history(files, &plan.folder.db, plan.history)?
                 .plan(plan.target)?
                 .existing()?;
             if again.files != plan.files {

@@ -22,6 +22,9 @@ pub(in crate::cmd) struct Args {
     /// The state at this time ("2026-12-01 14:00", "5 minutes ago") or after this TXID.
     #[arg(long, value_name = "TIME|TXID")]
     at: Option<When>,
+    /// Take the state from this history of the backup, as `litefs backup list` numbers it.
+    #[arg(long, value_name = "N")]
+    history: Option<u32>,
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
@@ -31,9 +34,10 @@ pub(in crate::cmd) struct Args {
 pub(in crate::cmd) fn run(args: &Args) -> anyhow::Result<i32> {
     let (name, new) = (args.name.to_string(), args.new.to_string());
     let names = [("name", name.clone()), ("new", new.clone())];
-    let query = names
-        .into_iter()
-        .chain(when::parameter(when::target(args.at.as_ref())));
+    let query = names.into_iter().chain(when::parameters(
+        when::target(args.at.as_ref()),
+        args.history,
+    ));
     let made: Copied = super::ask(&args.node, "/v1/branch", query, "copying")?;
     when::warn_if_diverged(made.is_diverged);
     let state = when::words(&made.txid, &made.timestamp, made.bytes);

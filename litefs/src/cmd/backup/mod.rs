@@ -1,5 +1,6 @@
 //! `litefs backup`: shows, hurries and checks the backup. `restore` and `branch` use it.
 
+pub(super) mod ahead;
 pub(super) mod branch;
 mod list;
 pub(super) mod restore;
@@ -19,7 +20,7 @@ use crate::api::client::Client;
 use crate::api::status::Status;
 use crate::base::{DbName, clock, progress};
 use crate::exit;
-use source::{Source, SourceArgs, post};
+use source::{First, Source, SourceArgs, post};
 
 /// Show, hurry and check the backup that backup.url names.
 #[derive(Debug, clap::Args)]
@@ -37,13 +38,14 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Upload all commits now, and wait until the backup has them.
+    /// Upload all commits now, and wait until the backup has them and its files are there.
     Now {
         /// Only this database.
         #[arg(long, value_name = "NAME")]
         db: Option<DbName>,
-        /// Take the backup over from another cluster, which then stops writing to it. Its earlier
-        /// states stay until they expire.
+        /// Make this cluster's history that of the backup. Another cluster then stops writing to
+        /// it, and commits that only the backup has are no problem any more. All earlier states
+        /// stay until they expire.
         #[arg(long)]
         take_over: bool,
         #[command(flatten)]
@@ -135,7 +137,7 @@ fn report(done: &BackedUp, what: &str, output: Output) -> i32 {
 }
 
 fn verify_here(source: &SourceArgs, db: Option<&DbName>) -> anyhow::Result<BackedUp> {
-    let Source { url, files, .. } = source.open(None)?;
+    let Source { url, files, .. } = source.open(First::Nothing)?;
     let names = db.map_or_else(|| list::names(&url, &*files), |db| Ok(vec![db.to_string()]))?;
     let _spinner = progress::spinner("restoring");
     let verify = |name: &str| {

@@ -42,9 +42,26 @@ pub(in crate::cmd) struct Source {
     pub(in crate::cmd) upload_failure: Option<String>,
 }
 
+/// What a cluster is asked to upload before a command reads its backup.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cmd) enum First<'a> {
+    Nothing,
+    One(&'a DbName),
+    All,
+}
+
 impl SourceArgs {
-    /// Opens the backup. A cluster is asked to upload `db` first.
-    pub(in crate::cmd) fn open(&self, db: Option<&DbName>) -> anyhow::Result<Source> {
+    /// Returns the flags for the backup of a node's cluster.
+    pub(in crate::cmd) fn of_node(node: NodeArgs) -> SourceArgs {
+        SourceArgs {
+            node,
+            from: None,
+            key_file: None,
+        }
+    }
+
+    /// Opens the backup.
+    pub(in crate::cmd) fn open(&self, first: First<'_>) -> anyhow::Result<Source> {
         if let Some(url) = &self.from {
             // Not by clap, which would print a URL with a secret in it.
             let location: Location = url.parse().map_err(anyhow::Error::msg).context("--from")?;
@@ -57,7 +74,8 @@ impl SourceArgs {
                 .map(read)
                 .transpose()?
                 .unwrap_or_default();
-            let store = backup::store::open(&location).with_context(|| location.to_string())?;
+            let store =
+                backup::store::open(&location, false).with_context(|| location.to_string())?;
             return Ok(Source {
                 url: location.to_string(),
                 files: backup::store::with_keys(store, None, keys.all()),
@@ -73,8 +91,15 @@ impl SourceArgs {
             place => place.map_err(in_its_words)?,
         };
         // The backup is of use also without a primary, or with a token that may only read.
-        let upload_failure = db.and_then(|db| {
-            let path = path_with_queries("/v1/backup/now", &[("name", db.as_str())]);
+        let path = match first {
+            First::Nothing => None,
+            First::One(db) => Some(path_with_queries(
+                "/v1/backup/now",
+                &[("name", db.as_str())],
+            )),
+            First::All => Some("/v1/backup/now".to_owned()),
+        };
+        let upload_failure = path.and_then(|path| {
             let upload = async {
                 tokio::time::timeout(UPLOAD_WAIT, client.post_json::<BackedUp>(&path)).await
             };

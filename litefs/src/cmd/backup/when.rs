@@ -47,13 +47,17 @@ pub(in crate::cmd) fn target(when: Option<&When>) -> Target {
     }
 }
 
-/// Returns the query parameter for a target.
-pub(in crate::cmd) fn parameter(target: Target) -> Option<(&'static str, String)> {
-    match target {
+/// Returns the query parameters for a target in a history.
+pub(in crate::cmd) fn parameters(
+    target: Target,
+    history: Option<u32>,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let target = match target {
         Target::Newest => None,
         Target::Txid(txid) => Some(("txid", txid.to_string())),
         Target::Time(ms) => Some(("timestamp", show_time(ms))),
-    }
+    };
+    (target.into_iter()).chain(history.map(|number| ("history", number.to_string())))
 }
 
 /// Describes a state for people.

@@ -5,7 +5,8 @@
 //!
 //! A reader that needs the log for a while calls [`History::add_reader`] with the last TXID that it
 //! has, and reads the records with `Log::read_after`. The backup may be away for days, so it has a
-//! weaker hold: [`History::hold_for_backup`]. Both are kept only in memory.
+//! weaker hold: [`History::hold_for_backup`]. Both are kept only in memory, so a node with a
+//! backup holds all its logs when it starts.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -112,6 +113,11 @@ impl History {
         (self.spared.lock().records).retain(|record| record.meta.max_txid.0 > at);
     }
 
+    /// Returns whether the log keeps records for a backup.
+    pub fn is_held_for_backup(&self) -> bool {
+        self.backup_at.load(Ordering::Acquire) != u64::MAX
+    }
+
     /// Keeps all records, also the spared ones, for a backup that has yet to look where it ends.
     pub fn hold_all_for_backup(&self) {
         (self.backup_at).fetch_min(self.log.base().0, Ordering::AcqRel);
@@ -172,8 +178,7 @@ impl History {
     /// Returns the last TXID that may be compacted. The backup wants each position, and its
     /// snapshot needs the one at which it ends.
     pub(in crate::db) fn compactable_upto(&self) -> Txid {
-        let has_backup = self.backup_at.load(Ordering::Acquire) != u64::MAX;
-        let snapshot = self.log_readers.slowest().filter(|_| has_backup);
+        let snapshot = (self.log_readers.slowest()).filter(|_| self.is_held_for_backup());
         let wanted = self.backup_lacks_after().into_iter().chain(snapshot);
         wanted.min().unwrap_or(Txid(u64::MAX))
     }

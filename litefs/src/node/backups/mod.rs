@@ -1,7 +1,9 @@
 //! Runs the backup while this node is the primary, and reports how it is doing.
 //!
-//! The crate `backup` does the work. `source` gives it the node and its databases.
+//! The crate `backup` does the work. `source` gives it the node and its databases. `holds` keeps
+//! the logs of a replica for the time when it is the primary.
 
+mod holds;
 mod source;
 
 use std::sync::Arc;
@@ -12,20 +14,23 @@ use backup::writer::{Backup, Counters, Health, Settings};
 use backup::{Error, Identity};
 use incident::{Topic, What};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, broadcast};
+use tokio::sync::{Notify, broadcast, watch};
 
 pub(super) use source::{confirmed, private};
 
 use crate::api::backup::BackupStatus;
+use crate::api::cluster::show_id;
 use crate::api::{Event, MetricKind, MetricsText};
 use crate::base::timeouts::LAST_UPLOAD;
 use crate::cluster::election::Election;
+use crate::cluster::inheritance;
 use crate::cluster::ports::Ports;
 use crate::store::destination::Destination;
 use crate::write_forwarding::LeasedEpoch;
 use source::Source;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const LOOK_INTERVAL: Duration = Duration::from_secs(240);
 /// The writer hears of new commits at most so often.
 const GATHER: Duration = Duration::from_millis(50);
 /// How often the health is looked at while commits wait or a problem lasts.
@@ -49,6 +54,8 @@ pub(super) struct Seat {
     pub(super) election: Option<Arc<Election>>,
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) events: broadcast::Sender<Event>,
+    /// The address of the primary, if this node may become the primary itself.
+    pub(super) primary: Option<watch::Receiver<Option<String>>>,
 }
 
 impl Backups {
@@ -89,14 +96,32 @@ impl Backups {
             return;
         };
         let (mut roles, process) = (self.ports.role.subscribe(), rand::random::<u64>());
-        while let Ok(epoch) = (roles.wait_for(|role| role.is_primary).await).map(|role| role.epoch)
-        {
+        let hold = || async {
+            match seat
+                .primary
+                .as_ref()
+                .filter(|_| destination.store().is_ok())
+            {
+                Some(primary) => holds::follow(&self.ports, destination, primary).await,
+                None => std::future::pending().await,
+            }
+        };
+        loop {
+            let epoch = tokio::select! {
+                role = roles.wait_for(|role| role.is_primary) => role.ok().map(|role| role.epoch),
+                () = hold() => None,
+            };
+            let Some(epoch) = epoch else { return };
+            let view = (seat.election.as_ref()).map(|election| election.cluster.view());
+            let expelled = view.iter().flat_map(|view| &view.state.expelled);
             let identity = Identity {
                 cluster: self.ports.cluster_id().unwrap_or_default(),
                 epoch,
                 url: seat.url.clone(),
                 app: std::env::var("FLY_APP_NAME").unwrap_or_default(),
                 process: format!("{process:016x}"),
+                expelled: expelled.copied().map(show_id).collect(),
+                node: view.map(|view| show_id(view.node_id)).unwrap_or_default(),
             };
             tokio::select! {
                 () = self.write(destination, &seat, identity) => {}
@@ -110,12 +135,14 @@ impl Backups {
     async fn write(&self, destination: &Arc<Destination>, seat: &Seat, identity: Identity) {
         let (mut changes, news) = (self.ports.node.hub.subscribe(), Arc::new(Notify::new()));
         let source = Source::new(&self.ports, destination, seat, &identity, news.clone());
+        let decided = source.decided.subscribe();
         let settings = Settings {
             identity,
             key_id: destination.key_id.clone().unwrap_or_default(),
             interval: destination.settings.interval,
             retention: destination.settings.retention,
             check_interval: CHECK_INTERVAL,
+            look_interval: LOOK_INTERVAL,
             memory_len: self.ports.node.memory.bytes(),
             counters: self.counters.clone(),
         };
@@ -132,7 +159,12 @@ impl Backups {
                 tokio::time::sleep(GATHER.min(destination.settings.interval)).await;
             }
         };
-        tokio::join!(forward, self.report(&seat.events, &news));
+        let follow = async {
+            if let (Some(election), Ok(writer)) = (&seat.election, &writer) {
+                follow_state(election, writer, decided).await;
+            }
+        };
+        tokio::join!(forward, follow, self.report(&seat.events, &news));
     }
 
     /// Logs and announces the beginning and the end of each problem.
@@ -198,10 +230,11 @@ impl Backups {
         self.stop();
     }
 
-    /// Returns how the backup is doing, if this node makes it. Does not block.
+    /// Returns how the backup is doing, if this node makes it or cannot restore it. Does not block.
     pub(super) fn status(&self) -> Option<BackupStatus> {
         let destination = self.ports.store.backup.get()?;
-        let writer = self.writer.lock().clone()?;
+        let filling = || destination.filling_failure().map(Error::Local).map(Err);
+        let writer = self.writer.lock().clone().or_else(filling)?;
         let failed = |error: Error| Health {
             problem: Some(error.to_string()),
             ..Health::default()
@@ -276,6 +309,30 @@ impl Backups {
             ("delete", traffic.delete_count),
         ] {
             text.sample(name, &[("class", class)], count as f64);
+        }
+    }
+}
+
+/// Tells the writer of new settings. Makes the cluster forget its origin once the claim is decided,
+/// so that a copy which was refused does not ask again when its original is out of reach.
+async fn follow_state(election: &Election, writer: &Backup, mut decided: watch::Receiver<bool>) {
+    let mut views = election.cluster.watch();
+    let mut told = views.borrow().state.clone();
+    loop {
+        let state = views.borrow_and_update().state.clone();
+        if state != told && inheritance::settings(&state) != inheritance::settings(&told) {
+            writer.settings_changed();
+        }
+        if *decided.borrow_and_update() && !state.origin.is_empty() {
+            let forget = consensus::Command::SetOrigin(String::new());
+            // This fails only if the role is lost. The next primary then does it.
+            let _ = election.cluster.propose(forget).await;
+        }
+        told = state;
+        tokio::select! {
+            Ok(()) = views.changed() => {}
+            Ok(()) = decided.changed() => {}
+            else => return,
         }
     }
 }

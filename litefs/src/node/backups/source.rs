@@ -9,12 +9,13 @@ use backup::{Error, Identity, Private, State};
 use bytes::Bytes;
 use ltx::{PageSize, Pgno, Pos, Txid};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::Seat;
 use crate::api::status::Detail;
 use crate::base::{DbName, Permissions, chain, clock};
 use crate::cluster::election::Election;
+use crate::cluster::inheritance;
 use crate::cluster::peers::Peers;
 use crate::cluster::ports::Ports;
 use crate::db::log::{ReadAfter, Record};
@@ -32,6 +33,8 @@ pub(super) struct Source {
     leased_epoch: LeasedEpoch,
     me: Identity,
     news: Arc<Notify>,
+    /// Whether the backup has been taken or refused.
+    pub(super) decided: watch::Sender<bool>,
     runtime: Handle,
 }
 
@@ -50,6 +53,7 @@ impl Source {
             leased_epoch: seat.leased_epoch.clone(),
             me: me.clone(),
             news,
+            decided: watch::Sender::new(false),
             runtime: Handle::current(),
         }
     }
@@ -84,6 +88,14 @@ impl Node for Source {
         })
     }
 
+    fn takes(&self, name: &str) -> bool {
+        name.parse().is_ok_and(|name| self.destination.takes(&name))
+    }
+
+    fn settings(&self) -> Option<serde_json::Value> {
+        inheritance::settings(&self.election.as_ref()?.cluster.view().state)
+    }
+
     fn is_alive(&self, writer: &Identity) -> bool {
         let is_own = writer.cluster == self.me.cluster;
         let view = self
@@ -107,11 +119,16 @@ impl Node for Source {
     }
 
     fn origin(&self) -> Option<String> {
-        self.destination.origin()
+        let state = (self.election.as_ref()).map(|election| election.cluster.view().state);
+        let agreed = (state.map(|state| state.origin.clone())).filter(|it| !it.is_empty());
+        let origin = agreed.or_else(|| Some(self.destination.origin()?.cluster));
+        origin.filter(|_| !*self.decided.borrow())
     }
 
-    fn forget_origin(&self) {
+    fn claim_is_decided(&self) {
         self.destination.forget_origin();
+        self.destination.remember_directory();
+        self.decided.send_replace(true);
     }
 
     fn now_ms(&self) -> i64 {
@@ -156,9 +173,12 @@ pub(in crate::node) fn confirmed(node: &NodeContext, db: &Db) -> Result<Txid, Er
 
 /// Returns the permissions of a database that is private.
 pub(in crate::node) fn private(db: &Db) -> Option<Private> {
-    let found = db.files().permissions(db.published());
-    let Permissions { mode, owner, .. } = found.filter(|found| found.is_private())?;
-    Some(Private { mode, owner })
+    if_private(db.files().permissions(db.published())?)
+}
+
+fn if_private(found: Permissions) -> Option<Private> {
+    let Permissions { mode, owner, .. } = found;
+    found.is_private().then_some(Private { mode, owner })
 }
 
 struct Open {
@@ -181,8 +201,13 @@ impl Database for Open {
         confirmed(&self.node, &self.db)
     }
 
-    fn private(&self) -> Option<Private> {
-        private(&self.db)
+    fn private(&self, last: Option<Private>) -> Option<Private> {
+        let at = self.db.published();
+        let found = self.db.files().permissions(at);
+        match found.filter(|_| at.page_count > 0 || at.unconfirmed.is_some()) {
+            Some(found) => if_private(found),
+            None => last,
+        }
     }
 
     fn has_passed(&self, pos: Pos) -> Option<bool> {
@@ -276,8 +301,8 @@ impl Database for Removed {
         Ok(self.0.pos.txid)
     }
 
-    fn private(&self) -> Option<Private> {
-        None
+    fn private(&self, last: Option<Private>) -> Option<Private> {
+        last
     }
 
     fn has_passed(&self, pos: Pos) -> Option<bool> {

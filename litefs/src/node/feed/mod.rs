@@ -70,6 +70,11 @@ impl Feeds {
 }
 
 impl ChangesApi for Feeds {
+    fn is_private(&self, name: &DbName) -> bool {
+        let db = self.ports.store.get(name.as_str());
+        db.is_some_and(|db| super::backups::private(&db).is_some())
+    }
+
     fn subscribe(&self, name: &DbName) -> Result<Subscription, NodeError> {
         if self.ports.store.get(name.as_str()).is_none() {
             return Err(NodeError::NotFound(name.clone()));

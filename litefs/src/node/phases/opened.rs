@@ -90,7 +90,7 @@ impl Opened {
             Some(data_dir.accepted_epoch()).filter(|_| opens_as_primary && role.is_elected());
         let store = open_store(&node, trust, own_epoch.filter(|epoch| *epoch > 0)).await?;
         if let Some(backup) = backup {
-            store.backup.get_or_init(|| Arc::new(backup));
+            backup.attach(&store, config.is_candidate());
         }
         let is_primary = role == Role::Primary;
         if opens_as_primary && !is_primary {

@@ -53,6 +53,7 @@ fn seat(config: &Resolved, joined: &Joined) -> Seat {
         election: joined.election(),
         leased_epoch: joined.leased_epoch.clone(),
         events: joined.events.clone(),
+        primary: config.is_candidate().then(|| joined.target.subscribe()),
     }
 }
 

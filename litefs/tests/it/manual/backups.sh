@@ -40,9 +40,28 @@ has litefs/app.db saved
 eval "$(sed -n 's/^to undo this: //p' restore.txt)"
 has litefs/app.db later
 
+block backups.md --all "$in_the_past" >restore.txt
+has litefs/app.db saved
+eval "$(sed -n 's/^to undo this: //p' restore.txt)"
+
 block backups.md 'litefs branch' "$in_the_past"
 has litefs/app.db later,saved
 block backups.md 'exit code 1'
+
+# The node starts on an old copy of its volume.
+stop 2
+cp -a data2 data2-old
+node 2 'dir: data2' '/app"}'
+sql litefs/app.db "update notes set text = 'paid' where text = 'later'"
+stop 2
+node 2 'dir: data2-old' '/app"}'
+litefs backup now
+prints 'behind its backup' eval "litefs backup status || true"
+history=$(litefs backup list | awk '$1 == "app.db" && $NF != "current" {print $NF}')
+block backups.md --history "s/--history 1/--history $history/"
+has litefs/app.db paid,saved
+litefs backup status
+sql litefs/app.db "update notes set text = 'later' where text = 'paid'"
 
 # All disks are lost.
 stop 2

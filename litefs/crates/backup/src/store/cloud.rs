@@ -2,12 +2,13 @@
 
 use std::io::{self, Write};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
@@ -28,10 +29,29 @@ const MIN_PART_LEN: u64 = 5 << 20;
 const PART_COUNT: u64 = 9000;
 /// A store's explanation is cut to so many characters.
 const MAX_ERROR_LEN: usize = 600;
+/// Litestream's URLs may have a server after the bucket's name (`s3/replica_client.go`).
+const SERVERS: [&str; 3] = [
+    ".amazonaws.com",
+    ".backblazeb2.com",
+    ".digitaloceanspaces.com",
+];
+
+/// Two clients of one bucket. `object_store` fixes the number of retries when it builds a client.
+#[derive(Clone)]
+struct Clients {
+    /// Gives up within about a second of refusals, so that an outage shows soon.
+    quick: Arc<dyn ObjectStore>,
+    /// For the parts of a large upload, which is lost as a whole if one part fails.
+    patient: Arc<dyn ObjectStore>,
+}
 
 #[derive(Clone)]
 pub(super) struct Cloud {
-    store: Arc<dyn ObjectStore>,
+    plain: Clients,
+    /// S3 refuses a write without a checksum if the bucket has a default retention (Object Lock).
+    /// Some other servers refuse the checksum, so it is sent only after such a refusal.
+    with_checksums: Option<Clients>,
+    needs_checksums: Arc<AtomicBool>,
     service: Service,
     path: String,
     http: Http,
@@ -63,13 +83,19 @@ fn settings<K: std::str::FromStr>(prefix: &str) -> impl Iterator<Item = (K, Stri
     })
 }
 
-fn s3(bucket: &Bucket) -> Result<AmazonS3Builder, String> {
+fn s3(bucket: &Bucket, base: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
     use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, S3Endpoint, S3Express};
     let set = |builder: AmazonS3Builder, (key, value)| builder.with_config(key, value);
-    let mut builder = settings("AWS_").fold(AmazonS3Builder::new(), set);
+    let mut builder = settings("AWS_").fold(base, set);
     let server = (bucket.endpoint.clone())
         .or_else(|| builder.get_config_value(&S3Endpoint))
         .or_else(|| builder.get_config_value(&Endpoint));
+    if server.is_none() && SERVERS.iter().any(|end| bucket.name.ends_with(end)) {
+        return Err(format!(
+            "{} names a server, and not a bucket: write s3://BUCKET/PATH?endpoint=https://HOST",
+            bucket.name
+        ));
+    }
     if let Some(server) = server {
         // Without keys the client asks the metadata service of Amazon's machines.
         if builder.get_config_value(&AccessKeyId).is_none() && !server.contains(".amazonaws.com") {
@@ -113,37 +139,69 @@ fn google(bucket: &Bucket) -> GoogleCloudStorageBuilder {
     builder.with_bucket_name(&bucket.name)
 }
 
+impl Clients {
+    fn new<S: ObjectStore>(
+        build: impl Fn(RetryConfig) -> object_store::Result<S>,
+    ) -> Result<Clients, Error> {
+        // Each pause is drawn between the first one and twice the last (`client/backoff.rs` of
+        // `object_store`). So only a high count makes the timeout the limit.
+        let client = |first_ms, max_retries, seconds| {
+            let backoff = BackoffConfig {
+                init_backoff: Duration::from_millis(first_ms),
+                max_backoff: Duration::from_secs(4),
+                base: 2.0,
+            };
+            let built = build(RetryConfig {
+                backoff,
+                max_retries,
+                retry_timeout: Duration::from_secs(seconds),
+            });
+            built.map_err(|error| Error::Refused(chain(&error)))
+        };
+        Ok(Clients {
+            quick: Arc::new(client(50, 5, 40)?),
+            patient: Arc::new(client(250, 1000, 120)?),
+        })
+    }
+}
+
 impl Cloud {
     pub(super) fn open(bucket: &Bucket) -> Result<Cloud, Error> {
+        Cloud::open_with(bucket, AmazonS3Builder::new())
+    }
+
+    /// `base` has the settings for S3 that the environment lacks.
+    fn open_with(bucket: &Bucket, base: AmazonS3Builder) -> Result<Cloud, Error> {
         let http = Http::new()?;
-        let retry = RetryConfig {
-            backoff: BackoffConfig {
-                init_backoff: Duration::from_millis(50),
-                max_backoff: Duration::from_secs(2),
-                base: 2.0,
-            },
-            max_retries: 5,
-            retry_timeout: Duration::from_secs(40),
-        };
         macro_rules! build {
-            ($builder:expr) => {
-                ($builder.with_retry(retry).with_http_connector(http.clone()))
-                    .build()
-                    .map(|store| Arc::new(store) as Arc<dyn ObjectStore>)
-            };
+            ($builder:expr) => {{
+                let builder = $builder.with_http_connector(http.clone());
+                Clients::new(|retry| builder.clone().with_retry(retry).build())?
+            }};
         }
-        let store = match bucket.service {
-            Service::S3 => build!(s3(bucket).map_err(Error::Refused)?),
-            Service::Azure => build!(azure(bucket).map_err(Error::Refused)?),
-            Service::Google => build!(google(bucket)),
+        let (plain, with_checksums) = match bucket.service {
+            Service::S3 => {
+                let builder = s3(bucket, base).map_err(Error::Refused)?;
+                let checked = builder.clone().with_checksum_algorithm(Checksum::SHA256);
+                (build!(builder), Some(build!(checked)))
+            }
+            Service::Azure => (build!(azure(bucket).map_err(Error::Refused)?), None),
+            Service::Google => (build!(google(bucket)), None),
         };
         Ok(Cloud {
-            store: store.map_err(|error| Error::Refused(chain(&error)))?,
+            plain,
+            with_checksums,
+            needs_checksums: Arc::default(),
             service: bucket.service,
             path: bucket.path.clone(),
             http,
             runtime: runtime()?,
         })
+    }
+
+    fn clients(&self) -> &Clients {
+        let is_needed = self.needs_checksums.load(Ordering::Relaxed);
+        (self.with_checksums.as_ref().filter(|_| is_needed)).unwrap_or(&self.plain)
     }
 
     fn path(&self, key: &str) -> Result<Path, Error> {
@@ -174,7 +232,19 @@ impl Cloud {
             ..PutOptions::default()
         };
         let path = self.path(key)?;
-        match (self.runtime).block_on(self.store.put_opts(&path, bytes, options)) {
+        let put = || {
+            let put = self
+                .clients()
+                .quick
+                .put_opts(&path, bytes.clone(), options.clone());
+            self.runtime.block_on(put)
+        };
+        let (had_checksums, mut written) = (self.needs_checksums.load(Ordering::Relaxed), put());
+        if !had_checksums && written.as_ref().is_err_and(asks_for_checksum) {
+            self.needs_checksums.store(true, Ordering::Relaxed);
+            written = put();
+        }
+        match written {
             Ok(_) => Ok(()),
             Err(
                 object_store::Error::AlreadyExists { .. }
@@ -183,6 +253,19 @@ impl Cloud {
             Err(error) => Err(failed(&error)),
         }
     }
+}
+
+/// Amazon's refusal reads "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object
+/// requests with Object Lock parameters" (issue 190 of apache/arrow-rs-object-store).
+fn asks_for_checksum(error: &object_store::Error) -> bool {
+    chain(error).to_ascii_lowercase().contains("content-md5")
+}
+
+/// Returns whether an object must be brought back from an archive before it can be read. The codes
+/// are those of S3's GetObject and of Azure's Get Blob.
+fn is_archived(error: &object_store::Error) -> bool {
+    let text = chain(error);
+    text.contains("InvalidObjectState") || text.contains("BlobArchived")
 }
 
 /// Shortens the error of a request to its cause, and adds what to do where that is known.
@@ -239,8 +322,8 @@ impl Files for Cloud {
     fn list(&self, folder: &str, after: &str) -> Result<Vec<Entry>, Error> {
         let prefix = self.path(folder)?;
         let mut objects = match after {
-            "" => self.store.list(Some(&prefix)),
-            _ => (self.store)
+            "" => self.clients().quick.list(Some(&prefix)),
+            _ => (self.clients().quick)
                 .list_with_offset(Some(&prefix), &self.path(&format!("{folder}/{after}"))?),
         };
         let mut found = Vec::new();
@@ -271,7 +354,7 @@ impl Files for Cloud {
             ..GetOptions::default()
         };
         let read = self.runtime.block_on(async {
-            let response = self.store.get_opts(&path, options).await?;
+            let response = self.clients().quick.get_opts(&path, options).await?;
             let len = usize::try_from(response.range.end - response.range.start).unwrap_or(0);
             let (mut bytes, mut body) = (BytesMut::with_capacity(len), response.into_stream());
             while let Some(part) = body.try_next().await? {
@@ -281,6 +364,11 @@ impl Files for Cloud {
         });
         match read {
             Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(key.to_owned())),
+            Err(error) if is_archived(&error) => Err(Error::Refused(format!(
+                "the backup's file {key} is in an archive class, and cannot be read: remove the \
+                 bucket's lifecycle rule that archives it, and bring the file back with the \
+                 store's own tools"
+            ))),
             // The file is shorter than its listing or its first part said.
             Err(error) if chain(&error).contains("416 Range Not Satisfiable") => Ok(Bytes::new()),
             read => read.map_err(|error| failed(&error)),
@@ -311,9 +399,7 @@ impl Store for Cloud {
 
     fn delete(&self, keys: &[String]) -> Result<(), Error> {
         let paths: Vec<Path> = (keys.iter().map(|key| self.path(key))).collect::<Result<_, _>>()?;
-        let mut results = self
-            .store
-            .delete_stream(stream::iter(paths).map(Ok).boxed());
+        let mut results = (self.clients().quick).delete_stream(stream::iter(paths).map(Ok).boxed());
         while let Some(result) = self.runtime.block_on(results.next()) {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
@@ -327,7 +413,7 @@ impl Store for Cloud {
         let top = Path::parse(&self.path).map_err(|error| Error::Local(error.to_string()))?;
         let listed = self
             .runtime
-            .block_on(self.store.list_with_delimiter(Some(&top)));
+            .block_on(self.clients().quick.list_with_delimiter(Some(&top)));
         let folders = listed.map_err(|error| failed(&error))?.common_prefixes;
         Ok(folders
             .iter()
@@ -361,7 +447,14 @@ impl Parts {
         let sent = self.cloud.runtime.block_on(async {
             let upload = match self.upload.take() {
                 Some(upload) => upload,
-                None => (self.cloud.store.put_multipart_opts(&path, options.into())).await?,
+                None => {
+                    (self
+                        .cloud
+                        .clients()
+                        .patient
+                        .put_multipart_opts(&path, options.into()))
+                    .await?
+                }
             };
             self.upload.insert(upload).put_part(part).await
         });
@@ -411,29 +504,4 @@ impl Drop for Parts {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the message for an S3 server's response, which is worded as in `object_store`.
-    fn message(status: &str, code: &str) -> String {
-        let source = format!(
-            "Error performing PUT http://127.0.0.1:1/bucket/app/x in 3ms - Server returned non-2xx \
-             status code: {status}: <Error><Code>{code}</Code><Message>No.</Message></Error>"
-        );
-        let (store, source) = ("S3", source.into());
-        failed(&object_store::Error::Generic { store, source }).to_string()
-    }
-
-    #[test]
-    fn a_refusal_for_a_wrong_clock_blames_the_clock_and_not_the_credentials() {
-        let skewed = message("403 Forbidden", "RequestTimeTooSkewed");
-        let end = "127.0.0.1:1/bucket: RequestTimeTooSkewed: No; set this machine's clock right";
-        assert!(skewed.ends_with(end), "{skewed}");
-        assert!(message("403 Forbidden", "AccessDenied").contains("check the credentials"));
-    }
-
-    #[test]
-    fn a_missing_bucket_is_named_with_its_remedy() {
-        assert!(message("404 Not Found", "NoSuchBucket").contains("create the bucket"));
-    }
-}
+mod tests;

@@ -2,6 +2,9 @@
 //!
 //! `object_store` has such a store too. It cannot set the modification time, by which Litestream
 //! restores, and it lists a whole tree to find one name.
+//!
+//! A share that is not mounted looks like a missing or an empty directory. So a directory that has
+//! held a backup is never created again, and never counts as empty on another device.
 
 use std::collections::BinaryHeap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -12,19 +15,40 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::{Entry, Files, PAGE_COUNT, Store, Traffic, Upload};
 use crate::Error;
 
-/// The folder of unfinished files. `claim` keeps its files in the same parent.
+/// Each backup has this folder, because its claim is there.
+const OWN: &str = ".litefs";
+/// The folder of unfinished files.
 const UNFINISHED: &str = ".litefs/unfinished";
 /// An unfinished file that nobody has written for so long is left from a crash.
 const ABANDONED_SECONDS: i64 = 3600;
 
 pub(super) struct Directory {
     root: PathBuf,
+    /// A leaf lock.
+    past: Mutex<Past>,
+}
+
+/// Whether a directory is known to have held a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Past {
+    Unused,
+    /// An earlier process has seen the backup.
+    Used,
+    /// This process has seen it, on this device.
+    SeenOn(u64),
+}
+
+/// Returns whether a directory has a backup of litefs now.
+#[must_use]
+pub fn has_backup(root: &Path) -> bool {
+    root.join(OWN).is_dir()
 }
 
 fn failed<'a>(what: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
@@ -44,12 +68,35 @@ fn create_dir(dir: &Path) -> io::Result<()> {
 }
 
 impl Directory {
-    pub(super) fn new(root: &Path) -> Directory {
-        let root = root.to_owned();
-        Directory { root }
+    pub(super) fn new(root: &Path, was_used: bool) -> Directory {
+        Directory {
+            root: root.to_owned(),
+            past: Mutex::new(if was_used { Past::Used } else { Past::Unused }),
+        }
+    }
+
+    /// Fails if the directory has vanished. One that was only emptied can be filled again.
+    fn check_is_there(&self) -> Result<(), Error> {
+        let device = fs::metadata(&self.root).ok().map(|root| root.dev());
+        let (has_backup, mut past) = (has_backup(&self.root), self.past.lock());
+        match (device, *past) {
+            (Some(device), _) if has_backup => *past = Past::SeenOn(device),
+            (Some(device), Past::SeenOn(seen)) if device == seen => {}
+            (_, Past::Unused) => {}
+            _ => {
+                return Err(Error::Store(format!(
+                    "the backup in {} has vanished: mount its disk or share again. If the backup \
+                     is lost for good, create the directory {} to begin a new one",
+                    self.root.display(),
+                    self.root.join(OWN).display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn new_file(&self, key: &str, time_ms: Option<i64>) -> Result<NewFile, Error> {
+        self.check_is_there()?;
         let dir = self.root.join(UNFINISHED);
         create_dir(&dir).map_err(failed("create directory", &dir))?;
         let unfinished = dir.join(format!("{:016x}", rand::random::<u64>()));
@@ -88,6 +135,7 @@ impl Files for Directory {
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<Entry>, Error> {
+        self.check_is_there()?;
         let dir = self.root.join(folder);
         let entries = match fs::read_dir(&dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -134,7 +182,9 @@ impl Files for Directory {
             Ok(bytes.into())
         };
         read().map_err(|error: io::Error| match error.kind() {
-            ErrorKind::NotFound => Error::Missing(key.to_owned()),
+            ErrorKind::NotFound => {
+                (self.check_is_there().err()).unwrap_or_else(|| Error::Missing(key.to_owned()))
+            }
             _ => failed("read", &path)(error),
         })
     }
@@ -204,6 +254,8 @@ impl NewFile {
         }
         file.sync_all()?;
         let dir = self.path.parent().unwrap_or(&self.path);
+        // The directory may have vanished during a long upload.
+        fs::metadata(&self.unfinished)?;
         create_dir(dir)?;
         match renameat_with(CWD, &self.unfinished, CWD, &self.path, flags) {
             // NFS knows no flags (rename(2)). A link fails too if its name is taken.

@@ -7,9 +7,10 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Incoming};
+use hyper::header::{HeaderValue, USER_AGENT};
 use hyper::{Method, Response};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect};
@@ -31,6 +32,8 @@ const SILENCE: Duration = Duration::from_secs(15);
 const SLOWEST_LEN_PER_SECOND: u64 = 64 << 10;
 /// S3 closes a connection after about 20 idle seconds.
 const KEEP_IDLE: Duration = Duration::from_secs(15);
+/// Discord's API reference demands this header, and firewalls refuse requests without it.
+const CLIENT: &str = concat!("litefs/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, Clone)]
 pub(super) struct Http {
@@ -99,12 +102,15 @@ fn with_deadlines(body: Incoming) -> HttpResponseBody {
         };
         Some((frame, body))
     });
-    HttpResponseBody::new(StreamBody::new(frames))
+    // `object_store` polls an empty body again after its end (`collect_bytes` in its util.rs).
+    HttpResponseBody::new(StreamBody::new(frames.fuse()))
 }
 
 #[async_trait::async_trait]
 impl HttpService for Http {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let client = HeaderValue::from_static(CLIENT);
+        request.headers_mut().entry(USER_AGENT).or_insert(client);
         self.count(&request);
         let sending = request.body().content_length() as u64 / SLOWEST_LEN_PER_SECOND;
         let patience = SILENCE + Duration::from_secs(sending);

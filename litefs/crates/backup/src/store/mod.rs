@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use directory::has_backup;
 pub use encrypted::with_keys;
 pub use web::Web;
 
@@ -24,11 +25,13 @@ pub const PAGE_COUNT: usize = 1000;
 
 /// Opens a store, without a request. Credentials come from the environment.
 ///
+/// A directory that `was_used` for a backup is not created again.
+///
 /// # Errors
 /// The environment lacks a setting, or has a wrong one.
-pub fn open(location: &Location) -> Result<Arc<dyn Store>, Error> {
+pub fn open(location: &Location, was_used: bool) -> Result<Arc<dyn Store>, Error> {
     Ok(match &location.place {
-        Place::Directory(root) => Arc::new(directory::Directory::new(root)),
+        Place::Directory(root) => Arc::new(directory::Directory::new(root, was_used)),
         Place::Bucket(bucket) => Arc::new(cloud::Cloud::open(bucket)?),
     })
 }

@@ -1,7 +1,10 @@
 //! The writer and the restore together, with a model of a primary and a real directory.
 
 mod clocks;
+mod histories;
+mod losses;
 mod model;
 mod restores;
 mod rivals;
+mod simulation;
 mod uploads;

@@ -16,7 +16,7 @@ use txlog::Record;
 
 use crate::store::{Entry, Files, Store, Traffic, Upload};
 use crate::writer::{Backup, Database, Node, Pages, Settings};
-use crate::{Catalog, Error, Identity, Pace, PartialFile, State, Target};
+use crate::{Catalog, Error, Identity, Pace, PartialFile, Private, State, Target};
 
 pub(super) const PAGE: usize = 512;
 
@@ -38,6 +38,7 @@ pub(super) struct Content {
     pub(super) states: Vec<(State, Vec<Bytes>)>,
     pub(super) log: Vec<Record>,
     pub(super) is_last_unconfirmed: bool,
+    pub(super) private: Option<Private>,
 }
 
 impl Content {
@@ -121,8 +122,12 @@ impl Database for Db {
         ))
     }
 
-    fn private(&self) -> Option<crate::Private> {
-        None
+    fn private(&self, last: Option<Private>) -> Option<Private> {
+        let content = self.content.lock();
+        match content.end().page_count {
+            0 => last,
+            _ => content.private,
+        }
     }
 
     fn has_passed(&self, pos: Pos) -> Option<bool> {
@@ -244,6 +249,8 @@ pub(super) struct Primary {
     pub(super) dbs: Mutex<BTreeMap<String, Db>>,
     pub(super) is_deposed: AtomicBool,
     pub(super) clock_error_ms: AtomicI64,
+    pub(super) origin: Mutex<Option<String>>,
+    pub(super) settings: Mutex<Option<serde_json::Value>>,
 }
 
 impl Primary {
@@ -299,15 +306,25 @@ impl Node for Primary {
         Some(Box::new(self.dbs.lock().get(name)?.clone()))
     }
 
+    fn takes(&self, _: &str) -> bool {
+        true
+    }
+
+    fn settings(&self) -> Option<serde_json::Value> {
+        self.settings.lock().clone()
+    }
+
     fn is_alive(&self, _: &Identity) -> bool {
         false
     }
 
     fn origin(&self) -> Option<String> {
-        None
+        self.origin.lock().clone()
     }
 
-    fn forget_origin(&self) {}
+    fn claim_is_decided(&self) {
+        self.origin.lock().take();
+    }
 
     fn now_ms(&self) -> i64 {
         let since = UNIX_EPOCH.elapsed().unwrap();
@@ -334,7 +351,7 @@ pub(super) struct Watched {
 impl Watched {
     pub(super) fn open(dir: &Path) -> Arc<Watched> {
         let location = format!("file://{}", dir.display()).parse().unwrap();
-        let inner = crate::store::open(&location).unwrap();
+        let inner = crate::store::open(&location, false).unwrap();
         Arc::new(Watched {
             inner,
             requests: Mutex::default(),
@@ -414,6 +431,7 @@ pub(super) fn settings(epoch: u64) -> Settings {
         interval: Duration::from_secs(3600),
         retention: None,
         check_interval: Duration::from_secs(24 * 3600),
+        look_interval: Duration::from_secs(3600),
         memory_len: 1 << 20,
         counters: Arc::default(),
     }
@@ -451,4 +469,21 @@ pub(super) fn assert_newest(files: &dyn Files, node: &Primary, name: &str) {
     let (state, bytes) = restore(files, name, Target::Newest).unwrap();
     assert_eq!(state.pos, Database::end(&node.db(name)).pos);
     assert!(bytes == node.db(name).bytes_at(state.pos.txid));
+}
+
+/// Starts the first primary of a cluster that was filled from the backup of `origin`.
+pub(super) fn start_filled(
+    store: Arc<dyn Store>,
+    node: &Arc<Primary>,
+    cluster: &str,
+    origin: &str,
+) -> Backup {
+    *node.origin.lock() = Some(origin.to_owned());
+    let mut settings = settings(1);
+    (settings.identity.cluster, settings.identity.process) = (cluster.into(), cluster.into());
+    Backup::start(store, node.clone(), settings).unwrap()
+}
+
+pub(super) fn has_problem(backup: &Backup, words: &str) -> bool {
+    (backup.health().problem).is_some_and(|text| text.contains(words))
 }

@@ -88,7 +88,7 @@ fn diverged_commits_are_restored_only_by_their_time_and_say_so() {
     ));
     for (state, is_diverged) in [(common, false), (lost, true)] {
         let plan = catalog.plan(Target::Time(state.time_ms)).unwrap();
-        assert_eq!((plan.state, plan.is_diverged), (state, is_diverged));
+        assert_eq!((plan.state, plan.diverged.is_some()), (state, is_diverged));
     }
 }
 
@@ -123,14 +123,14 @@ fn a_settled_database_costs_no_request_at_a_failover() {
     let new = old.replica();
     store.requests.lock().clear();
     let backup = start(store.clone(), &new, 2);
-    flush(&backup);
-    assert!(
-        store
-            .requests
-            .lock()
-            .iter()
-            .all(|request| !request.contains("tenant"))
-    );
+    backup.upload(None, soon()).unwrap();
+    eventually("the first look", || !backup.health().is_starting);
+    let requests = store.requests.lock().clone();
+    let tenants = requests
+        .iter()
+        .filter_map(|it| it.split_once("tenant")?.1.split('/').next());
+    let tenants = std::collections::BTreeSet::from_iter(tenants);
+    assert_eq!(tenants.len(), 2, "only those of one look: {requests:?}");
 
     // The old primary must change the claim before it may upload, and cannot.
     let deposed = old.clone();

@@ -66,9 +66,9 @@ fn a_commit_costs_one_request_and_an_idle_database_none() {
     store.requests.lock().clear();
     for _ in 0..64 {
         node.commit("a", 5);
-        flush(&backup);
+        backup.upload(None, soon()).unwrap();
         backup.changed("a");
-        flush(&backup);
+        backup.upload(None, soon()).unwrap();
     }
     let requests = store.requests.lock().clone();
     // A flush also asks whether the claim is still this primary's.
@@ -76,21 +76,26 @@ fn a_commit_costs_one_request_and_an_idle_database_none() {
         .iter()
         .filter(|request| !request.contains("claim"))
         .count();
-    assert!(count <= 64 + 3, "{requests:?}");
+    // Beside the uploads: merges, glances at the snapshot, and perhaps the writer's first look.
+    assert!(count <= 64 + 3 + 4 + 7, "{requests:?}");
 }
 
 #[test]
-fn a_commit_that_no_majority_has_is_not_uploaded() {
+fn a_commit_that_no_majority_has_is_not_uploaded_and_no_flush_succeeds_without_it() {
     let (dir, node) = (scratch(), Arc::<Primary>::default());
     let store = Watched::open(dir.path());
     let confirmed = node.commit("a", 5);
     node.commit("a", 5);
     node.db("a").content.lock().is_last_unconfirmed = true;
     let backup = start(store.clone(), &node, 1);
-    flush(&backup);
-    assert_eq!(restore(&*store, "a", Target::Newest).unwrap().0, confirmed);
-    node.db("a").content.lock().is_last_unconfirmed = false;
-    flush(&backup);
+    let is_uploaded = || restore(&*store, "a", Target::Newest).is_ok_and(|it| it.0 == confirmed);
+    eventually("an upload", is_uploaded);
+    let until = std::time::Instant::now() + Duration::from_millis(100);
+    assert!(backup.flush(None, false, until).is_err() && is_uploaded());
+    std::thread::scope(|scope| {
+        scope.spawn(|| flush(&backup));
+        node.db("a").content.lock().is_last_unconfirmed = false;
+    });
     assert_newest(&*store, &node, "a");
 }
 
@@ -271,7 +276,7 @@ fn the_daily_check_finds_a_lost_file_and_heals_the_backup() {
     let lost = &store.list("a/ltx/0", "").unwrap()[0].name;
     std::fs::remove_file(dir.path().join("a/ltx/0").join(lost)).unwrap();
     node.commit("a", 5);
-    flush(&backup);
+    backup.upload(None, soon()).unwrap();
     eventually("a problem", || {
         backup
             .health()

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use ltx::Pos;
 
 use super::line::Line;
+use super::look::Looks;
 use crate::Error;
 use crate::layout::{File, Label, Number};
 
@@ -37,7 +38,10 @@ pub(super) enum Standing {
     },
     /// It has taken the claim with this generation.
     Writing(u32),
-    Refused,
+    /// With `awaits_commit`, the next commit is a reason to ask again (INV-BACKUP-6).
+    Refused {
+        awaits_commit: bool,
+    },
     Over,
 }
 
@@ -64,6 +68,11 @@ pub(super) struct Track {
     pub(super) new_snapshot: Option<Box<File>>,
     /// The line cannot be restored, so the next job begins another.
     pub(super) is_broken: bool,
+    /// The job that is running does that.
+    is_mending: bool,
+    /// When its files were last looked at, and whether the next look must include them.
+    pub(super) looked_at: Option<Instant>,
+    pub(super) is_suspect: bool,
     turn: Turn,
     began_at: Option<Instant>,
     waiting_since: Option<Instant>,
@@ -73,12 +82,20 @@ pub(super) struct Track {
     failure: Option<Box<(u32, Error)>>,
 }
 
+impl Track {
+    /// Returns whether the line has failed a check, and no new one has begun yet.
+    pub(super) fn needs_new_line(&self) -> bool {
+        self.is_broken || self.is_mending
+    }
+}
+
 /// The right to upload one database, with what the job needs.
 pub(super) struct Ticket {
     pub(super) name: Arc<str>,
     pub(super) writer: u32,
     pub(super) line: Option<Box<Line>>,
     pub(super) is_broken: bool,
+    known: Option<Pos>,
     request: u64,
 }
 
@@ -99,6 +116,7 @@ pub(super) struct Board {
     /// Why the claim could not be taken, and how often in a row.
     pub(super) claim_failure: Option<(u32, Error)>,
     pub(super) tracks: HashMap<Arc<str>, Track>,
+    pub(super) looks: Looks,
     queue: BTreeSet<(Instant, Arc<str>)>,
     interval: Duration,
     /// While the store fails, all databases wait together.
@@ -116,6 +134,7 @@ impl Board {
             },
             claim_failure: None,
             tracks: HashMap::new(),
+            looks: Looks::new(now),
             queue: BTreeSet::new(),
             interval,
             store_failures: (0, now),
@@ -212,11 +231,13 @@ impl Board {
         if let (Some(line), Some(snapshot)) = (&mut line, track.new_snapshot.take()) {
             line.rebase(*snapshot);
         }
+        track.is_mending = std::mem::take(&mut track.is_broken);
         Some(Ticket {
             name,
             writer,
             line,
-            is_broken: std::mem::take(&mut track.is_broken),
+            is_broken: track.is_mending,
+            known: track.known,
             request: track.asked,
         })
     }
@@ -232,6 +253,7 @@ impl Board {
         };
         track.line = ticket.line.filter(|_| is_current);
         track.is_broken |= ticket.is_broken;
+        track.is_mending = false;
         let next = track.began_at.map_or(now, |began| began + interval);
         let next = if track.asked > ticket.request {
             now
@@ -243,7 +265,10 @@ impl Board {
             Ok(Outcome::Postponed) | Err(Error::Superseded) => Some(now + FIRST_PAUSE),
             Ok(outcome) => {
                 (track.served, track.failure) = (ticket.request, None);
-                track.waiting_since = changed_at;
+                // A commit that still waits for a majority has waited since before this job.
+                if outcome == Outcome::Complete || track.known != ticket.known {
+                    track.waiting_since = changed_at;
+                }
                 self.store_failures = (0, now);
                 (changed_at.is_some() || outcome == Outcome::Unconfirmed).then_some(next)
             }
@@ -347,6 +372,15 @@ mod tests {
         let later = board.take(now).unwrap();
         board.finish(later, Ok(Outcome::Complete), now);
         assert_eq!(board.result("a", request), Some(Ok(())));
+    }
+
+    #[test]
+    fn the_lag_grows_while_a_commit_waits_for_a_majority() {
+        let (mut board, start) = board();
+        board.changed("a", start);
+        let ticket = board.take(start).unwrap();
+        board.finish(ticket, Ok(Outcome::Unconfirmed), start + SECOND);
+        assert_eq!(board.waiting().next().unwrap().1, start);
     }
 
     #[test]

@@ -14,9 +14,11 @@ use txlog::Record;
 
 use super::agenda::Kind;
 use super::board::{Outcome, Standing, Ticket};
+use super::look;
 use super::port::Database;
 use super::snapshot::{Snapshot, write_empty};
 use super::term::{SMALL_LEN, Term};
+use crate::claim::Lost;
 use crate::layout::{Break, File, Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
 use crate::{Catalog, Error, State, records};
 
@@ -30,8 +32,8 @@ const MERGED_AT_ONCE: usize = 128;
 const MIN_CHANGES_LEN: u64 = 16 << 20;
 /// A job gives up after so many uploads whose number was taken.
 const MAX_CONFLICT_COUNT: usize = 4;
-/// How long a snapshot waits for a majority to confirm its last commit.
-const CONFIRMATION: Duration = Duration::from_secs(10);
+/// How long a snapshot or a flush waits for a majority to confirm its last commit.
+pub(super) const CONFIRMATION: Duration = Duration::from_secs(10);
 
 /// The end of a database's newest line.
 #[derive(Debug)]
@@ -142,7 +144,8 @@ pub(super) fn upload(term: &Term, ticket: &mut Ticket) -> Result<Outcome, Error>
             ticket.name
         )));
     }
-    term.open(ticket.writer, &ticket.name, db.private())?;
+    let private = db.private(term.private(&ticket.name));
+    term.open(ticket.writer, &ticket.name, private)?;
     let mut job = Job {
         term,
         ticket,
@@ -290,6 +293,9 @@ impl Job<'_> {
             }
             self.publish();
             drop(room);
+            if let Some(line) = &self.ticket.line {
+                look::glance(self.term, &self.folder, &line.files[0], line.end);
+            }
             self.merge()?;
             let is_done =
                 |line: &Line| line.health == Health::Sound && line.label.state.pos.txid >= tip;
@@ -436,10 +442,9 @@ impl Job<'_> {
             return Ok(Some(Outcome::Postponed));
         }
         let _turn = turn.filter(|_| end.file_len() > SMALL_LEN);
-        let cause = self.break_from_line()?;
-        let note = cause.note();
-        let number =
-            Number::first_of(term.new_line(self.ticket.writer, &name, above.unwrap_or(0))?);
+        let (cause, lost) = self.break_from_line()?;
+        let line = term.new_line(self.ticket.writer, &name, above.unwrap_or(0), lost)?;
+        let (number, began_ms) = (Number::first_of(line), term.true_ms());
         if let Some(line) = self
             .ticket
             .line
@@ -462,9 +467,17 @@ impl Job<'_> {
             db: self.db,
             folder: &self.folder,
         };
+        let label = |state| {
+            let (mut label, last_ms) = (self.label(state, cause.note()), self.last_time_ms());
+            // The last state of the history before must keep its time (INV-BACKUP-7).
+            if matches!(cause, Break::Diverged(_)) && label.state.time_ms == last_ms {
+                label.state.time_ms = began_ms.max(last_ms + 1);
+            }
+            label
+        };
         let (file, label) = match end.page_count {
-            0 => write_empty(&snapshot, number, self.label(end, note))?,
-            _ => snapshot.write(&|_| Ok((number, self.label(self.confirmed_end()?, note))))?,
+            0 => write_empty(&snapshot, number, label(end))?,
+            _ => snapshot.write(&|_| Ok((number, label(self.confirmed_end()?))))?,
         };
         self.adopt(file, label, above.is_some())?;
         Ok(Some(Outcome::Complete))
@@ -480,7 +493,9 @@ impl Job<'_> {
         let Some(first) = records.first().filter(is_first) else {
             return Ok(false);
         };
-        let line = self.term.new_line(self.ticket.writer, &self.folder.db, 0)?;
+        let line = self
+            .term
+            .new_line(self.ticket.writer, &self.folder.db, 0, None)?;
         let mut file = File::snapshot(Number::first_of(line));
         let label = self.label((&first.meta).into(), 0);
         let Ok(bytes) = merge(&[&first.ltx], &file, &label) else {
@@ -513,21 +528,32 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Finds out how a new line relates to the present one.
-    fn break_from_line(&self) -> Result<Break, Error> {
+    /// Finds out how a new line relates to the present one, and whether the cluster has lost
+    /// commits of its own.
+    fn break_from_line(&self) -> Result<(Break, Option<Lost>), Error> {
         let Some(line) = &self.ticket.line else {
-            return Ok(Break::Unknown);
+            return Ok((Break::Unknown, None));
         };
         let catalog = Catalog::open(&*self.term.store, &self.folder.db)?;
-        match catalog.first_diverged(&|pos| self.db.has_passed(pos) == Some(false)) {
-            Err(error) if !error.is_unreadable() => return Err(error),
-            Ok(txid @ 1..) => return Ok(Break::Diverged(Txid(txid))),
-            _ => {}
+        let is_diverged = |pos| self.db.has_passed(pos) == Some(false);
+        let first = match catalog.first_diverged(&is_diverged) {
+            // Without the earlier labels, no state is known to be in both histories.
+            Err(error) if error.is_unreadable() => u64::from(is_diverged(line.label.state.pos)),
+            first => first?,
+        };
+        if first > 0 {
+            let is_own = match catalog.last_author() {
+                Err(error) if !error.is_unreadable() => return Err(error),
+                Ok(Some(author)) => author >= self.term.owner.lock().claim.own_from,
+                _ => true,
+            };
+            let lost = is_own.then(|| Lost::of(line.end.line(), &line.label.state));
+            return Ok((Break::Diverged(Txid(first)), lost));
         }
         let txid = line.label.state.pos.txid;
         let mut since_ms = self.db.reset_after(txid);
         self.correct(since_ms.as_mut().map(|ms| (txid.next(), ms)));
-        Ok(since_ms.map_or(Break::Unknown, Break::Since))
+        Ok((since_ms.map_or(Break::Unknown, Break::Since), None))
     }
 
     /// Returns the newest state, once it is confirmed.

@@ -11,6 +11,7 @@
 //! | `dating` | gives commits their true times |
 //! | `line` | uploads and merges the commits of one database |
 //! | `snapshot` | uploads all pages |
+//! | `look` | checks every few minutes that the store still has the files |
 //! | `upkeep` | periodic snapshots, retention and the daily check |
 //!
 //! No program waits for any of this: the writer only reads the log and the files.
@@ -20,6 +21,7 @@ mod board;
 mod clock;
 mod dating;
 mod line;
+mod look;
 mod owner;
 mod port;
 mod snapshot;
@@ -36,12 +38,16 @@ use serde::{Deserialize, Serialize};
 pub use port::{Database, Node, Pages};
 
 use crate::store::Store;
-use crate::{Error, Identity, State};
-use board::{Board, Standing};
+use crate::{Error, Identity, State, show_time};
+use board::Standing;
 use term::Term;
 
 /// A backup that lacks a commit for so long beyond its interval is behind.
 const LATE: Duration = Duration::from_secs(60);
+
+const AWAITS_COMMIT: Standing = Standing::Refused {
+    awaits_commit: true,
+};
 
 /// The settings of one writer.
 #[derive(Debug, Clone)]
@@ -56,6 +62,8 @@ pub struct Settings {
     pub retention: Option<Duration>,
     /// The time between two checks.
     pub check_interval: Duration,
+    /// The time between two looks at the store.
+    pub look_interval: Duration,
     /// The node's memory budget in bytes.
     pub memory_len: u64,
     /// They outlive the writer.
@@ -85,7 +93,7 @@ impl Counters {
 pub struct Health {
     /// Why it is behind, fails or cannot be restored, and what to do.
     pub problem: Option<String>,
-    /// Whether the primary is still asking for the backup, so that the rest is not known yet.
+    /// Whether the primary has yet to get the backup and look at it, so that the rest is not known.
     pub is_starting: bool,
     /// Databases that it has or is about to get.
     pub database_count: usize,
@@ -107,14 +115,15 @@ pub struct Backup {
     term: Arc<Term>,
 }
 
-fn release_all(term: &Term, board: &Board) {
-    for db in board
-        .tracks
-        .keys()
-        .filter_map(|name| term.node.database(name))
-    {
-        db.release();
-    }
+/// Returns the command that brings the last state of a history back into the cluster.
+#[must_use]
+pub fn restore_command(db: &str, history: u32) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c);
+    let db = match db.chars().all(is_plain) && !db.starts_with('-') {
+        true => format!("--db {db}"),
+        false => format!("--db='{}'", db.replace('\'', r"'\''")),
+    };
+    format!("litefs restore {db} --history {history} --into-cluster")
 }
 
 impl Backup {
@@ -128,12 +137,14 @@ impl Backup {
         settings: Settings,
     ) -> Result<Backup, Error> {
         let term = Arc::new(Term::new(store, node, settings));
-        let (shared, thread) = (term.clone(), std::thread::Builder::new());
-        (thread
-            .name("backup-upkeep".into())
-            .spawn(move || upkeep::run(&shared)))
-        .map_err(|error| Error::Local(format!("start a thread: {error}")))?;
-        Ok(Backup { term })
+        let backup = Backup { term };
+        let upkeep: fn(&Arc<Term>) = upkeep::run;
+        for (name, run) in [("backup-upkeep", upkeep), ("backup-look", look::run)] {
+            let (term, thread) = (backup.term.clone(), std::thread::Builder::new());
+            (thread.name(name.into()).spawn(move || run(&term)))
+                .map_err(|error| Error::Local(format!("start a thread: {error}")))?;
+        }
+        Ok(backup)
     }
 
     /// Learns that a database may have a new commit. Does not block.
@@ -144,7 +155,15 @@ impl Backup {
         self.term.see(name, &*db);
         let (end, mut board) = (db.end().pos, self.term.board.lock());
         let known = board.known(name);
-        let is_stopped = matches!(board.standing, Standing::Refused | Standing::Over);
+        if board.standing == AWAITS_COMMIT && known != Some(end) {
+            let standing = Standing::Asking {
+                due: Instant::now() + self.term.settings.interval.min(Duration::from_secs(1)),
+                is_forced: false,
+                has_lost: true,
+            };
+            self.term.set_standing(&mut board, standing);
+        }
+        let is_stopped = matches!(board.standing, Standing::Refused { .. } | Standing::Over);
         if end.txid > Txid::ZERO && known != Some(end) && !is_stopped {
             if board.is_idle(name) || !board.tracks.contains_key(name) {
                 db.hold(known.map(|pos| pos.txid));
@@ -152,6 +171,12 @@ impl Backup {
             board.changed(name, Instant::now());
             self.term.wake_worker(&board);
         }
+    }
+
+    /// Learns that the settings of the cluster have changed. Does not block.
+    pub fn settings_changed(&self) {
+        self.term.board.lock().looks.hurry(Instant::now());
+        self.term.chores.notify_all();
     }
 
     /// Asks for the claim now, unless this primary has it. `is_forced` takes it from anybody.
@@ -165,6 +190,7 @@ impl Backup {
                 has_lost: true,
                 ..
             } if !is_forced => (due, true),
+            AWAITS_COMMIT if !is_forced => (now, true),
             _ => (now, false),
         };
         board.claim_failure = None;
@@ -202,41 +228,107 @@ impl Backup {
         names
     }
 
-    /// Uploads one database or all now, and returns the position at which each backup ends.
+    /// Uploads one database or all now, and looks whether the store has their files. Returns the
+    /// position at which each backup ends. `takes_over` makes this cluster's history the backup's.
     ///
     /// # Errors
-    /// An upload fails, or is not finished by `until`.
+    /// As [`upload`](Backup::upload); the look fails.
     pub fn flush(
         &self,
         only: Option<&str>,
         takes_over: bool,
         until: Instant,
     ) -> Result<Vec<(String, Pos)>, Error> {
+        self.ask_now(takes_over, until)?;
+        let mut ends = self.upload(only, until)?;
+        look::now(&self.term, self.ask_now(false, until)?, only)?;
+        // Another look may have found the fault a moment earlier.
+        let is_faulty = |name: &str| self.term.board.lock().track(name).needs_new_line();
+        if ends.iter().any(|(name, _)| is_faulty(name)) {
+            ends = self.upload(only, until)?;
+        }
+        if takes_over {
+            self.accept(only, until)?;
+        }
+        Ok(ends)
+    }
+
+    /// Uploads every commit that one database or all have now, once a majority has confirmed it.
+    /// Returns the position at which each backup ends.
+    ///
+    /// # Errors
+    /// An upload fails, or is not finished by `until`; no majority confirms a commit.
+    pub fn upload(&self, only: Option<&str>, until: Instant) -> Result<Vec<(String, Pos)>, Error> {
         // An idle primary would not notice that another has taken the backup.
-        let writer = self.ask_now(takes_over, until)?;
-        match self.term.confirm(writer) {
+        match self.term.confirm(self.ask_now(false, until)?) {
             Err(Error::Superseded) => drop(self.ask_now(false, until)?),
             confirmed => confirmed?,
         }
         let (term, names) = (&self.term, self.names(only));
-        let mut lacking = names.clone();
-        lacking.retain(|name| {
-            let end = term.node.database(name).map(|db| db.end().pos);
+        let mut lacking = Vec::from_iter(names.iter().filter_map(|name| {
+            let db = term.node.database(name)?;
+            let (is_logged, end) = (db.confirmed().is_ok(), db.end().pos);
             let board = term.board.lock();
-            board.known(name) != end || !board.is_idle(name)
-        });
-        term.flush(&lacking, None, until)?;
+            let is_done = is_logged && board.known(name) == Some(end) && board.is_idle(name);
+            (!is_done).then(|| (name.clone(), end.txid))
+        }));
+        let mut deadline = None;
+        while !lacking.is_empty() {
+            let names = Vec::from_iter(lacking.iter().map(|(name, _)| name.clone()));
+            term.flush(&names, None, until)?;
+            lacking.retain(|(name, wanted)| {
+                // A commit that is taken back shortens the log.
+                let end = term.node.database(name).map(|db| db.end().pos.txid);
+                let known = term.board.lock().known(name).map(|pos| pos.txid);
+                known.unwrap_or(Txid::ZERO) < end.unwrap_or(Txid::ZERO).min(*wanted)
+            });
+            if let Some((name, _)) = lacking.first() {
+                let now = Instant::now();
+                if now > *deadline.get_or_insert(until.min(now + line::CONFIRMATION)) {
+                    return Err(Error::Local(format!(
+                        "no majority has confirmed the last commit of {name}, so the backup lacks \
+                         it: see `litefs status`, and try again"
+                    )));
+                }
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
         let board = term.board.lock();
         let with_position = |name: String| board.known(&name).map(|pos| (name, pos));
         Ok(names.into_iter().filter_map(with_position).collect())
     }
 
+    /// Notes an operator's decision that one database or all go on without the commits that only
+    /// the backup has. Those stay until they expire.
+    ///
+    /// # Errors
+    /// The claim cannot be written.
+    pub fn accept(&self, only: Option<&str>, until: Instant) -> Result<(), Error> {
+        let (term, now_ms) = (&self.term, self.term.node.now_ms());
+        let is_meant = |name: &str| only.is_none_or(|only| only == name);
+        term.amend(self.ask_now(false, until)?, |claim| {
+            for (name, listed) in claim
+                .databases
+                .iter_mut()
+                .filter(|(name, _)| is_meant(name))
+            {
+                listed.lost.clear();
+                if look::is_lacked(term, name) {
+                    listed.dropped_ms.get_or_insert(now_ms);
+                }
+            }
+        })?;
+        term.figures.lock().lacked.retain(|name, _| !is_meant(name));
+        term.node.look_at_status();
+        Ok(())
+    }
+
     /// Uploads one database or all, restores them without keeping them, and compares checksums.
     ///
     /// # Errors
-    /// As [`flush`](Backup::flush).
+    /// As [`upload`](Backup::upload).
     pub fn verify(&self, only: Option<&str>, until: Instant) -> Result<Vec<Verdict>, Error> {
-        let names = Vec::from_iter(self.flush(only, false, until)?.into_iter().map(|(n, _)| n));
+        let names = Vec::from_iter(self.upload(only, until)?.into_iter().map(|(n, _)| n));
         let results = upkeep::verify(&self.term, self.ask_now(false, until)?, &names)?;
         Ok(names.into_iter().zip(results).collect())
     }
@@ -244,27 +336,59 @@ impl Backup {
     /// Uploads everything, and notes in the claim that the next primary need not look at it.
     ///
     /// # Errors
-    /// As [`flush`](Backup::flush).
+    /// As [`upload`](Backup::upload).
     pub fn close(&self, until: Instant) -> Result<(), Error> {
-        if self.term.board.lock().standing == Standing::Refused {
+        if matches!(self.term.board.lock().standing, Standing::Refused { .. }) {
             return Ok(());
         }
-        self.flush(None, false, until)?;
+        self.upload(None, until)?;
         (self.term).settle(self.ask_now(false, until)?, Duration::ZERO, |_| {})
     }
 
-    /// Stops all uploads after their current request, and lets the logs go.
+    /// Stops all uploads after their current request. The logs stay held for the next writer.
     pub fn stop(&self) {
-        let mut board = self.term.board.lock();
-        if board.standing != Standing::Over {
-            self.term.set_standing(&mut board, Standing::Over);
-            release_all(&self.term, &board);
+        (self.term).set_standing(&mut self.term.board.lock(), Standing::Over);
+    }
+
+    /// Returns whether the backup has commits of a database that the cluster has lost, and about
+    /// which nobody has decided.
+    #[must_use]
+    pub fn is_ahead(&self, name: &str) -> bool {
+        self.term.figures.lock().lost.contains_key(name)
+    }
+
+    /// Describes the commits that the backup has and the cluster lacks.
+    fn ahead(&self) -> Option<String> {
+        let (mut ahead, lacked) = {
+            let figures = self.term.figures.lock();
+            (figures.lost.clone(), figures.lacked.clone())
+        };
+        for (name, end) in lacked {
+            ahead.extend(
+                end.filter(|_| look::is_lacked(&self.term, &name))
+                    .map(|end| (name, end)),
+            );
         }
+        let (name, lost) = ahead.pop_first()?;
+        let more = match ahead.len() {
+            0 => String::new(),
+            count => format!(" `litefs backup list` shows the same for {count} more."),
+        };
+        Some(format!(
+            "the cluster is behind its backup, which has commits of {name} that the cluster lacks, \
+             up to TXID {} at {}. `{}` brings that state back, in place of the present one; with \
+             `-o FILE` for `--into-cluster` it goes into a file.{more} To go on without those \
+             commits, run `litefs backup now --take-over`",
+            Txid(lost.txid),
+            show_time(lost.time_ms),
+            restore_command(&name, lost.history)
+        ))
     }
 
     /// Returns how the backup is doing. Makes no request.
     #[must_use]
     pub fn health(&self) -> Health {
+        let ahead = self.ahead();
         let board = self.term.board.lock();
         let figures = self.term.figures.lock();
         let oldest = board.waiting().min_by_key(|(_, since)| *since);
@@ -291,8 +415,15 @@ impl Backup {
             .as_ref()
             .map(|(_, error)| error.to_string());
         Health {
-            problem: (refusal.or(failing).or(fault).or(late)).or_else(|| figures.agenda.failure()),
-            is_starting: matches!(board.standing, Standing::Asking { .. }),
+            problem: (refusal.or(failing).or(fault).or(late))
+                .or_else(|| board.looks.problem())
+                .or_else(|| figures.agenda.failure())
+                .or(ahead),
+            is_starting: match board.standing {
+                Standing::Asking { .. } => true,
+                Standing::Writing(_) => !board.looks.has_looked(),
+                _ => false,
+            },
             database_count: board.tracks.len(),
             waiting_count: board.waiting().count(),
             behind_ms: u64::try_from(behind.as_millis()).unwrap_or(u64::MAX),

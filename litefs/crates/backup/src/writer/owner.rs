@@ -13,9 +13,10 @@ use ltx::Txid;
 use super::board::Standing;
 use super::clock::Clock;
 use super::dating::Dating;
+use super::look::Looks;
 use super::term::Term;
 use crate::Error;
-use crate::claim::{self, Applicant, Claim, Listed, Private};
+use crate::claim::{self, Applicant, Claim, Listed, Lost, Private};
 
 /// A write that opens one database opens this share of all. So thousands of databases that wake up
 /// one by one cause few writes of a large claim.
@@ -33,6 +34,8 @@ pub(super) struct Owner {
     is_in_doubt: bool,
     /// Files that the claim does not list are no obstacle.
     adopts_files: bool,
+    /// The claim was refused only because this cluster has not committed since it lost it.
+    pub(super) awaits_commit: bool,
     clock: Option<Clock>,
 }
 
@@ -45,6 +48,9 @@ impl Term {
         let mut figures = self.figures.lock();
         figures.verified_ms = claim.verified_ms;
         figures.fault = claim.faults.clone().pop_first();
+        let lost = |(name, listed): (&String, &Listed)| Some((*listed.lost.first()?, name.clone()));
+        let lost = claim.databases.iter().filter_map(lost);
+        figures.lost = lost.map(|(lost, name)| (name, lost)).collect();
         (owner.claim, owner.generation, owner.is_in_doubt) = (claim, generation, false);
         owner.clock = Some(Clock::new(now, store_ms, owner.clock));
         Ok(())
@@ -53,6 +59,7 @@ impl Term {
     /// Takes the claim, and makes the databases due that are not settled at their position.
     pub(super) fn acquire(self: &Arc<Self>, is_forced: bool, has_lost: bool) -> Result<(), Error> {
         let mut owner = self.owner.lock();
+        owner.awaits_commit = false;
         let found = match claim::read(&*self.store) {
             Err(Error::Damaged { .. }) if is_forced => {
                 owner.generation = claim::newest_generation(&*self.store)?.unwrap_or(0);
@@ -65,23 +72,21 @@ impl Term {
             found => found?,
         };
         claim::check_conditions(&*self.store)?;
-        let me = self.settings.identity.clone();
-        let (generation, mut claim) = found.unwrap_or_else(|| {
-            let claim = Claim {
-                writer: me.clone(),
-                checked_ms: self.node.now_ms(),
-                ..Claim::default()
-            };
-            // Files of this primary may be left if somebody has deleted the claim.
-            (owner.generation, claim)
-        });
+        let (generation, mut claim) =
+            found.unwrap_or_else(|| (owner.generation, self.first_claim(&owner)));
+        let ends = (self.node.names().into_iter()).filter_map(|name| self.node.database(&name));
+        let cut_off_ms = self.figures.lock().cut_off_ms;
         let applicant = Applicant {
-            me,
+            me: self.settings.identity.clone(),
             origin: self.node.origin(),
             is_forced,
             has_outlived_loss: has_lost,
+            committed_ms: ends.map(|db| db.end().time_ms).max().unwrap_or(0),
+            cut_off_ms,
             now_ms: self.node.now_ms(),
         };
+        owner.awaits_commit = applicant.has_outlived_displacement(&claim)
+            && applicant.committed_ms <= claim.displaced_ms;
         let former = claim.writer.clone();
         applicant.take(&mut claim, |holder| self.node.is_alive(holder))?;
         let is_taken_back = claim.barred.as_ref() == Some(&former) && former != applicant.me;
@@ -94,6 +99,11 @@ impl Term {
                 listed.dropped_ms = listed.dropped_ms.or(Some(applicant.now_ms))
             });
         }
+        if is_taken_back || is_forced && former.cluster != applicant.me.cluster {
+            claim.own_from = generation + 1;
+            (claim.databases.values_mut()).for_each(|listed| listed.lost.clear());
+        }
+        claim.settings = self.node.settings();
         if is_taken_back {
             tracing::warn!(
                 cluster = former.cluster,
@@ -109,11 +119,35 @@ impl Term {
         self.write(&mut owner, claim, generation + 1)?;
         owner.writer = owner.generation;
         owner.permits.clear();
-        self.seed(&owner);
+        self.seed(&owner, former.url != applicant.me.url);
         Ok(())
     }
 
-    fn seed(self: &Arc<Self>, owner: &Owner) {
+    /// Returns the claim for a store that has none. If this primary had one, somebody has deleted
+    /// it, and perhaps all other files too.
+    fn first_claim(&self, owner: &Owner) -> Claim {
+        let mut claim = Claim {
+            writer: self.settings.identity.clone(),
+            checked_ms: self.node.now_ms(),
+            ..Claim::default()
+        };
+        for (name, listed) in &owner.claim.databases {
+            if self.node.database(name).is_some() {
+                let listed = Listed {
+                    settled: None,
+                    verified: 0,
+                    is_begun: false,
+                    ..listed.clone()
+                };
+                claim.databases.insert(name.clone(), listed);
+                let why = "the store had lost the backup's folder .litefs";
+                claim.faults.insert(name.clone(), why.to_owned());
+            }
+        }
+        claim
+    }
+
+    fn seed(self: &Arc<Self>, owner: &Owner, has_moved: bool) {
         let ends = Vec::from_iter(self.node.names().into_iter().filter_map(|name| {
             let db = self.node.database(&name)?;
             Some((name, db.end(), db))
@@ -123,9 +157,11 @@ impl Term {
             return;
         }
         board.begin_writing(owner.writer);
+        board.looks = Looks::after_claim(now, has_moved);
         for (name, end, db) in ends {
             let listed = owner.claim.databases.get(&name);
             if listed.is_none() && end.page_count == 0 {
+                db.release();
                 continue;
             }
             let known = listed.and_then(|listed| listed.settled.as_ref()?.parse().ok());
@@ -137,11 +173,12 @@ impl Term {
             track.known = known;
             db.hold(known.map(|pos| pos.txid));
             if known != Some(end.pos) || track.is_broken {
-                board.changed(&name, now);
+                board.hurry(&[name], now);
             }
         }
         self.wake_worker(&board);
         self.progress.notify_all();
+        self.chores.notify_all();
     }
 
     /// Changes the claim. `change` gets the generation of the new version.
@@ -166,6 +203,22 @@ impl Term {
             self.lose(writer);
         }
         written
+    }
+
+    /// Changes the claim. Writes nothing if it stays the same.
+    pub(super) fn amend(&self, writer: u32, amend: impl FnOnce(&mut Claim)) -> Result<(), Error> {
+        let mut owner = self.owner.lock();
+        let mut next = owner.claim.clone();
+        amend(&mut next);
+        match next == owner.claim {
+            true => Ok(()),
+            false => self.change(&mut owner, writer, 0, |claim, _| *claim = next),
+        }
+    }
+
+    /// Returns the permissions that the claim has for a private database.
+    pub(super) fn private(&self, name: &str) -> Option<Private> {
+        self.owner.lock().claim.databases.get(name)?.private
     }
 
     /// Asks for the claim again, once a deposed primary would know that it is one.
@@ -266,8 +319,15 @@ impl Term {
         (owner.claim.databases.get(name)).is_some_and(|listed| listed.line > line)
     }
 
-    /// Returns a line after `above` that no writer has used, and that successors know of.
-    pub(super) fn new_line(&self, writer: u32, name: &str, above: u32) -> Result<u32, Error> {
+    /// Returns a line after `above` that no writer has used, and that successors know of. They also
+    /// learn of the commits that it leaves behind.
+    pub(super) fn new_line(
+        &self,
+        writer: u32,
+        name: &str,
+        above: u32,
+        lost: Option<Lost>,
+    ) -> Result<u32, Error> {
         let mut owner = self.owner.lock();
         let listed = owner
             .claim
@@ -284,47 +344,42 @@ impl Term {
             |claim, line| {
                 let listed = claim.databases.entry(name.to_owned()).or_default();
                 (listed.line, listed.key) = (line, self.settings.key_id.clone());
+                let is_new = |lost: &Lost| listed.lost.iter().all(|it| it.history != lost.history);
+                let lost = lost.filter(is_new);
+                listed.lost.extend(lost);
             },
         )?;
         Ok(owner.generation)
     }
 
     /// Settles the idle databases whose last commit is `idle` old, and applies another change.
-    /// Writes nothing if the claim stays the same.
     pub(super) fn settle(
         &self,
         writer: u32,
         idle: Duration,
         also: impl FnOnce(&mut Claim),
     ) -> Result<(), Error> {
-        let mut owner = self.owner.lock();
-        let mut next = owner.claim.clone();
         let idle_ms = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
         let latest_ms = if idle.is_zero() {
             i64::MAX
         } else {
             self.node.now_ms().saturating_sub(idle_ms)
         };
-        for (name, listed) in next
-            .databases
-            .iter_mut()
-            .filter(|(_, l)| l.settled.is_none())
-        {
-            let end = self.node.database(name).map(|db| db.end());
-            let Some(end) = end.filter(|end| end.time_ms <= latest_ms) else {
-                continue;
-            };
-            let mut board = self.board.lock();
-            if board.is_idle(name) && board.known(name) == Some(end.pos) {
-                listed.settled = Some(end.pos.to_string());
-                board.forget_line(name);
+        self.amend(writer, |claim| {
+            let listed = claim.databases.iter_mut();
+            for (name, listed) in listed.filter(|(_, listed)| listed.settled.is_none()) {
+                let end = self.node.database(name).map(|db| db.end());
+                let Some(end) = end.filter(|end| end.time_ms <= latest_ms) else {
+                    continue;
+                };
+                let mut board = self.board.lock();
+                if board.is_idle(name) && board.known(name) == Some(end.pos) {
+                    listed.settled = Some(end.pos.to_string());
+                    board.forget_line(name);
+                }
             }
-        }
-        also(&mut next);
-        match next == owner.claim {
-            true => Ok(()),
-            false => self.change(&mut owner, writer, 0, |claim, _| *claim = next),
-        }
+            also(claim);
+        })
     }
 
     /// Corrects the times of a database's commits that follow each other. They never run backwards
@@ -344,6 +399,12 @@ impl Term {
             earliest_ms = earliest_ms.max(true_ms);
             *time_ms = earliest_ms;
         }
+    }
+
+    /// Returns the present time, corrected by the store's clock.
+    pub(super) fn true_ms(&self) -> i64 {
+        let clock = self.owner.lock().clock;
+        clock.map_or_else(|| self.node.now_ms(), |it| it.true_ms(self.node.boot_ms()))
     }
 
     /// Returns the time before which states have expired, if any do. It is never later than the

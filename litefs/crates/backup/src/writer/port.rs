@@ -19,12 +19,16 @@ pub trait Node: Send + Sync {
     fn names(&self) -> Vec<String>;
     /// Returns a database, unless it is unknown or not to be backed up.
     fn database(&self, name: &str) -> Option<Box<dyn Database>>;
+    /// Returns whether a database of this name would be backed up.
+    fn takes(&self, name: &str) -> bool;
+    /// Returns the settings that a recovery of the cluster needs, if it has any.
+    fn settings(&self) -> Option<serde_json::Value>;
     /// Returns whether the cluster of a writer runs beside this node's cluster. May ask it.
     fn is_alive(&self, writer: &Identity) -> bool;
     /// Returns the cluster from whose backup this cluster was filled, until that is forgotten.
     fn origin(&self) -> Option<String>;
     /// Learns that the backup has been taken or refused, so the origin must not count again.
-    fn forget_origin(&self);
+    fn claim_is_decided(&self);
     /// Returns the time in milliseconds since 1970.
     fn now_ms(&self) -> i64;
     /// Returns the milliseconds of a clock that never jumps, such as since the boot.
@@ -44,8 +48,8 @@ pub trait Database: Send + Sync {
     /// The disk fails.
     fn confirmed(&self) -> Result<Txid, Error>;
 
-    /// Returns its permissions if it is private. Reads them from the disk.
-    fn private(&self) -> Option<Private>;
+    /// Returns its permissions if it is private, or `last` if it has no file. Reads the disk.
+    fn private(&self, last: Option<Private>) -> Option<Private>;
 
     /// Returns whether the database has been at a position, or `None` if that is not known.
     fn has_passed(&self, pos: Pos) -> Option<bool>;

@@ -128,7 +128,7 @@ impl Snapshot<'_> {
             download(
                 &*self.term.store,
                 &[(key.clone(), 0..len)],
-                Pace::MODEST,
+                Pace::PATIENT,
                 |download| self.correct(download.next_file(), output, newer),
             )
         });

@@ -1,9 +1,10 @@
 //! The state that the threads of one primary share.
 //!
-//! Locks, in the order in which they are taken: `verifying`, `snapshotting`, `large`, `owner`,
-//! `board`. `cache`, `datings` and `figures` are leaves. No request is made under `board`.
+//! Locks, in the order in which they are taken: `verifying` or `looking`, `snapshotting`, `large`,
+//! `owner`, `board`. `cache`, `datings` and `figures` are leaves. No request is made under `board`.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use super::owner::Owner;
 use super::port::{Database, SharedNode};
 use super::{Settings, line};
 use crate::Error;
+use crate::claim::Lost;
 use crate::store::Store;
 
 /// So many databases are uploaded at a time.
@@ -35,11 +37,12 @@ pub(super) struct Term {
     pub(super) board: Mutex<Board>,
     /// Wakes those that wait for the end of a job or for a change of the standing.
     pub(super) progress: Condvar,
-    /// Wakes the upkeep. Its mutex is `board`.
+    /// Wakes the upkeep and the looks. Its mutex is `board`.
     pub(super) chores: Condvar,
     /// Wakes a worker. Its mutex is `board`.
     work: Condvar,
     pub(super) verifying: Mutex<()>,
+    pub(super) looking: Mutex<()>,
     /// Held while a large snapshot begins a line.
     pub(super) snapshotting: Mutex<()>,
     large: Mutex<()>,
@@ -55,6 +58,12 @@ pub(super) struct Figures {
     pub(super) verified_ms: Option<i64>,
     /// A database that failed its check, and why.
     pub(super) fault: Option<(String, String)>,
+    /// The databases whose backup has commits that the cluster has lost.
+    pub(super) lost: BTreeMap<String, Lost>,
+    /// The databases of the claim that the cluster lacks, with their ends unless they were removed.
+    pub(super) lacked: BTreeMap<String, Option<Lost>>,
+    /// When the store has last failed.
+    pub(super) cut_off_ms: Option<i64>,
     pub(super) agenda: Agenda,
     worker_count: usize,
     idle_count: usize,
@@ -79,6 +88,7 @@ impl Term {
             chores: Condvar::new(),
             work: Condvar::new(),
             verifying: Mutex::default(),
+            looking: Mutex::default(),
             snapshotting: Mutex::default(),
             large: Mutex::default(),
             cache: Mutex::default(),
@@ -93,6 +103,20 @@ impl Term {
         (has_claim && self.node.has_role())
             .then_some(())
             .ok_or(Error::Superseded)
+    }
+
+    /// Runs one piece of work of a thread. A panic is a failure like any other: it is reported, and
+    /// the work is tried again.
+    pub(super) fn attempt<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+            let why = "a thread of the backup has panicked: please report this with the log";
+            Err(Error::Local(why.into()))
+        });
+        if let Err(Error::Store(_)) = result {
+            let now_ms = self.node.now_ms();
+            self.figures.lock().cut_off_ms = Some(now_ms);
+        }
+        result
     }
 
     pub(super) fn set_standing(&self, board: &mut Board, standing: Standing) {
@@ -202,9 +226,7 @@ impl Term {
             self.figures.lock().idle_count -= 1;
             self.wake_worker(&board);
             let result = MutexGuard::unlocked(&mut board, || {
-                let job = std::panic::AssertUnwindSafe(|| line::upload(&self, &mut ticket));
-                std::panic::catch_unwind(job)
-                    .unwrap_or_else(|_| Err(Error::Local("the upload has panicked".into())))
+                self.attempt(|| line::upload(&self, &mut ticket))
             });
             if let Err(error) = &result {
                 tracing::debug!(db = %ticket.name, %error, "an upload has failed");

@@ -1,6 +1,6 @@
 //! The thread that takes the claim and does the slow work: snapshots, retention, the daily check.
 //!
-//! All of it follows commits. A day without a commit makes no request.
+//! All of it follows commits. On a day without a commit, only `look` makes requests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,12 +9,13 @@ use ltx::Txid;
 
 use super::agenda::{Chore, Kind};
 use super::board::{Outcome, Standing, pause_after};
+use super::look::{is_fault, mend, newest_plan, note_fault};
 use super::snapshot::Snapshot;
 use super::term::Term;
 use crate::claim::{Claim, Listed};
 use crate::layout::{Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
 use crate::store::PAGE_COUNT;
-use crate::{Catalog, Error, Pace, State, Target};
+use crate::{Catalog, Error, Pace, State};
 
 /// An overdue check waits so long after a start, when the node has other work.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -40,13 +41,13 @@ pub(super) fn run(term: &Arc<Term>) {
             } => acquire(term, is_forced, has_lost),
             Step::Do(writer, chore) => {
                 let (kind, name) = &chore;
-                let result = match kind {
+                let result = term.attempt(|| match kind {
                     Kind::DailyCheck => check(term, writer),
                     Kind::Snapshot => snapshot(term, writer, name),
                     Kind::Verify => verify_due(term, writer, name),
                     Kind::Prune => prune(term, writer, name),
                     Kind::Erase => erase(term, writer, name),
-                };
+                });
                 let (agenda, now) = (&mut term.figures.lock().agenda, Instant::now());
                 agenda.finish(&chore, result, now);
                 agenda.add(Kind::DailyCheck, "", now + term.settings.check_interval);
@@ -95,12 +96,13 @@ fn add(term: &Term, kind: Kind, name: &str, due: Instant) {
 
 fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
     let asked = term.board.lock().standing.clone();
-    let result = term.acquire(is_forced, has_lost);
+    let result = term.attempt(|| term.acquire(is_forced, has_lost));
+    let awaits_commit = term.owner.lock().awaits_commit;
     let is_final = result
         .as_ref()
         .is_err_and(|error| matches!(error, Error::Refused(_)));
     if result.is_ok() || is_final {
-        term.node.forget_origin();
+        term.node.claim_is_decided();
     }
     if result.is_ok() {
         add(term, Kind::DailyCheck, "", first_check(term));
@@ -115,7 +117,7 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
         board.claim_failure = (error != Error::Superseded).then_some((count, error));
         let due = Instant::now() + pause_after(count);
         let standing = match is_final {
-            true => Standing::Refused,
+            true => Standing::Refused { awaits_commit },
             false => Standing::Asking {
                 due,
                 is_forced,
@@ -124,7 +126,8 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
         };
         term.set_standing(&mut board, standing);
         if is_final {
-            super::release_all(term, &board);
+            let names = term.node.names().into_iter();
+            (names.filter_map(|name| term.node.database(&name))).for_each(|db| db.release());
         }
     }
 }
@@ -163,7 +166,11 @@ fn snapshot(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
                 Some(_) if Instant::now() > deadline => {
                     return Err(Error::Local("the last commit was not uploaded".into()));
                 }
-                Some(_) => term.flush(&[name.to_owned()], Some(writer), deadline)?,
+                Some(_) => match term.flush(&[name.to_owned()], Some(writer), deadline) {
+                    // All pages may be staged by now, so a short failure must not end the snapshot.
+                    Err(Error::Store(_)) => std::thread::sleep(Duration::from_secs(1)),
+                    flushed => flushed?,
+                },
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -191,10 +198,15 @@ fn prune(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
         .iter()
         .take_while(|file| file.modified_ms <= expired_ms);
     // The oldest snapshot goes last, so a deletion that was interrupted is taken up again.
-    match expired.skip(1).last() {
-        Some(kept) => delete_before(term, writer, name, kept.max),
-        None => Ok(()),
-    }
+    let Some(kept) = expired.skip(1).last() else {
+        return Ok(());
+    };
+    delete_before(term, writer, name, kept.max)?;
+    term.amend(writer, |claim| {
+        if let Some(listed) = claim.databases.get_mut(name) {
+            listed.lost.retain(|lost| lost.history >= kept.max.line());
+        }
+    })
 }
 
 /// Deletes the files that only states before `kept` need.
@@ -294,7 +306,7 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
         return Ok(());
     };
     ticket.line = None;
-    let change = |change: &dyn Fn(&mut Claim)| term.settle(writer, Duration::MAX, change);
+    let change = |change: &dyn Fn(&mut Claim)| term.amend(writer, change);
     let erase = || {
         let chain = Catalog::open(&*term.store, name)?.newest_chain()?;
         let files = chain.iter().flat_map(|chain| &chain.files);
@@ -322,11 +334,6 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
     erased
 }
 
-/// Returns whether a check has shown that the backup cannot be restored.
-fn is_fault(error: &Error) -> bool {
-    error.is_unreadable() || matches!(error, Error::NotKept(_))
-}
-
 /// Restores the newest state of databases without keeping it, and notes the results in the claim.
 /// A database that fails gets a new line.
 pub(super) fn verify(
@@ -350,48 +357,34 @@ pub(super) fn verify(
     }
     let now_ms = term.node.now_ms();
     let note = |claim: &mut Claim| {
-        claim.verified_ms = Some(now_ms);
         for (name, result) in names.iter().zip(&results) {
             match (result, claim.databases.get_mut(name)) {
                 (Ok(state), Some(listed)) => {
                     listed.verified = state.pos.txid.0;
                     claim.faults.remove(name);
                 }
-                (Err(error), Some(listed)) if is_fault(error) => {
-                    listed.verified = 0;
-                    claim.faults.insert(name.clone(), error.to_string());
-                }
-                _ => {}
+                (Err(error), _) if is_fault(error) => note_fault(claim, name, error),
+                _ => continue,
             }
+            claim.verified_ms = Some(now_ms);
         }
     };
     let noted = term.settle(writer, term.settings.check_interval / IDLE_SHARE, note);
-    let mut board = term.board.lock();
     for (name, result) in names.iter().zip(&results) {
-        if result.as_ref().is_err_and(is_fault) {
-            board.track(name).is_broken = true;
-            board.hurry(std::slice::from_ref(name), Instant::now());
+        match result {
+            Err(error) if is_fault(error) => mend(term, name),
+            // The check is repeated until it has a verdict, or is a problem.
+            Err(_) => add(term, Kind::Verify, name, Instant::now()),
+            Ok(_) => {}
         }
     }
-    term.wake_worker(&board);
+    term.chores.notify_all();
     term.node.look_at_status();
     noted.map(|()| results)
 }
 
 fn verify_one(term: &Term, writer: u32, name: &str) -> Result<State, Error> {
-    let uploaded = term.board.lock().known(name);
-    let db = term.node.database(name);
-    let catalog = Catalog::open(&*term.store, name)?;
-    let plan = catalog.plan(Target::Newest)?;
-    let (found, is_foreign) = (plan.state.pos, |pos| {
-        db.is_some_and(|db| db.has_passed(pos) == Some(false))
-    });
-    if uploaded.is_some_and(|pos| found.txid < pos.txid) || is_foreign(found) {
-        term.confirm(writer)?;
-        return Err(Error::NotKept(format!(
-            "the backup ends at {found}, which is not where this cluster has left it"
-        )));
-    }
+    let (_, plan) = newest_plan(term, writer, name)?;
     plan.check(&*term.store, Pace::MODEST, &|| term.check(writer))?;
     Ok(plan.state)
 }

@@ -1,0 +1,353 @@
+//! Looks at the store every few minutes, so that "up to date" rests on evidence.
+//!
+//! A look lists the claim, and the files that restore the newest state of some databases. It reads
+//! the first bytes of a few of those files. A database that fails gets a new line. A look also
+//! brings the claim's settings and permissions up to date. Only `upkeep::verify` reads all pages.
+//!
+//! The looks have a thread of their own, because a snapshot or a check can take hours.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ltx::{HEADER_LEN, Txid};
+
+use super::agenda::Kind;
+use super::board::{Standing, pause_after};
+use super::term::Term;
+use crate::claim::{Claim, Lost};
+use crate::layout::{File, Folder, Number};
+use crate::{Catalog, Error, Plan, Target};
+
+/// A periodic look takes so many databases, or more if they would not all have a turn each day.
+const LEAST_COUNT: usize = 2;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// A look that somebody waits for takes so many databases, with so many threads.
+const ASKED_COUNT: usize = 64;
+const THREAD_COUNT: usize = 8;
+/// A writer reads the header of its snapshot after so many uploads.
+const GLANCE_COUNT: u64 = 16;
+/// S3's lifecycle rules archive no smaller object by default (`TransitionDefaultMinimumObjectSize`
+/// in its API reference). Older objects go first.
+const ARCHIVED_LEN: u64 = 128 << 10;
+/// A store that lags between regions may show the former primary's last uploads only after the new
+/// one has written. Tigris documents a lag of usually under a second for its Global buckets.
+const LAG: Duration = Duration::from_secs(5);
+/// So many looks that fail in a row are a problem.
+const TOLERATED_COUNT: u32 = 3;
+
+/// When the next look is due, and how the last one went.
+#[derive(Debug)]
+pub(super) struct Looks {
+    due: Instant,
+    /// Whether a look has succeeded under the present claim.
+    has_looked: bool,
+    /// When the databases that were uploaded need another look, because of [`LAG`].
+    again_at: Option<Instant>,
+    failure: Option<(u32, Error)>,
+}
+
+impl Looks {
+    pub(super) fn new(now: Instant) -> Looks {
+        Looks::after_claim(now, false)
+    }
+
+    /// `has_moved` says that another node had the claim before.
+    pub(super) fn after_claim(now: Instant, has_moved: bool) -> Looks {
+        Looks {
+            due: now,
+            has_looked: false,
+            again_at: has_moved.then(|| now + LAG),
+            failure: None,
+        }
+    }
+
+    pub(super) fn hurry(&mut self, now: Instant) {
+        self.due = now;
+    }
+
+    pub(super) fn has_looked(&self) -> bool {
+        self.has_looked
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let (count, error) = self.failure.as_ref()?;
+        (*count >= TOLERATED_COUNT).then(|| format!("its files cannot be looked at: {error}"))
+    }
+}
+
+/// Runs until the term is over.
+pub(super) fn run(term: &Arc<Term>) {
+    while let Some((writer, has_looked)) = wait_for_turn(term) {
+        let result = term.attempt(|| {
+            if has_looked {
+                term.confirm(writer)?;
+            }
+            let turn_count = DAY.as_millis() / term.settings.look_interval.as_millis().max(1);
+            let turn_count = usize::try_from(turn_count).unwrap_or(usize::MAX).max(1);
+            let count = term.board.lock().tracks.len().div_ceil(turn_count);
+            look(term, writer, None, count.max(LEAST_COUNT))
+        });
+        if let Err(error) = result {
+            let looks = &mut term.board.lock().looks;
+            let count = looks.failure.as_ref().map_or(1, |(count, _)| count + 1);
+            looks.due = Instant::now() + pause_after(count);
+            looks.failure = (error != Error::Superseded).then_some((count, error));
+        }
+        term.node.look_at_status();
+    }
+}
+
+/// Returns the writer once a look is due, and whether it has looked before.
+fn wait_for_turn(term: &Term) -> Option<(u32, bool)> {
+    let mut board = term.board.lock();
+    loop {
+        let now = Instant::now();
+        if board.looks.again_at.take_if(|at| *at <= now).is_some() {
+            (board.tracks.values_mut()).for_each(|track| track.is_suspect |= track.head.is_some());
+            board.looks.due = now;
+        }
+        let Looks { due, again_at, .. } = board.looks;
+        match board.standing {
+            Standing::Over => return None,
+            Standing::Writing(writer) if due <= now => {
+                board.looks.due = now + term.settings.look_interval;
+                return Some((writer, board.looks.has_looked));
+            }
+            Standing::Writing(_) => {
+                (term.chores).wait_until(&mut board, again_at.map_or(due, |at| at.min(due)));
+            }
+            _ => term.chores.wait(&mut board),
+        }
+    }
+}
+
+/// Looks at one database, or at those that have waited longest.
+pub(super) fn now(term: &Arc<Term>, writer: u32, only: Option<&str>) -> Result<(), Error> {
+    look(term, writer, only, ASKED_COUNT)
+}
+
+fn look(term: &Arc<Term>, writer: u32, only: Option<&str>, count: usize) -> Result<(), Error> {
+    let (_alone, began) = (term.looking.lock(), Instant::now());
+    let mut faults = BTreeMap::new();
+    // A loss is seldom of one database, so the look goes on until it finds no more.
+    let mut batch_count = count;
+    let inspected = loop {
+        let before = faults.len();
+        let names = choose(term, only, batch_count, began);
+        match inspect_all(term, writer, &names, &mut faults) {
+            Ok(()) if faults.len() > before => batch_count = ASKED_COUNT,
+            result => break result,
+        }
+    };
+    let described = describe(term, writer, only, &faults);
+    faults.keys().for_each(|name| mend(term, name));
+    inspected.and(described)?;
+    find_lacked(term)?;
+    let looks = &mut term.board.lock().looks;
+    if !std::mem::replace(&mut looks.has_looked, true) && looks.due <= began {
+        looks.due = began + term.settings.look_interval;
+    }
+    looks.failure = None;
+    Ok(())
+}
+
+/// Returns whether the store must have a database's state as the board knows it.
+fn is_uploaded(term: &Term, name: &str) -> bool {
+    let listed = (term.owner.lock().claim.databases.get(name)).map(|it| it.dropped_ms);
+    let end = term.node.database(name).map(|db| db.end().pos);
+    let board = term.board.lock();
+    board.tracks.get(name).is_some_and(|track| {
+        let is_known = track.head.is_some() || end.is_some() && track.known == end;
+        listed == Some(None) && is_known && !track.needs_new_line()
+    })
+}
+
+/// Returns the suspects, and the `count` databases with the oldest looks from before `began`.
+fn choose(term: &Term, only: Option<&str>, count: usize, began: Instant) -> Vec<Arc<str>> {
+    let mut waiting = Vec::new();
+    for (name, track) in &term.board.lock().tracks {
+        if only.is_none_or(|only| only == &**name) && track.looked_at.is_none_or(|at| at < began) {
+            waiting.push((!track.is_suspect, track.looked_at, name.clone()));
+        }
+    }
+    // Equal ones stay in the random order of the map, so restarts make no database wait for ever.
+    waiting.sort_by_key(|(is_calm, looked_at, _)| (*is_calm, *looked_at));
+    let suspect_count = waiting.partition_point(|(is_calm, ..)| !is_calm);
+    let names = waiting.into_iter().map(|(.., name)| name);
+    let names = names.filter(|name| is_uploaded(term, name));
+    names.take(count.max(suspect_count)).collect()
+}
+
+/// Adds the databases that cannot be restored to `faults`. Fails if that is not known of one.
+fn inspect_all(
+    term: &Term,
+    writer: u32,
+    names: &[Arc<str>],
+    faults: &mut BTreeMap<Arc<str>, Error>,
+) -> Result<(), Error> {
+    let inspect = |name: &str| {
+        term.attempt(|| match inspect(term, writer, name) {
+            // Retention or a new line may have changed the files meanwhile.
+            Err(error) if is_fault(&error) => match is_uploaded(term, name) {
+                true => inspect(term, writer, name),
+                false => Ok(()),
+            },
+            result => result,
+        })
+    };
+    for some in names.chunks(THREAD_COUNT) {
+        let results = std::thread::scope(|scope| {
+            let threads = Vec::from_iter(some.iter().map(|name| {
+                let thread = std::thread::Builder::new().name("backup-look".into());
+                thread.spawn_scoped(scope, || inspect(name))
+            }));
+            Vec::from_iter(threads.into_iter().zip(some).map(|(thread, name)| {
+                let result = thread.ok().and_then(|thread| thread.join().ok());
+                result.unwrap_or_else(|| inspect(name))
+            }))
+        });
+        for (name, result) in some.iter().zip(results) {
+            let mut board = term.board.lock();
+            let track = board.track(name);
+            // The next look begins with a database that has no verdict.
+            track.is_suspect = result.as_ref().is_err_and(|error| !is_fault(error));
+            track.looked_at = Some(Instant::now());
+            match result {
+                Err(error) if is_fault(&error) => drop(faults.insert(name.clone(), error)),
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn inspect(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
+    let (catalog, plan) = newest_plan(term, writer, name)?;
+    // The plan has read the header of the last file.
+    let earlier = &plan.files[..plan.files.len() - 1];
+    let large = (earlier.iter().skip(1)).find(|file| file.len >= ARCHIVED_LEN);
+    (earlier.first().into_iter().chain(large)).try_for_each(|file| catalog.label(file).map(drop))
+}
+
+/// Plans the restore of the newest state. Fails unless that has all that was uploaded.
+pub(super) fn newest_plan<'a>(
+    term: &'a Term,
+    writer: u32,
+    name: &str,
+) -> Result<(Catalog<'a>, Plan), Error> {
+    let uploaded = term.board.lock().known(name);
+    let db = term.node.database(name);
+    let catalog = Catalog::open(&*term.store, name)?;
+    if catalog.snapshots.is_empty() {
+        term.confirm(writer)?;
+        return Err(Error::NotKept("the store has lost its snapshots".into()));
+    }
+    let plan = catalog.plan(Target::Newest)?;
+    let found = plan.state.pos;
+    let is_foreign = db.is_some_and(|db| db.has_passed(found) == Some(false));
+    if uploaded.is_some_and(|pos| found.txid < pos.txid) || is_foreign {
+        term.confirm(writer)?;
+        return Err(Error::NotKept(format!(
+            "the backup ends at {found}, which is not where this cluster has left it"
+        )));
+    }
+    Ok((catalog, plan))
+}
+
+/// Returns whether a check has shown that the backup cannot be restored.
+pub(super) fn is_fault(error: &Error) -> bool {
+    error.is_unreadable() || matches!(error, Error::NotKept(_))
+}
+
+/// Makes a fault a problem, until a restore of the database succeeds.
+pub(super) fn note_fault(claim: &mut Claim, name: &str, error: &Error) {
+    if let Some(listed) = claim.databases.get_mut(name) {
+        listed.verified = 0;
+        claim.faults.insert(name.to_owned(), error.to_string());
+    }
+}
+
+/// Begins a new line for a database that has a fault.
+pub(super) fn mend(term: &Arc<Term>, name: &str) {
+    let mut board = term.board.lock();
+    board.track(name).is_broken = true;
+    board.hurry(&[name.to_owned()], Instant::now());
+    term.wake_worker(&board);
+}
+
+/// Writes the faults into the claim, and what a recovery needs beside the pages.
+fn describe(
+    term: &Term,
+    writer: u32,
+    only: Option<&str>,
+    faults: &BTreeMap<Arc<str>, Error>,
+) -> Result<(), Error> {
+    let names = only.map_or_else(|| term.node.names(), |name| vec![name.to_owned()]);
+    let found = Vec::from_iter(names.into_iter().filter_map(|name| {
+        let private = term.node.database(&name)?.private(term.private(&name));
+        let is_begun = term.board.lock().tracks.get(&*name)?.head.is_some();
+        Some((name, private, is_begun))
+    }));
+    let mut unproven = Vec::new();
+    term.amend(writer, |claim| {
+        claim.settings = term.node.settings();
+        for (name, private, is_begun) in found {
+            if let Some(listed) = claim.databases.get_mut(&name) {
+                (listed.private, listed.is_begun) = (private, listed.is_begun || is_begun);
+            }
+        }
+        (faults.iter()).for_each(|(name, error)| note_fault(claim, name, error));
+        unproven.extend(claim.faults.keys().cloned());
+    })?;
+    // A fault stays a problem for so long that an alert shows it.
+    let due = Instant::now() + term.settings.look_interval;
+    unproven.retain(|name| !faults.contains_key(&**name) && is_uploaded(term, name));
+    for name in unproven {
+        term.figures.lock().agenda.add(Kind::Verify, &name, due);
+        term.chores.notify_all();
+    }
+    Ok(())
+}
+
+/// Returns whether the cluster has never had a database.
+pub(super) fn is_lacked(term: &Term, name: &str) -> bool {
+    let end = term.node.database(name).map(|db| db.end().pos.txid);
+    end.is_none_or(|txid| txid == Txid::ZERO) && term.node.takes(name)
+}
+
+/// Finds the databases that the backup has, and the cluster lacks. Asks the store once for each.
+fn find_lacked(term: &Term) -> Result<(), Error> {
+    let mut names = Vec::new();
+    for (name, listed) in &term.owner.lock().claim.databases {
+        names.extend(listed.dropped_ms.is_none().then(|| name.clone()));
+    }
+    let (before, mut lacked) = (term.figures.lock().lacked.clone(), BTreeMap::new());
+    for name in names.into_iter().filter(|name| is_lacked(term, name)) {
+        let end = (before.get(&name)).map_or_else(|| end_of(term, &name), |end| Ok(*end))?;
+        lacked.insert(name, end);
+    }
+    term.figures.lock().lacked = lacked;
+    Ok(())
+}
+
+/// Returns the end of a database's backup, unless nothing can be restored there.
+fn end_of(term: &Term, name: &str) -> Result<Option<Lost>, Error> {
+    let catalog = Catalog::open(&*term.store, name)?;
+    match catalog.plan(Target::Newest).and_then(Plan::existing) {
+        Ok(plan) => Ok((catalog.newest_history()).map(|number| Lost::of(number, &plan.state))),
+        Err(error) if is_fault(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Asks for a look if a busy database's snapshot is gone. Uploads alone would go on succeeding.
+pub(super) fn glance(term: &Term, folder: &Folder, snapshot: &File, upload: Number) {
+    let read = || term.store.read(&folder.key(snapshot), 0..HEADER_LEN as u64);
+    if upload.0.is_multiple_of(GLANCE_COUNT) && read().is_err() {
+        let mut board = term.board.lock();
+        board.track(&folder.db).is_suspect = true;
+        board.looks.hurry(Instant::now());
+        term.chores.notify_all();
+    }
+}
