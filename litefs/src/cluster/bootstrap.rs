@@ -12,7 +12,7 @@ use super::inheritance;
 use super::membership::{Answer, Members};
 use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
-use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner};
+use crate::cluster::decide::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
 use crate::cluster::ports::Ports;
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
@@ -61,7 +61,12 @@ impl Members {
             ),
             // Filling takes long, so the next look asks the other nodes again.
             Beginner::This if self.fill_from_backup(found.values()).await? => Ok(()),
-            Beginner::This => election.begin_cluster(seen.unwrap_or_default()).await,
+            Beginner::This => {
+                let candidate_count = all.values().filter(|node| node.is_candidate).count();
+                let witness_count = found.values().filter(|node| node.is_witness).count();
+                let voter_count = first_voter_count(candidate_count, witness_count);
+                (election.begin_cluster(seen.unwrap_or_default(), voter_count)).await
+            }
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(
                 "{} has a newer copy of {db} from LiteFS 0.5, so this node begins no cluster. \
@@ -167,7 +172,8 @@ impl Members {
 
 impl Election {
     /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
-    pub(super) async fn begin_cluster(&self, seen: u64) -> anyhow::Result<()> {
+    /// Unless the durability is `async`, writes wait until there are `voter_count` voters.
+    pub(super) async fn begin_cluster(&self, seen: u64, voter_count: usize) -> anyhow::Result<()> {
         let origin = self.ports.store.backup.get().and_then(|it| it.origin());
         let commands = inheritance::first_commands(origin, self.roster.first_durability)?;
         let id = match self.ports.cluster_id() {
@@ -179,6 +185,8 @@ impl Election {
             }
         };
         tracing::info!(cluster = id, "beginning a cluster");
+        let is_durable = commands.iter().any(inheritance::is_durable);
+        (self.ports.data_dir).set_founding(is_durable.then_some(voter_count))?;
         self.cluster.initialize(id).await?;
         for command in commands {
             self.cluster.propose(command).await?;

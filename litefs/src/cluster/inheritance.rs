@@ -57,3 +57,8 @@ pub(super) fn first_commands(
         .chain(region.map(Command::SetPreferredRegion))
         .collect())
 }
+
+/// Returns whether a command gives any database another durability than `async`.
+pub(super) fn is_durable(command: &Command) -> bool {
+    matches!(command, Command::SetDurability { value: Some(it), .. } if *it != Durability::Async)
+}

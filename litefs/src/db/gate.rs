@@ -4,7 +4,7 @@
 //! It holds a confirmed position. An old one is safe, so only its creation is synced.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 
 use ltx::{Pos, Txid};
@@ -23,6 +23,8 @@ pub struct Gate {
     this: Weak<Gate>,
     /// Spares other databases the lock.
     is_on: AtomicBool,
+    /// A [`Sight`].
+    sight: AtomicU8,
     /// Order: after the database's lock, before `Status::published` and `Gates::ahead`.
     state: Mutex<Option<State>>,
     /// Held while the marker changes. Order: before `state`.
@@ -35,6 +37,16 @@ struct State {
     /// The marks that wait, oldest first. Dropping a sender tells them that their commit is lost.
     marks: VecDeque<(Txid, watch::Sender<bool>)>,
     was_ever_confirmed: bool,
+}
+
+/// Whether programs may have seen what a database contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sight {
+    Seen,
+    /// litefs is checking that they have not.
+    Checked,
+    /// They have seen nothing that is unconfirmed, and have not opened the database since.
+    Unseen,
 }
 
 /// What the marker says.
@@ -55,6 +67,7 @@ impl Gate {
             files: files.clone(),
             this: this.clone(),
             is_on: AtomicBool::new(false),
+            sight: AtomicU8::new(Sight::Seen as u8),
             state: Mutex::default(),
             marker: Mutex::new(saved),
         })
@@ -68,6 +81,44 @@ impl Gate {
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether marks cover this database: it is gated, and programs may have seen it.
+    #[must_use]
+    pub fn is_in_marks(&self) -> bool {
+        self.is_on() && !self.is_unseen()
+    }
+
+    fn is_unseen(&self) -> bool {
+        self.sight.load(Ordering::SeqCst) == Sight::Unseen as u8
+    }
+
+    /// Makes marks skip this database, unless a program has used it or uses it during the check.
+    pub(in crate::db) fn leave_out_if(&self, is_unused: impl FnOnce() -> bool) {
+        let change = |from: Sight, to: Sight| {
+            let order = Ordering::SeqCst;
+            (self
+                .sight
+                .compare_exchange(from as u8, to as u8, order, order))
+            .is_ok()
+        };
+        if change(Sight::Seen, Sight::Checked) {
+            match is_unused() && !self.is_ahead() {
+                true => change(Sight::Checked, Sight::Unseen),
+                false => change(Sight::Checked, Sight::Seen),
+            };
+        }
+    }
+
+    /// Notes a request for the database's files. If it is a program's, marks cover the database.
+    pub fn note_use(&self, is_of_program: impl FnOnce() -> bool) {
+        if self.sight.load(Ordering::SeqCst) != Sight::Seen as u8 && is_of_program() {
+            let mut locked = self.state.lock();
+            self.sight.store(Sight::Seen as u8, Ordering::SeqCst);
+            if let Some(state) = &mut *locked {
+                self.release(state);
+            }
+        }
     }
 
     /// Returns the last transaction that is confirmed, if the gate is on.
@@ -85,7 +136,7 @@ impl Gate {
     /// Returns whether programs see a captured commit that is not confirmed.
     #[must_use]
     pub fn is_ahead(&self) -> bool {
-        self.read(|state| state.known.mark().is_some()) == Some(true)
+        self.read(|state| state.known.is_ahead()) == Some(true)
     }
 
     /// Returns whether programs see commits, and no majority is known to have had any of them.
@@ -104,7 +155,7 @@ impl Gate {
         let mut is_news = false;
         self.change(|known| {
             let (before, newest) = (known.told_in(epoch), newest(&|pos| known.has(pos)));
-            newest.inspect(|pos| known.tell(epoch, *pos));
+            newest.inspect(|pos| known.confirm(epoch, *pos));
             is_news = known.told_in(epoch) != before;
         });
         if is_news {
@@ -123,6 +174,25 @@ impl Gate {
         }
     }
 
+    /// Tells the decisions something. If they count the unconfirmed commits as lost, the history
+    /// number changes, and no mark so far is released.
+    pub(in crate::db) fn give_up_if(&self, is_lost: impl FnOnce(&mut Confirmation) -> bool) {
+        if self.is_on()
+            && let Some(state) = &mut *self.state.lock()
+        {
+            if is_lost(&mut state.known) {
+                self.give_up(state);
+            }
+            self.release(state);
+        }
+    }
+
+    fn give_up(&self, state: &mut State) {
+        // The number changes before any mark of the new history can be taken.
+        self.gates().history.send_modify(|number| *number += 1);
+        state.marks.clear();
+    }
+
     /// Notes the position that the files have.
     pub(in crate::db) fn shows(&self, pos: Pos) {
         if !self.is_on() {
@@ -132,9 +202,7 @@ impl Gate {
             return;
         };
         if state.known.shows(pos) {
-            // The number changes before any mark of the new history can be taken.
-            self.gates().history.send_modify(|number| *number += 1);
-            state.marks.clear();
+            self.give_up(state);
         }
         // A mark from the time of a replacement waits for its result.
         if let Some((mark @ Txid(u64::MAX), _)) = state.marks.back_mut() {
@@ -155,7 +223,7 @@ impl Gate {
         }
         let mut known = Confirmation::at(pos());
         if let Saved::Gated(Some(pos)) = saved {
-            known.tell(0, pos);
+            known.confirm(0, pos);
         }
         self.release(locked.insert(State {
             known,
@@ -248,7 +316,7 @@ impl Gate {
             mark.send_replace(true);
         }
         let mut ahead = self.gates().ahead.lock();
-        match state.known.mark() {
+        match state.known.mark().filter(|_| !self.is_unseen()) {
             Some(_) => ahead.insert(
                 self.this.as_ptr().addr(),
                 self.this.clone() as Weak<dyn Marked>,

@@ -17,6 +17,7 @@
 //! | `tap_reader` | gives ranges and old pages to the feed of changes |
 //! | `database`, `receive`, `drop`, `adopted` | [`Db`] itself |
 //! | `recovery` | makes files and log agree at a start |
+//! | `confirmed` | the one answer to "which commits are confirmed" |
 //! | `write_access`, `upkeep`, `repair` | change the role; maintain the log; restore pages |
 //! | `state` | the lock, and the two states that it guards |
 //! | `primary`, `replica` | capture each COMMIT; apply ranges and serve readers |
@@ -31,6 +32,7 @@
 //! | `context` | the state that a node's databases share |
 //! | `gating` | the marks for which the output of programs waits |
 //! | `packed`, `diverged_entry` | ranges in few bytes, for far replicas; the file `lost.json` |
+//! | `epoch_table` | where each epoch began; it tells commits apart |
 //! | `page_checksums`, `log` | the checksum of each page; the crate `txlog` |
 //! | `range`, `error`, `steps` | shared types, errors, and labels of disk writes |
 //!
@@ -51,12 +53,14 @@
 
 mod activity;
 mod adopted;
+mod confirmed;
 mod context;
 pub mod damage;
 mod database;
 pub mod diverged;
 mod diverged_entry;
 mod drop;
+pub mod epoch_table;
 mod error;
 pub mod files;
 mod gate;
