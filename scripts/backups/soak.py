@@ -117,6 +117,7 @@ class Soak:
         """A commit may fail under a fault. It may have taken effect nevertheless."""
         try:
             for _ in range(ROUND_STEP_COUNT):
+                self.follow_handoff()
                 self.step(self.random.choice(NAMES))
         except (sqlite3.OperationalError, OSError, Failure) as error:
             if isinstance(error, Failure) and self.primary.is_running():
@@ -124,6 +125,7 @@ class Soak:
             self.note(f"failed: {error}")
             self.history.counts["failed commits"] += 1
             with contextlib.suppress(sqlite3.OperationalError, OSError, Failure):
+                self.follow_handoff()
                 self.observe()
 
     def recover(self) -> None:
@@ -142,6 +144,11 @@ class Soak:
         if self.primary is not old:
             self.history.upsets.append(time.time())
         self.observe()
+
+    def follow_handoff(self) -> None:
+        """A primary whose disk was full gives its role away, perhaps only after the fault."""
+        if self.primary.is_running() and not self.primary.is_primary():
+            self.follow_primary()
 
     def observe(self) -> None:
         for name in filter(self.exists, NAMES):
