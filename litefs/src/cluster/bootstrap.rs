@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Command, Durability, Reform};
+use consensus::Reform;
 
 use super::election::Election;
+use super::inheritance;
 use super::membership::{Answer, Members};
 use crate::api::cluster::{NamedPeer, Overview, show_id};
 use crate::api::status::DbStanding;
@@ -173,6 +174,8 @@ impl Election {
     /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
     /// Unless the durability is `async`, writes wait until there are `voter_count` voters.
     pub(super) async fn begin_cluster(&self, seen: u64, voter_count: usize) -> anyhow::Result<()> {
+        let origin = self.ports.store.backup.get().and_then(|it| it.origin());
+        let commands = inheritance::first_commands(origin, self.roster.first_durability)?;
         let id = match self.ports.cluster_id() {
             Some(id) => id,
             None => {
@@ -182,15 +185,11 @@ impl Election {
             }
         };
         tracing::info!(cluster = id, "beginning a cluster");
-        let is_durable = self.roster.first_durability != Durability::Async;
+        let is_durable = commands.iter().any(inheritance::is_durable);
         (self.ports.data_dir).set_founding(is_durable.then_some(voter_count))?;
         self.cluster.initialize(id).await?;
-        if is_durable {
-            let set = Command::SetDurability {
-                db: None,
-                value: Some(self.roster.first_durability),
-            };
-            self.cluster.propose(set).await?;
+        for command in commands {
+            self.cluster.propose(command).await?;
         }
         match seen.max(self.ports.newest_epoch()) > 1 {
             true => self.skip_epochs(seen).await,

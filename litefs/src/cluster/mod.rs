@@ -16,6 +16,7 @@ pub(crate) mod gating;
 mod give_away;
 mod handoff;
 mod identity;
+pub(crate) mod inheritance;
 mod joining;
 mod lease_guard;
 mod leaving;
