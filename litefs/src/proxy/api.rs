@@ -11,8 +11,8 @@ use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 
 use super::Front;
-use super::confirm::{self, Confirm, PositionsReply};
 use super::confirmed;
+use super::freshness::{self, Confirm, PositionsReply};
 use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::Positions;
@@ -92,12 +92,12 @@ async fn positions_route(
             list.chars().take(80).collect::<String>()
         ),
     };
-    let filter = confirm::parse_filter(&list).ok_or_else(bad)?;
+    let filter = freshness::parse_filter(&list).ok_or_else(bad)?;
     let only = match filter.patterns() {
         [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
         _ => None,
     };
-    let own = confirm::own(&desk.positions, &filter, only.as_ref(), query.or_all).await;
+    let own = freshness::own(&desk.positions, &filter, only.as_ref(), query.or_all).await;
     let (moment, token) = own.ok_or_else(|| NodeError::NotPrimary {
         primary: desk.positions.node.primary_hostname(),
     })?;

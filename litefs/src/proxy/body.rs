@@ -13,7 +13,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Sleep;
 
-use super::gate::{self, Held};
+use super::hold::{self, Held};
 use super::port::InFlight;
 use super::requests::Running;
 use super::server::Busy;
@@ -101,19 +101,19 @@ impl RequestBody {
         self.source.as_ref().and_then(|source| source.lock().fault)
     }
 
-    /// Lends it to an attempt, which stops at `gate`.
-    pub(super) fn for_attempt(&self, gate: Option<Gate>) -> AttemptBody {
+    /// Lends it to an attempt, which stops at `pause`.
+    pub(super) fn for_attempt(&self, pause: Option<Pause>) -> AttemptBody {
         AttemptBody {
             source: self.source.clone(),
             next: 0,
             left: self.len,
-            gate,
+            pause,
         }
     }
 }
 
 /// Holds a body back.
-pub(super) struct Gate {
+pub(super) struct Pause {
     /// The part that is kept passes at once.
     pub(super) passes_kept: bool,
     pub(super) opened: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -125,7 +125,7 @@ pub(super) struct AttemptBody {
     /// Of what is kept, the next to be sent.
     next: usize,
     left: Option<u64>,
-    gate: Option<Gate>,
+    pause: Option<Pause>,
 }
 
 impl AttemptBody {
@@ -135,7 +135,7 @@ impl AttemptBody {
             source: None,
             next: 0,
             left: Some(0),
-            gate: None,
+            pause: None,
         }
     }
 }
@@ -155,9 +155,9 @@ impl Body for AttemptBody {
         let mut source = shared.lock();
         let source = &mut *source;
         let is_kept = this.next < source.kept.len() || source.kept_len < KEPT_LEN;
-        if let Some(gate) = (this.gate.as_mut()).filter(|gate| !(gate.passes_kept && is_kept)) {
-            ready!(gate.opened.as_mut().poll(cx));
-            this.gate = None;
+        if let Some(pause) = (this.pause.as_mut()).filter(|pause| !(pause.passes_kept && is_kept)) {
+            ready!(pause.opened.as_mut().poll(cx));
+            this.pause = None;
         }
         let sent = |left: &mut Option<u64>, chunk: &Bytes| {
             *left = left.map(|left| left.saturating_sub(chunk.len() as u64));
@@ -252,7 +252,7 @@ enum Kind {
     Broken(Option<BodyError>),
     Ours(Option<Bytes>),
     Theirs(Incoming),
-    /// The body of this node's program, behind its gate.
+    /// The body of this node's program, while it is held.
     Held(Box<Held<Incoming>>),
 }
 
@@ -280,8 +280,8 @@ impl AnswerBody {
         }
     }
 
-    /// Puts the body of the program behind a gate. An upgrade has none, but its head waits too.
-    pub(super) fn hold(&mut self, gate: gate::Gate) -> Box<Held<Incoming>> {
+    /// Holds the body of the program. An upgrade has none, but its head waits too.
+    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<Incoming>> {
         let source = match std::mem::replace(&mut self.kind, Kind::Ours(None)) {
             Kind::Theirs(body) => Some(body),
             other => {
@@ -289,7 +289,7 @@ impl AnswerBody {
                 None
             }
         };
-        Box::new(Held::new(source, gate))
+        Box::new(Held::new(source, hold))
     }
 
     /// Takes back the result of [`hold`](AnswerBody::hold), once the head may leave.

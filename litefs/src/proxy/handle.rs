@@ -46,10 +46,10 @@ use super::answer::{
     Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_primary, outcome_unknown, say,
 };
 use super::body::AnswerBody;
-use super::confirm::Confirm;
-use super::gate::Gate;
+use super::freshness::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
+use super::hold::Hold;
 use super::inbound::{Detour, Inbound};
 use super::links::{Link, SendError};
 use super::nodes::Nodes;
@@ -591,7 +591,7 @@ impl Proxy {
                 Ok(mut answer) => {
                     if reason != Reason::Passthrough {
                         let (node, room) = (self.node.clone(), self.gate_room.clone());
-                        answer.extensions_mut().insert(Gate {
+                        answer.extensions_mut().insert(Hold {
                             node,
                             history,
                             asked_at: inbound.started,

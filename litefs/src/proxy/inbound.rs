@@ -13,7 +13,7 @@ use hyper::{Method, Request, StatusCode, Version};
 use tokio::sync::Notify;
 
 use super::answer::{Answer, bad_request, say};
-use super::body::{AttemptBody, Gate, KEPT_LEN, RequestBody};
+use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::{cookies, cors, forwarded, grpc, links, rules};
 use crate::traces::Span;
@@ -264,14 +264,14 @@ impl Inbound {
         passes_kept: bool,
     ) -> Request<AttemptBody> {
         let asked = waits.map(|limit| (limit, Arc::new(Notify::new())));
-        let gate = asked.clone().map(|(limit, asked)| Gate {
+        let pause = asked.clone().map(|(limit, asked)| Pause {
             passes_kept,
             opened: Box::pin(async move {
                 // Not asked is asked, in the end.
                 let _ = tokio::time::timeout(limit, asked.notified()).await;
             }),
         });
-        let mut request = Request::new(self.body.for_attempt(gate));
+        let mut request = Request::new(self.body.for_attempt(pause));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = links::uri(authority, &self.path);
         *request.headers_mut() = self.headers.clone();

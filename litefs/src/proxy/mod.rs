@@ -6,7 +6,7 @@
 //!             └──────── upgrade ◀── answer + position ◀──────────┘
 //! ```
 //! `rules` classifies a request. `token` and `level` say how fresh a read must be, and `positions`
-//! and `confirm` wait until it is.
+//! and `freshness` wait until it is.
 //!
 //! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
 //! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
@@ -16,20 +16,20 @@ mod answer;
 mod api;
 mod body;
 mod caching;
-mod confirm;
 mod confirmed;
 mod cookies;
 mod cors;
 #[cfg(test)]
 mod fake;
 mod forwarded;
+mod freshness;
 #[doc(hidden)]
 pub mod fuzz;
-mod gate;
 mod grpc;
 mod handle;
 mod headers;
 mod health;
+mod hold;
 mod inbound;
 mod links;
 mod memory;

@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::answer::{Answer, say};
 use super::body::{AnswerBody, BodyError};
-use super::gate::{Chunks, Gate};
 use super::headers;
+use super::hold::{Chunks, Hold};
 use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
 use super::socket::LINGER;
@@ -46,12 +46,12 @@ pub(super) fn pass(
         );
     };
     let server = hyper::upgrade::on(&mut answer);
-    let gate = answer.extensions().get::<Gate>().cloned();
+    let hold = answer.extensions().get::<Hold>().cloned();
     let hop = headers::strip_hop_by_hop(answer.headers_mut());
     hop.restore(answer.headers_mut());
     tokio::spawn(async move {
         match tokio::try_join!(client, server) {
-            Ok((client, server)) => relay(client, server, gate, as_primary).await,
+            Ok((client, server)) => relay(client, server, hold, as_primary).await,
             Err(error) => tracing::debug!(%error, "a connection closed before it was upgraded"),
         }
     });
@@ -64,7 +64,7 @@ pub(super) fn pass(
 async fn relay(
     client: Upgraded,
     server: Upgraded,
-    gate: Option<Gate>,
+    hold: Option<Hold>,
     as_primary: Option<Arc<dyn ProxyNode>>,
 ) {
     let (mut from_client, to_client) = tokio::io::split(TokioIo::new(client));
@@ -72,8 +72,8 @@ async fn relay(
     let (stop, delivered) = (CancellationToken::new(), CancellationToken::new());
     let down = async {
         let mut chunks = read_until(from_server, stop.clone());
-        if let Some(gate) = gate {
-            chunks = gate.upgraded(chunks);
+        if let Some(hold) = hold {
+            chunks = hold.upgraded(chunks);
         }
         if deliver(chunks, to_client).await.is_err() {
             stop.cancel();

@@ -1,4 +1,4 @@
-//! Requests that a node's proxy answers through the gate. The steps follow `proxy::gate`.
+//! Requests that a node's proxy answers through the gate. The steps follow `proxy::hold`.
 
 use ltx::Txid;
 

@@ -1,4 +1,4 @@
-//! Makes the head of a response wait at its gate, and answers in its place if it may not leave.
+//! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -6,8 +6,8 @@ use hyper::header::HeaderValue;
 
 use super::Proxy;
 use crate::proxy::answer::{Answer, say};
-use crate::proxy::gate::{Gate, Held};
 use crate::proxy::headers::HISTORY;
+use crate::proxy::hold::{Held, Hold};
 use crate::proxy::inbound::Inbound;
 use crate::proxy::port::Confirming;
 use crate::traces::Kind;
@@ -21,8 +21,8 @@ pub(super) struct HeldAnswer {
 impl HeldAnswer {
     /// Takes the body out of a response of the program, and marks its head.
     pub(super) async fn mark(answer: &mut Answer) -> Option<HeldAnswer> {
-        let gate = answer.extensions_mut().remove::<Gate>()?;
-        let mut body = answer.body_mut().hold(gate);
+        let hold = answer.extensions_mut().remove::<Hold>()?;
+        let mut body = answer.body_mut().hold(hold);
         let head = body.mark_head().await;
         Some(HeldAnswer { body, head })
     }

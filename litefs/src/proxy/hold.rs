@@ -35,9 +35,9 @@ pub(super) type Chunks = BoxStream<'static, Result<Bytes, BodyError>>;
 /// How often a wait for a snapshot checks that it still has a reason.
 const LOOK: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The gate of one request. It lies among the extensions of the program's response.
+/// Holds the output of one request. It lies among the extensions of the program's response.
 #[derive(Clone)]
-pub(super) struct Gate {
+pub(super) struct Hold {
     pub(super) node: Arc<dyn ProxyNode>,
     /// The history number from before the program got the request.
     pub(super) history: u64,
@@ -47,7 +47,7 @@ pub(super) struct Gate {
     pub(super) room: Arc<Semaphore>,
 }
 
-impl Gate {
+impl Hold {
     /// Begins to take a mark. Returns nothing if the output that was read may leave at once.
     fn mark(&self) -> Option<Marking> {
         let marking = self.node.mark();
@@ -99,11 +99,11 @@ impl Gate {
     }
 }
 
-/// A body whose frames wait at a gate.
+/// A body whose frames wait for their marks.
 pub(super) struct Held<B> {
     /// `None` once its end has been read.
     source: Option<B>,
-    gate: Gate,
+    hold: Hold,
     queue: VecDeque<Entry>,
     /// Bytes of data in `queue`.
     len: usize,
@@ -126,10 +126,10 @@ impl Entry {
 }
 
 impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
-    pub(super) fn new(source: Option<B>, gate: Gate) -> Held<B> {
+    pub(super) fn new(source: Option<B>, hold: Hold) -> Held<B> {
         Held {
             source: source.filter(|source| !source.is_end_stream()),
-            gate,
+            hold,
             queue: VecDeque::new(),
             len: 0,
             window: Window::new(),
@@ -138,12 +138,12 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
 
     /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
     pub(super) async fn mark_head(&mut self) -> Option<Confirming> {
-        if self.gate.node.is_gating() {
+        if self.hold.node.is_gating() {
             // A short body arrives with its head, and needs no mark of its own.
             let first = poll_fn(|cx| Poll::Ready(self.read(cx))).await;
             first.into_iter().for_each(|entry| self.push(entry));
         }
-        Some(self.gate.mark()?.await)
+        Some(self.hold.mark()?.await)
     }
 
     /// Reads ahead until the mark of the head is decided. Returns whether the head may leave.
@@ -177,7 +177,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
     fn push(&mut self, mut entry: Entry) {
         self.len += entry.len();
         // One response takes three quarters of the room at most.
-        let (room, len) = (&self.gate.room, entry.len().max(LEAST_LEN));
+        let (room, len) = (&self.hold.room, entry.len().max(LEAST_LEN));
         if self.len / 3 <= room.available_permits() {
             let len = u32::try_from(len).unwrap_or(u32::MAX);
             entry.room = room.clone().try_acquire_many_owned(len).ok();
@@ -190,7 +190,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             && self.window.is_open(self.len)
             && let Some(mut entry) = self.read(cx)
         {
-            entry.confirming = self.gate.mark().map(|marking| marking.flatten().boxed());
+            entry.confirming = self.hold.mark().map(|marking| marking.flatten().boxed());
             let may_leave = entry.confirming.is_none() && self.queue.is_empty();
             if may_leave {
                 self.len += entry.len();
