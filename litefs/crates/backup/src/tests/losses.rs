@@ -1,4 +1,8 @@
 //! A store that loses files, archives them, or vanishes, and threads that panic.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these renames stand for accidents"
+)]
 
 use std::fs;
 use std::sync::Arc;
