@@ -75,6 +75,7 @@ fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
         let primary = world.cluster.primary();
         let (others, node) = (world.cluster.others(primary), &world.cluster.nodes[primary]);
         let copy = |from, to: &str| _ = fs::copy(from, node.path(to)).unwrap();
+        #[expect(clippy::disallowed_methods, reason = "what a user does in the mount")]
         let rename = |from, to| fs::rename(node.path(from), node.path(to)).unwrap();
         fs::create_dir(node.path("dir")).unwrap();
         let changes: [(&str, bool, &dyn Fn()); 6] = [
