@@ -14,8 +14,8 @@ pub(super) fn with_wrong_checksum(pos: Pos) -> Pos {
     }
 }
 
-/// When the commit was made that ends at a position. Nodes of release 0.3 have no epoch table, and
-/// ask for this in its place.
+/// When the commit was made that ends at a position. It can tell two commits apart whose epochs
+/// are not known, as during an upgrade from release 0.3. It never shows that they are the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// The position after the commit.
@@ -36,6 +36,14 @@ impl Origin {
             epoch: meta.epoch,
             timestamp_ms: meta.timestamp_ms,
         })
+    }
+
+    /// Returns whether the sender's commit is not this one. Neither sign suffices alone: records
+    /// after a snapshot are logged with a later epoch, and a commit that is captured again after a
+    /// power cut gets a new time.
+    #[must_use]
+    pub fn is_twin_of(self, theirs: Origin) -> bool {
+        self.epoch < theirs.epoch && self.timestamp_ms != theirs.timestamp_ms
     }
 }
 

@@ -40,7 +40,9 @@ pub(super) struct Uncaptured(Mutex<Option<Writes>>);
 struct Writes {
     overdue_at: Instant,
     stamp: Stamp,
-    /// When a scan first saw that stamp.
+    /// Whether a further write would have changed that stamp, when a scan last saw it.
+    is_settled: bool,
+    /// A time after the last write.
     written_at: Instant,
     is_compared: bool,
     is_named: bool,
@@ -53,7 +55,7 @@ impl Uncaptured {
     /// other thread learns of the name.
     pub(super) fn note(
         &self,
-        stamp: Stamp,
+        (stamp, is_settled): (Stamp, bool),
         is_locked: bool,
         now: Instant,
         publish: impl FnOnce(Instant),
@@ -63,13 +65,17 @@ impl Uncaptured {
         let writes = writes.get_or_insert(Writes {
             overdue_at: now + OVERDUE_AFTER + scan_time,
             stamp,
+            is_settled,
             written_at: now,
             is_compared: false,
             is_named: false,
         });
-        if writes.stamp != stamp {
-            (writes.stamp, writes.written_at, writes.is_compared) = (stamp, now, false);
+        // Two writes in one tick of the kernel's clock can leave the same stamp.
+        if writes.stamp != stamp || !writes.is_settled {
+            writes.written_at = now;
         }
+        writes.is_compared &= writes.stamp == stamp;
+        (writes.stamp, writes.is_settled) = (stamp, is_settled);
         writes.is_named |= is_locked && now >= writes.overdue_at + NAMED_AFTER;
         if writes.is_named {
             publish(writes.written_at);
@@ -94,5 +100,24 @@ impl Uncaptured {
 
     pub(super) fn is_named(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|writes| writes.is_named)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stamp_counts_as_new_until_a_write_would_have_changed_it() {
+        let file = tempfile::tempfile().unwrap();
+        let stamp = Stamp::of_descriptor(&file).unwrap();
+        let (uncaptured, began) = (Uncaptured::default(), Instant::now());
+        let note = |second, is_settled| {
+            let (now, mut published) = (began + Duration::from_secs(second), None);
+            uncaptured.note((stamp, is_settled), true, now, |at| published = Some(at));
+            published.map(|at| (at - began).as_secs())
+        };
+        let seen = [note(0, false), note(3, false), note(4, true), note(5, true)];
+        assert_eq!(seen, [None, Some(3), Some(4), Some(4)]);
     }
 }

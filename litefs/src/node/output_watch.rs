@@ -18,7 +18,7 @@ use crate::db::Db;
 use crate::proxy::{Front, Marking};
 
 /// Output counts as held after this time. A mark begins up to a second after the cause, so the node
-/// says it before the first response fails.
+/// says it before the first response fails. A large commit gets more time, as its responses do.
 const HELD_AFTER: Duration = COMMIT_PATIENCE.saturating_sub(Duration::from_secs(2));
 
 /// Watches until the task is dropped.
@@ -27,7 +27,10 @@ pub(super) async fn run(front: Arc<Front>, ports: Arc<Ports>) {
     loop {
         tokio::time::sleep_until(next_second().deadline()).await;
         let names = |cause| databases(&ports, cause);
-        watch.look(front.mark(), ports.condition(), names).await;
+        let more_time = || front.snapshot_time();
+        watch
+            .look(front.mark(), more_time, ports.condition(), names)
+            .await;
     }
 }
 
@@ -52,6 +55,7 @@ impl Watch {
     async fn look(
         &mut self,
         mark: Option<Marking>,
+        more_time: impl Fn() -> Duration,
         condition: &Condition,
         databases: impl Fn(Hold) -> Vec<String>,
     ) {
@@ -63,8 +67,17 @@ impl Watch {
             cause = Hold::Unconfirmed;
             confirming.await
         };
-        match tokio::time::timeout(HELD_AFTER, confirmed).await {
-            Ok(true) => {
+        let late = async {
+            tokio::time::sleep(HELD_AFTER).await;
+            tokio::time::sleep_until(since + HELD_AFTER + more_time()).await;
+        };
+        let is_confirmed = tokio::select! {
+            biased;
+            is_confirmed = confirmed => Some(is_confirmed),
+            () = late => None,
+        };
+        match is_confirmed {
+            Some(true) => {
                 self.waits_since = None;
                 if condition.set_held_output(None).is_some() {
                     let waited = since.elapsed();
@@ -72,8 +85,8 @@ impl Watch {
                 }
             }
             // The commit is lost. The next mark shows whether the new history is confirmed.
-            Ok(false) if since.elapsed() < HELD_AFTER => {}
-            Ok(false) | Err(_) => {
+            Some(false) if since.elapsed() < HELD_AFTER => {}
+            Some(false) | None => {
                 let held = HeldOutput::new(cause, databases(cause));
                 if condition.set_held_output(Some((held.clone(), since.into_std()))) != Some(cause)
                 {
@@ -115,8 +128,22 @@ mod tests {
             (mark(0, 2, false), None),
             (mark(0, 2, false), Some(Hold::Unconfirmed)),
         ] {
-            watch.look(mark, &condition, |_| Vec::new()).await;
+            watch
+                .look(mark, || Duration::ZERO, &condition, |_| Vec::new())
+                .await;
             assert_eq!(condition.held_output().map(|it| it.cause), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_commit_has_the_time_that_its_responses_have() {
+        for (seconds, is_held) in [(22, false), (24, true)] {
+            let (mut watch, condition) = (Watch::default(), Condition::default());
+            let (mark, more_time) = (mark(0, seconds, true), || Duration::from_secs(20));
+            watch
+                .look(mark, more_time, &condition, |_| Vec::new())
+                .await;
+            assert_eq!(condition.held_output().is_some(), is_held);
         }
     }
 }

@@ -152,6 +152,12 @@ impl Front {
         self.positions.node.mark()
     }
 
+    /// Returns how much longer than usual a mark may wait, because of a large commit.
+    #[must_use]
+    pub fn snapshot_time(&self) -> std::time::Duration {
+        self.positions.node.snapshot_time()
+    }
+
     /// Returns the text of `GET /litefs/health`, if there is a proxy.
     pub async fn health(&self) -> Option<String> {
         Some(self.proxy.as_ref()?.health_text().await)

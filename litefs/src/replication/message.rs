@@ -272,7 +272,7 @@ pub enum Message {
         /// The newest position that a majority has, which may be zero; `None` unless it is gated.
         pos: Option<Pos>,
     },
-    /// For a replica of release 0.3: the sender's commit at the position in `Hello`.
+    /// The sender's commit at the position in `Hello`.
     Origin(Origin),
     /// The sender's epochs. They come right before `Open`, or else once it has the database.
     Epochs(EpochTable),

@@ -179,7 +179,7 @@ pub trait Source: Send + Sync + 'static {
         None
     }
 
-    /// Returns when the commit was made that ends at a position, for a replica of release 0.3.
+    /// Returns when the commit was made that ends at a position.
     fn origin(&self, _db: &DbName, _pos: Pos) -> Option<Origin> {
         None
     }

@@ -244,12 +244,11 @@ impl Receiver {
             epoch,
             position_count: count(positions.len()),
             filter_count: count(filter.patterns().len()),
-
             takes: Takes {
                 permissions: true,
                 packed: true,
                 gates: true,
-                origins: false,
+                origins: true,
                 epochs: true,
             },
             has_gated: self.sink.has_gated(),

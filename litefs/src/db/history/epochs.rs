@@ -15,6 +15,7 @@ use ltx::Txid;
 use crate::base::disk::OpenMode;
 use crate::db::epoch_table::{Descent, EpochTable};
 use crate::db::log::{Log, RecordMeta};
+use crate::db::range::Origin;
 use crate::db::{DbFiles, History};
 
 /// The disk step of this module.
@@ -33,6 +34,8 @@ pub struct Upstream {
     pub epoch: u64,
     /// `None` if it does not have the database, or runs a release without epoch tables.
     pub table: Option<EpochTable>,
+    /// Its commit at the position that this node has reported.
+    pub origin: Option<Origin>,
 }
 
 impl Upstream {
@@ -41,8 +44,12 @@ impl Upstream {
     pub fn primary_of(epoch: u64) -> Upstream {
         let mut table = EpochTable::default();
         table.begin(Txid::ZERO, Some(epoch));
-        let table = Some(table);
-        Upstream { epoch, table }
+        let (table, origin) = (Some(table), None);
+        Upstream {
+            epoch,
+            table,
+            origin,
+        }
     }
 }
 
@@ -115,7 +122,18 @@ impl History {
     pub(in crate::db) fn descent_at(&self, txid: Txid) -> Descent {
         let epochs = self.epochs.lock();
         let theirs = epochs.upstream.as_ref().and_then(|it| it.table.as_ref());
-        (epochs.table).descent_at(txid, theirs.unwrap_or(&EpochTable::default()))
+        let descent = (epochs.table).descent_at(txid, theirs.unwrap_or(&EpochTable::default()));
+        let origin = epochs.upstream.as_ref().and_then(|it| it.origin);
+        drop(epochs);
+        // Without the epochs, the logs may still show that these are two commits.
+        let differs = |theirs: Origin| {
+            theirs.pos.txid == txid
+                && Origin::in_log(&self.log, theirs.pos).is_some_and(|ours| ours.is_twin_of(theirs))
+        };
+        match descent {
+            Descent::Unknown if origin.is_some_and(differs) => Descent::Parted,
+            descent => descent,
+        }
     }
 
     /// Notes commits of this node that follow a TXID, before they are logged.
@@ -149,21 +167,26 @@ impl History {
 
     /// Notes commits that a borrower is about to log before its lender has accepted them.
     pub(in crate::db) fn note_unaccepted(&self, after: Txid, meta: &RecordMeta) {
-        let unaccepted = &mut self.epochs.lock().unaccepted;
-        *unaccepted = Some(Unaccepted {
+        let epochs = &mut *self.epochs.lock();
+        epochs.is_unsaved |= epochs.unaccepted.is_none();
+        epochs.unaccepted = Some(Unaccepted {
             loan_epoch: meta.epoch,
-            after: unaccepted.map_or(after, |earlier| earlier.after),
+            after: epochs.unaccepted.map_or(after, |earlier| earlier.after),
             last: meta.max_txid,
         });
+        self.save_epochs(epochs, meta.epoch);
     }
 
     /// Notes that the lender has accepted the commits up to a TXID.
     pub(in crate::db) fn note_accepted(&self, txid: Txid) {
-        let unaccepted = &mut self.epochs.lock().unaccepted;
-        *unaccepted = unaccepted.filter(|it| it.last > txid).map(|it| Unaccepted {
-            after: it.after.max(txid),
-            ..it
-        });
+        let epochs = &mut *self.epochs.lock();
+        let Some(known) = epochs.unaccepted.filter(|it| it.after < txid) else {
+            return;
+        };
+        let after = txid;
+        epochs.unaccepted = (known.last > txid).then_some(Unaccepted { after, ..known });
+        epochs.is_unsaved = true;
+        self.save_epochs(epochs, known.loan_epoch);
     }
 
     /// Returns the last TXID before the commits that the lender has not accepted yet, if any.
@@ -191,7 +214,8 @@ impl History {
         self.epochs.lock().table.disowned_after(end)
     }
 
-    /// Makes the file true of a log whose last record has `log_epoch` (INV-LOST-6).
+    /// Makes the file true of a log whose last record has `log_epoch` (INV-LOST-6). A crash ends a
+    /// loan, so the file disowns the unaccepted commits.
     fn save_epochs(&self, epochs: &mut Epochs, log_epoch: u64) {
         if !epochs.is_unsaved && log_epoch <= epochs.covers {
             return;
@@ -201,10 +225,14 @@ impl History {
             self.files.paths.meta.join(FILE),
             log_epoch.max(epochs.covers),
         );
+        let mut table = epochs.table.clone();
+        if let Some(unaccepted) = epochs.unaccepted {
+            table.disown(unaccepted.after, rand::random());
+        }
         let write = || -> io::Result<()> {
             let file = disk.open(step, &path, OpenMode::Create)?;
-            disk.write_all_at(step, &file, &epochs.table.encode(covers), 0)?;
-            match log_epoch > epochs.covers {
+            disk.write_all_at(step, &file, &table.encode(covers), 0)?;
+            match log_epoch > epochs.covers && epochs.unaccepted.is_none() {
                 true => Ok(()),
                 false => disk.sync_data(step, &file),
             }
@@ -228,35 +256,57 @@ mod tests {
     use super::*;
     use crate::db::{Db, NodeContext, Trust};
 
+    fn open(dir: &std::path::Path) -> Db {
+        let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.join(name));
+        let (node, meta) = (
+            NodeContext::new(files, metas.clone(), mount),
+            metas.join("a"),
+        );
+        Db::open(
+            Arc::new(node),
+            "a.db".parse().unwrap(),
+            meta,
+            Trust::CleanEnd,
+        )
+        .unwrap()
+    }
+
+    fn removal(txid: u64, epoch: u64) -> RecordMeta {
+        let post_apply_checksum = Checksum::EMPTY;
+        let pos = Pos {
+            txid: Txid(txid),
+            post_apply_checksum,
+        };
+        RecordMeta {
+            epoch,
+            ..RecordMeta::at(pos, PageSize::DEFAULT, 0)
+        }
+    }
+
+    fn log(db: &Db, meta: RecordMeta) {
+        db.history.restart_log(&meta, txlog::Older::Remove).unwrap();
+    }
+
+    #[test]
+    fn a_crash_of_a_borrower_disowns_the_commits_that_its_lender_has_not_accepted() {
+        for (accepted, disowned_after) in [(1, Some(1)), (2, Some(2)), (3, None)] {
+            let tmp = tempfile::tempdir().unwrap();
+            let db = open(tmp.path());
+            db.history.note_own(Txid::ZERO, &removal(1, 3));
+            db.history.note_unaccepted(Txid(1), &removal(3, 3));
+            log(&db, removal(3, 3));
+            db.history.note_accepted(Txid(accepted));
+            assert_eq!(db.history.disowned_after(Txid(3)), None);
+            drop(db);
+            let found = open(tmp.path()).history.disowned_after(Txid(3));
+            assert_eq!(found, disowned_after.map(Txid));
+        }
+    }
+
     #[test]
     fn a_start_believes_the_file_only_if_it_covers_the_log() {
         let tmp = tempfile::tempdir().unwrap();
-        let open = || {
-            let [files, metas, mount] = ["files", "dbs", "mnt"].map(|dir| tmp.path().join(dir));
-            let (node, meta) = (
-                NodeContext::new(files, metas.clone(), mount),
-                metas.join("a"),
-            );
-            Db::open(
-                Arc::new(node),
-                "a.db".parse().unwrap(),
-                meta,
-                Trust::CleanEnd,
-            )
-            .unwrap()
-        };
-        let removal = |txid, epoch| {
-            let post_apply_checksum = Checksum::EMPTY;
-            let pos = Pos {
-                txid: Txid(txid),
-                post_apply_checksum,
-            };
-            RecordMeta {
-                epoch,
-                ..RecordMeta::at(pos, PageSize::DEFAULT, 0)
-            }
-        };
-        let log = |db: &Db, meta| db.history.restart_log(&meta, txlog::Older::Remove).unwrap();
+        let open = || open(tmp.path());
         let db = open();
         db.history.note_own(Txid::ZERO, &removal(1, 3));
         log(&db, removal(1, 3));

@@ -199,6 +199,10 @@ impl Primary<'_> {
                 Some(cursor) => self.expect_to_be_shown(inner, cursor, before),
                 None => inner.set_last_commit(LastCommit::Visible),
             }
+            self.status.gate.change(|known| {
+                known.logged(pos);
+                known.joined(forwarded.meta.epoch, pos);
+            });
             self.advance_to_logged(inner, &forwarded.meta, &forwarded.sums);
         }
         Ok(())
@@ -218,7 +222,15 @@ impl Primary<'_> {
                 .forwarded
                 .as_ref()
                 .is_some_and(|forwarded| forwarded.ltx == last.ltx);
-            let last = last.meta.post_pos();
+            let (made_at, last) = (last.meta.timestamp_ms, last.meta.post_pos());
+            // A commit that was logged before it was sent can come back before the lender's answer.
+            let logged = self
+                .history
+                .accepted_upto()
+                .and_then(|_| self.log.meta_ending_at(last.txid));
+            if logged.is_some_and(|ours| ours.pos() == last && ours.timestamp_ms == made_at) {
+                self.history.note_accepted(last.txid);
+            }
             if is_ours {
                 self.log_forwarded(inner, last)?;
             }

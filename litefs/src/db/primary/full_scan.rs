@@ -82,6 +82,7 @@ impl Primary<'_> {
         };
         let uncaptured = &self.status.uncaptured;
         let (was_named, is_gated) = (uncaptured.is_named(), self.status.gate.is_on());
+        let stamp = (stamp, stamp.is_settled(self.node.has_passthrough()));
         uncaptured.note(stamp, is_locked, Instant::now(), |written_at| {
             let mut last = self.node.role.uncaptured_at.lock();
             *last = (*last).max(is_gated.then_some(written_at));

@@ -45,6 +45,12 @@ impl Unconfirmed {
         }
     }
 
+    /// Returns the checksum of a page that the commit wrote.
+    fn sum_of(&self, pgno: Pgno) -> Option<Checksum> {
+        let at = self.sums.binary_search_by_key(&pgno, |(pgno, _)| *pgno);
+        Some(self.sums[at.ok()?].1)
+    }
+
     /// Returns a page that the commit wrote.
     pub(in crate::db) fn page(&self, pgno: Pgno) -> Option<std::borrow::Cow<'_, [u8]>> {
         self.merged.page(pgno)
@@ -67,7 +73,10 @@ impl Replica<'_> {
         ) else {
             return Ok(());
         };
-        let has_parted = self.history.descent_at(unconfirmed.txid) == Descent::Parted;
+        let has_parted = match self.history.descent_at(unconfirmed.txid) {
+            Descent::Unknown => self.differs_from_unconfirmed(inner, &records[0])?,
+            descent => descent == Descent::Parted,
+        };
         if has_parted && first.pre_pos() == inner.pos {
             return self.discard_unconfirmed(inner, Some((sender_epoch, last)));
         }
@@ -93,6 +102,23 @@ impl Replica<'_> {
             true => self.discard_unconfirmed(inner, Some((sender_epoch, last))),
             false => Ok(()), // the caller finds that they do not fit
         }
+    }
+
+    /// Returns whether a record has the position of the unconfirmed commit, but other pages. A CRC
+    /// is linear, so the same change at the same offset of two pages gives the same position.
+    fn differs_from_unconfirmed(
+        &self,
+        inner: &ReadOnly,
+        record: &LtxRange,
+    ) -> Result<bool, DbError> {
+        let ends = (record.meta.pre_pos(), record.meta.post_pos());
+        let Some(ours) = (inner.unconfirmed.as_ref()).filter(|it| ends == (inner.pos, it.end))
+        else {
+            return Ok(false);
+        };
+        let theirs = Merged::of(self.files, std::slice::from_ref(record))?;
+        let differs = |(pgno, sum)| ours.sum_of(pgno).or(inner.checksums.get(pgno)) != Some(sum);
+        Ok(theirs.is_some_and(|theirs| theirs.sums().into_iter().any(differs)))
     }
 
     /// Logs the next record as the unconfirmed commit. Some records cannot wait and are applied at

@@ -11,7 +11,7 @@ use super::{ReceiveError, Receiver, out_of_place, read_message};
 use crate::base::{DatabaseFilter, DbName};
 use crate::db::epoch_table::EpochTable;
 use crate::db::history::epochs::Upstream;
-use crate::db::range::LtxRange;
+use crate::db::range::{LtxRange, Origin};
 use crate::replication::frame::FrameReader;
 use crate::replication::lane::{Item, Lane, What};
 use crate::replication::link::{ConnShared, Link};
@@ -49,7 +49,7 @@ impl Inbound {
         mut self,
         reader: &mut FrameReader<R>,
     ) -> Result<(), ReceiveError> {
-        let mut epochs = None;
+        let (mut epochs, mut origin) = (None, None);
         loop {
             let (stream, message) = read_message(reader).await?;
             match message {
@@ -65,8 +65,9 @@ impl Inbound {
                 Message::Epochs(table) if usize::from(stream) > self.streams.len() => {
                     epochs = Some(table);
                 }
-                Message::Epochs(table) => self.push_upstream(stream, Some(table))?,
-                Message::Open { db } => self.open(stream, &db, epochs.take())?,
+                Message::Epochs(table) => self.push_upstream(stream, Some(table), None)?,
+                Message::Origin(next) => origin = Some(next),
+                Message::Open { db } => self.open(stream, &db, epochs.take(), origin.take())?,
                 Message::Confirmed { sender_epoch, pos } => {
                     self.confirmed(stream, sender_epoch, pos)?
                 }
@@ -87,6 +88,7 @@ impl Inbound {
         stream: u16,
         db: &DbName,
         epochs: Option<EpochTable>,
+        origin: Option<Origin>,
     ) -> Result<(), ReceiveError> {
         if usize::from(stream) != self.streams.len() + 1 {
             return Err(ReceiveError::Protocol(format!(
@@ -117,7 +119,7 @@ impl Inbound {
             is_gated: None,
         });
         // The check comes first, because a twin must not acknowledge its position (INV-LOST-5).
-        self.push_upstream(stream, epochs)?;
+        self.push_upstream(stream, epochs, origin)?;
         self.push(stream, 0, 0, What::Opened)
     }
 
@@ -125,9 +127,14 @@ impl Inbound {
         &mut self,
         stream: u16,
         table: Option<EpochTable>,
+        origin: Option<Origin>,
     ) -> Result<(), ReceiveError> {
         let epoch = self.sender_epoch;
-        let upstream = Arc::new(Upstream { epoch, table });
+        let upstream = Arc::new(Upstream {
+            epoch,
+            table,
+            origin,
+        });
         self.push(stream, 0, 0, What::Upstream(upstream))
     }
 
