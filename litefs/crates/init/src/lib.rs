@@ -105,8 +105,10 @@ fn make_plan(args: &Args, project: &Project<'_>, product: &dyn Product) -> Resul
     if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
         let (outputs, commands) = render::all(&inputs, &app, product, &mut plan.reasons)?;
         plan.commands = commands;
+        let config = inputs.config.map_or("litefs.yml".into(), |own| own.path);
         memory.keep(&plan.reasons);
         plan.changes = changes::compare(project, outputs, memory);
+        inspect::durability::show_edited(project, &config, &mut plan);
     }
     project.check_reads()?;
     Ok(plan)

@@ -1,8 +1,11 @@
 //! Chooses the durability of a new cluster: `gated`, unless the layout forbids it.
 
 use crate::args::Target;
-use crate::plan::Reasons;
+use crate::changes::Action;
+use crate::plan::{Plan, Reasons};
+use crate::project::Project;
 use crate::read::Inputs;
+use crate::read::config::OwnConfig;
 
 const GATED: &str = "no client sees a commit that a failover can lose. A response waits one round \
     trip to a majority, and fails without one; see --durability";
@@ -40,6 +43,20 @@ pub(super) fn choose(
         ));
     }
     (value != "async" || flag.is_some()).then(|| value.to_owned())
+}
+
+/// Corrects the plan if it leaves an edited litefs.yml as it is, and that has another durability.
+pub(crate) fn show_edited(project: &Project<'_>, path: &str, plan: &mut Plan) -> Option<()> {
+    let change = plan.changes.iter().find(|it| it.output.path == path)?;
+    matches!(change.action, Action::Keep | Action::Conflict).then_some(())?;
+    let edited = OwnConfig::parse(path, &project.text(path)?).ok()?;
+    let found = edited
+        .top("durability")
+        .unwrap_or_else(|| "async".to_owned());
+    let line = (plan.reasons.lines.iter_mut()).find(|line| line.topic == "durability")?;
+    let chosen = (line.value.replace(found.clone())).filter(|chosen| *chosen != found)?;
+    line.reason = format!("{path}, as you have edited it. init would write `durability: {chosen}`");
+    Some(())
 }
 
 /// Says why `gated` does not suit the project, and what `async` costs.

@@ -1,7 +1,7 @@
 //! Finds out what the project runs. A fact comes from a flag, or from the first file that has it.
 
 mod database;
-mod durability;
+pub(crate) mod durability;
 mod framework;
 mod mentions;
 mod placement;

@@ -96,6 +96,21 @@ fn a_projects_own_file_gets_gated_only_with_a_proxy_and_without_a_durability() {
 }
 
 #[test]
+fn the_plan_shows_the_durability_of_an_edited_file() {
+    for (edited, level) in [
+        ("# durability: gated", "async"),
+        ("durability: quorum", "quorum"),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.init("");
+        dir.replace("litefs.yml", "durability: gated", edited);
+        let report = dir.init("");
+        assert_eq!(report.value("durability"), level);
+        assert!(report.says("init would write `durability: gated`"));
+    }
+}
+
+#[test]
 fn a_new_region_changes_only_the_compose_file() {
     let dir = Dir::with(&NODE);
     dir.init("");
