@@ -120,6 +120,8 @@ impl Db {
         inner.pos = ended.pos;
         self.status
             .publish(&self.log, &inner, inner.unconfirmed_pos(), ended.when_ms);
+        // A new log is on disk. A gated removal is confirmed only once replicas say so.
+        *self.status.durable.lock() = ended.pos;
         Ok(())
     }
 }

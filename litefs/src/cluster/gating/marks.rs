@@ -24,6 +24,8 @@ use crate::store::Store;
 
 /// The pause before a capture is repeated that could not find all commits.
 const RETRY: Duration = Duration::from_millis(1);
+/// How often a capture that cannot finish asks the watcher to check its databases.
+const REMIND: Duration = Duration::from_millis(250);
 /// How long a capture waits at most for the confirmation of the one before. Each range costs every
 /// voter a sync, so busy programs get fewer and larger ones. A lone client never waits.
 const GATHER: Duration = Duration::from_millis(2);
@@ -148,9 +150,16 @@ impl Marks {
             }
         };
         until(&mut || self.watcher.adopt_written(&self.store));
-        let mut left = self.written();
+        let (mut left, mut reminded) = (self.written(), began);
         until(&mut || {
             left.retain(|db| !capture(db, began));
+            // Some scans are left to the watcher, which may have no other reason to look.
+            if reminded.elapsed() >= REMIND {
+                reminded = Instant::now();
+                for db in &left {
+                    self.watcher.look_at(&db.paths().relative);
+                }
+            }
             left.is_empty()
         });
         // This forgets the new files that are captured now. It also finds those that are not,

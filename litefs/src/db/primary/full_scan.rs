@@ -320,7 +320,7 @@ impl Primary<'_> {
         if !self.try_capture_wal()? {
             return Ok(false);
         }
-        if self.is_captured() || self.is_first_copy_unfinished() {
+        if self.is_captured() || self.has_no_commit_yet() {
             return Ok(true);
         }
         Ok(match self.capture_untraced(None)? {

@@ -93,11 +93,12 @@ impl Primary<'_> {
         }
     }
 
-    /// Returns whether a program is in the middle of copying a new database into the mount.
-    pub(super) fn is_first_copy_unfinished(&self) -> bool {
+    /// Returns whether a new database has no commit yet: its file is empty, or a program is in the
+    /// middle of copying it into the mount.
+    pub(super) fn has_no_commit_yet(&self) -> bool {
+        let is_empty = || self.files.stamp().is_some_and(|stamp| stamp.size == 0);
         self.status.published().page_count == 0
-            && self.files.is_being_copied()
-            && self.is_unfinished()
+            && (is_empty() || self.files.is_being_copied() && self.is_unfinished())
     }
 
     /// Notes a stand-in, and drops the database once it counts as replaced.

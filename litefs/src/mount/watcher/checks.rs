@@ -42,8 +42,8 @@ impl Watcher {
             self.queue.lock().busy.remove(&look);
             return self.ask(look, HOOKED_POLL);
         }
-        // The marks of responses capture this database in batches (`node::marks`). Each further
-        // range would cost every voter a sync.
+        // The marks of responses capture this database in batches (`cluster::gating`). Each
+        // further range would cost every voter a sync.
         if db.gate().is_on() && self.grown(&db, &look) > 0 {
             return self.poll_wal_after(&db, look, WAL_POLL_MAX);
         }

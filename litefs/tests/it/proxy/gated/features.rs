@@ -129,3 +129,38 @@ fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it(
     assert_eq!(answer.status, 409, "{answer:?}");
     assert!(answer.body.contains("before a majority"), "{answer:?}");
 }
+
+#[test]
+fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
+    let dir = testkit::fixture!();
+    let mut world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let others = world.cluster.others(primary);
+    world.cluster.nodes[others[0]].stop();
+    world.signal(&others[1..], Signal::STOP);
+    let node = &world.cluster.nodes[primary];
+    fs::copy(template(dir.path(), "delete"), node.path("brief.db")).unwrap();
+    wait_for("the copy's commit", || node.pos("brief.db").is_some());
+    fs::remove_file(node.path("brief.db")).unwrap();
+    assert_eq!(world.wait(primary, "timeout=100ms"), 504);
+
+    world.cluster.nodes[others[0]].spawn();
+    world.cluster.nodes[others[0]].wait_until_ready();
+    world.until_confirmed(primary);
+    world.until_confirmed(others[0]);
+    world.signal(&others[1..], Signal::CONT);
+}
+
+#[test]
+fn a_database_without_a_commit_holds_no_output_when_the_role_comes_back() {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let db = world.cluster.nodes[primary].open("empty.db");
+    db.execute_batch("BEGIN; CREATE TABLE t(v); ROLLBACK")
+        .unwrap();
+    drop(db);
+    world.cluster.promote(world.cluster.others(primary)[0]);
+    world.cluster.promote(primary);
+    world.until_confirmed(primary);
+}
