@@ -25,7 +25,19 @@ impl LiteVolume {
 
     /// Returns whether the commits of a database wait for other nodes.
     pub(super) fn commits_wait(&self, db: &Db) -> bool {
-        db.is_borrowed() || self.node.commit_wait_of(db.name()).is_some()
+        let waits = db.is_borrowed() || self.node.commit_wait_of(db.name()).is_some();
+        self.gate_if_due(db);
+        waits
+    }
+
+    /// Switches the gate on if the durability has become `gated`. Call it after a commit was let go.
+    ///
+    /// Commits stop waiting as soon as this node sees the setting. The confirmer switches gates a
+    /// moment later, and not at all on a former primary whose program is still in a transaction.
+    fn gate_if_due(&self, db: &Db) {
+        if !db.gate().is_on() && db.is_writable() && self.node.is_gated(db.name()) {
+            db.status().switch_gate_on();
+        }
     }
 
     /// Returns whether litefs must see each commit of a journal: commits or output wait for other
@@ -195,10 +207,12 @@ impl LiteVolume {
             return Err(Errno::EIO); // a cut-off dropped the commit that was to be forwarded
         }
         let Some(wait) = self.node.commit_wait_of(db.name()) else {
+            self.gate_if_due(db);
             return Ok(());
         };
         let pos = db.pos();
         if wait.wait(db.history(), pos) {
+            self.gate_if_due(db);
             // The commit stays pending until the files have it too (INV-HELD-2).
             db.primary().hold_until_written(before);
             return Ok(());
