@@ -157,7 +157,7 @@ pub struct Evidence {
 pub struct Watched {
     /// The rows of errors, chunks and WebSocket messages, if the run had watchers.
     pub rows: Option<Vec<Shown>>,
-    /// What the customers and operators of the shop were told.
+    /// The results that the shop's customers and operators received.
     pub receipts: Receipts,
     /// When machines said that they were the primary, in a run with the moves of a platform.
     pub claims: Vec<Claim>,

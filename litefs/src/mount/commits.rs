@@ -30,7 +30,7 @@ impl LiteVolume {
         waits
     }
 
-    /// Switches the gate on if the durability has become `gated`. Call it after a commit was let go.
+    /// Switches the gate on if the durability has become `gated`. Call it once a commit is let go.
     ///
     /// Commits stop waiting as soon as this node sees the setting. The confirmer switches gates a
     /// moment later, and not at all on a former primary whose program is still in a transaction.

@@ -1,8 +1,8 @@
 //! A moment of the primary's clock, which stands in a token for the databases that it leaves out.
 //!
-//! The primary dates each list of positions that it gives out (`freshness`). A node that has reached
-//! a list has every commit from before the list's moment. Only moments of one primary are compared
-//! by their time, so the clocks of the nodes need not be in sync.
+//! The primary dates each list of positions that it gives out (`freshness`). A node that has
+//! reached a list has every commit from before the list's moment. Only moments of one primary are
+//! compared by their time, so the clocks of the nodes need not be in sync.
 
 use std::fmt;
 use std::sync::LazyLock;

@@ -27,7 +27,7 @@ pub(crate) struct Bounds {
     pub(crate) has_counter: bool,
 }
 
-/// What there is when a run begins.
+/// The state in which a run begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     /// All voters have the database.

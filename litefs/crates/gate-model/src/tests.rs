@@ -1,8 +1,8 @@
 //! Explores the model with all rules kept, and with each mutant.
 //!
-//! `GATE_MODEL_BOUNDS=VOTERS,EPOCHS,COMMITS,RESTARTS[,request][,new|birth][,counter]` sets the bounds
-//! of one test. There are 3 or 5 voters, and at most 4 epochs and 7 commits. `GATE_MODEL_TRACE=1` prints the
-//! shortest trace for each mutant.
+//! `GATE_MODEL_BOUNDS=VOTERS,EPOCHS,COMMITS,RESTARTS[,request][,new|birth][,counter]` sets the
+//! bounds of one test. There are 3 or 5 voters, and at most 4 epochs and 7 commits.
+//! `GATE_MODEL_TRACE=1` prints the shortest trace for each mutant.
 
 use stateright::{Checker, HasDiscoveries, Model};
 

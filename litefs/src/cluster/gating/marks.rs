@@ -1,8 +1,8 @@
 //! Takes the marks for which the output of programs waits (`db::gating`).
 //!
 //! INV-GATE-5: a mark covers every commit that a program could see when the mark was asked for. It
-//! is taken only after a capture that began later and that left nothing out. That includes databases
-//! which a program has just copied, renamed or emptied.
+//! is taken only after a capture that began later and that left nothing out. That includes
+//! databases which a program has just copied, renamed or emptied.
 //!
 //! One capture serves all requests that have asked meanwhile.
 

@@ -1,4 +1,4 @@
-//! What a node does between a gated commit and the response that shows it (adr/0019).
+//! The steps between a gated commit and the response that shows it (adr/0019).
 //!
 //! | step | module | what happens |
 //! |---|---|---|

@@ -12,7 +12,7 @@ use super::world::{Id, World};
 use crate::base::DbName;
 use crate::db::epoch_table::{Descent, EpochTable};
 
-/// What a sender has said of a database. A node would not get `log`.
+/// A sender's description of a database. Only the simulation knows `log`.
 #[derive(Debug, Clone)]
 pub(crate) struct Upstream {
     epoch: u64,

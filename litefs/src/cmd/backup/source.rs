@@ -42,7 +42,7 @@ pub(in crate::cmd) struct Source {
     pub(in crate::cmd) upload_failure: Option<String>,
 }
 
-/// What a cluster is asked to upload before a command reads its backup.
+/// The upload that a command requests before it reads the backup.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cmd) enum First<'a> {
     Nothing,

@@ -53,7 +53,7 @@ impl Upstream {
     }
 }
 
-/// What a node knows of the epochs of one database.
+/// The epochs of one database, as far as this node knows them.
 #[derive(Debug, Default)]
 pub(in crate::db) struct Epochs {
     table: EpochTable,

@@ -21,7 +21,7 @@ pub(super) struct Written {
     note_count: u64,
 }
 
-/// What a mark does about a noted path.
+/// The state in which a mark finds a noted path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     /// It is a registered database, or none at all. The note goes.
