@@ -11,11 +11,27 @@
 
 use std::sync::atomic::Ordering;
 
-use ltx::Txid;
+use ltx::{Pos, Txid};
 
 use super::{Attention, Db, DbError};
 
 impl Db {
+    /// Returns whether a commit waits for other nodes before its program goes on.
+    #[must_use]
+    pub fn commits_wait(&self) -> bool {
+        self.status.commit_wait().is_some() || self.is_borrowed()
+    }
+
+    /// Waits until other nodes have `pos` as durably as promised. After `Some(false)` the commit is
+    /// in doubt. Returns `None` if commits do not wait.
+    #[must_use]
+    pub fn wait_for_majority(&self, pos: Pos) -> Option<bool> {
+        let has_majority = self.status.commit_wait()?.wait(self.history(), pos);
+        // The wait also ends if the durability becomes `gated`.
+        self.status.commit_wait();
+        Some(has_majority)
+    }
+
     /// Returns the last logged transaction that is confirmed.
     #[must_use]
     pub fn confirmed(&self) -> Txid {
@@ -66,5 +82,76 @@ impl Db {
             self.node.is_closed_in_mount(&self.paths.relative)
                 && (self.status.is_untouched() || is_new())
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicBool;
+
+    use super::*;
+    use crate::base::DbName;
+    use crate::db::{CommitWait, LoggedDb, NodeContext, Standing, Trust};
+
+    /// A durability that is `quorum`, and becomes `gated` while a commit waits.
+    #[derive(Default)]
+    struct Switching {
+        is_gated: AtomicBool,
+    }
+
+    impl CommitWait for Switching {
+        fn waits(&self, _: &DbName) -> bool {
+            !self.has_gated()
+        }
+        fn wait(&self, _: &dyn LoggedDb, _: Pos) -> bool {
+            self.is_gated.store(true, Ordering::SeqCst);
+            true
+        }
+        fn is_gated(&self, _: &DbName) -> bool {
+            self.has_gated()
+        }
+        fn has_gated(&self) -> bool {
+            self.is_gated.load(Ordering::SeqCst)
+        }
+        fn hides(&self, db: &DbName) -> bool {
+            self.waits(db)
+        }
+        fn has(&self, _: &dyn LoggedDb, _: Pos) -> bool {
+            false
+        }
+    }
+
+    /// Returns a database that programs may still write on a node that has lost its role.
+    fn on_a_former_primary(dir: &std::path::Path) -> (Db, Arc<Switching>) {
+        let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
+        let (node, wait) = (Arc::new(node), Arc::new(Switching::default()));
+        assert!(node.hooks.commit_wait.set(wait.clone()).is_ok());
+        node.role.standing.set(Standing::Primary);
+        for dir in [&node.dirs.files, &node.dirs.metas] {
+            std::fs::create_dir_all(dir).unwrap();
+        }
+        let (name, meta) = ("a.db".parse().unwrap(), node.dirs.metas.join("a"));
+        let db = Db::open(node.clone(), name, meta, Trust::CleanEnd).unwrap();
+        node.role.standing.set(Standing::Replica);
+        assert!(db.is_writable() && db.commits_wait() && !db.gate().is_on());
+        (db, wait)
+    }
+
+    #[test]
+    fn a_commit_stops_waiting_only_once_its_gate_is_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let (db, wait) = on_a_former_primary(dir.path());
+        wait.is_gated.store(true, Ordering::SeqCst);
+        assert!(!db.commits_wait());
+        assert!(db.gate().is_on());
+    }
+
+    #[test]
+    fn a_wait_that_the_switch_to_gated_ends_leaves_the_gate_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let (db, _) = on_a_former_primary(dir.path());
+        assert_eq!(db.wait_for_majority(db.pos()), Some(true));
+        assert!(db.gate().is_on());
     }
 }

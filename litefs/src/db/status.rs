@@ -17,7 +17,7 @@ use super::log::Log;
 use super::range::{Applied, with_wrong_checksum};
 use super::tap::Tap;
 use super::uncaptured::Uncaptured;
-use super::{Content, DbFiles, Published, Stamp};
+use super::{CommitWait, Content, DbFiles, Published, Stamp};
 use crate::base::clock;
 
 /// How long a database stays closed after a cut-off, if the node does not revoke writes after all.
@@ -122,6 +122,22 @@ impl Status {
     /// Makes the output of programs wait for the commits of this database.
     pub fn switch_gate_on(&self) {
         self.gate.switch_on(|| self.pos());
+    }
+
+    /// Returns the wait, if the commits of this database wait for other nodes.
+    ///
+    /// INV-GATE-7: a commit stops waiting only once its gate is on. A node sees the setting `gated`
+    /// before its confirmer does, and a former primary has no confirmer. A borrower's gate follows
+    /// its primary instead, because its own settings may be out of date.
+    pub(super) fn commit_wait(&self) -> Option<&dyn CommitWait> {
+        let (node, name) = (&self.files.node, &self.files.name);
+        let wait = node.commit_wait_of(name);
+        let decides = || node.is_primary() || self.is_writable() && !self.is_borrowed();
+        if wait.is_none() && !self.gate.is_on() && decides() && node.is_gated(name) {
+            self.switch_gate_on();
+            node.gates().switched.notify_one();
+        }
+        wait
     }
 
     /// Announces a position whose pages readers may see before it is published.

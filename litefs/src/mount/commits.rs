@@ -23,28 +23,11 @@ impl LiteVolume {
             || self.store.at(&main).is_some_and(|db| db.is_borrowed())
     }
 
-    /// Returns whether the commits of a database wait for other nodes.
-    pub(super) fn commits_wait(&self, db: &Db) -> bool {
-        let waits = db.is_borrowed() || self.node.commit_wait_of(db.name()).is_some();
-        self.gate_if_due(db);
-        waits
-    }
-
-    /// Switches the gate on if the durability has become `gated`. Call it once a commit is let go.
-    ///
-    /// Commits stop waiting as soon as this node sees the setting. The confirmer switches gates a
-    /// moment later, and not at all on a former primary whose program is still in a transaction.
-    fn gate_if_due(&self, db: &Db) {
-        if !db.gate().is_on() && db.is_writable() && self.node.is_gated(db.name()) {
-            db.status().switch_gate_on();
-        }
-    }
-
     /// Returns whether litefs must see each commit of a journal: commits or output wait for other
     /// nodes, or the starting node does not know that yet.
     pub(super) fn journal_waits(&self, main: &Path) -> bool {
         self.node.role.is_candidate && self.node.hooks.commit_wait.get().is_none()
-            || (self.owner(main)).is_some_and(|db| self.commits_wait(&db) || db.gate().is_on())
+            || (self.owner(main)).is_some_and(|db| db.commits_wait() || db.gate().is_on())
     }
 
     /// Delays a write to a WAL that completes a commit until the commit may be acknowledged.
@@ -59,7 +42,7 @@ impl LiteVolume {
             return Ok(());
         };
         db.primary().attach_index();
-        if !self.commits_wait(&db) {
+        if !db.commits_wait() {
             return Ok(());
         }
         let held = db
@@ -96,7 +79,7 @@ impl LiteVolume {
     /// pages for their deltas. SQLite syncs the WAL before it copies (`walCheckpoint` in wal.c).
     pub(super) fn capture_before_checkpoint(&self, main: &Path) {
         if self.node.packed.is_wanted()
-            && let Some(db) = self.owner(main).filter(|db| !self.commits_wait(db))
+            && let Some(db) = self.owner(main).filter(|db| !db.commits_wait())
         {
             report(&db, "capture before a sync", db.primary().capture_wal());
         }
@@ -162,7 +145,7 @@ impl LiteVolume {
             .and_then(|()| waiting.try_for_each(|(db, before)| self.wait_for_others(db, *before)));
         if done.is_err() {
             // The transaction has one outcome, so refuse it in all databases.
-            for (db, before) in begun.iter().filter(|(db, _)| self.commits_wait(db)) {
+            for (db, before) in begun.iter().filter(|(db, _)| db.commits_wait()) {
                 db.primary().refuse_forwarded(*before);
             }
         }
@@ -206,13 +189,11 @@ impl LiteVolume {
         if db.pos() == before {
             return Err(Errno::EIO); // a cut-off dropped the commit that was to be forwarded
         }
-        let Some(wait) = self.node.commit_wait_of(db.name()) else {
-            self.gate_if_due(db);
+        let pos = db.pos();
+        let Some(has_majority) = db.wait_for_majority(pos) else {
             return Ok(());
         };
-        let pos = db.pos();
-        if wait.wait(db.history(), pos) {
-            self.gate_if_due(db);
+        if has_majority {
             // The commit stays pending until the files have it too (INV-HELD-2).
             db.primary().hold_until_written(before);
             return Ok(());

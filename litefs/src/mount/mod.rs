@@ -458,9 +458,9 @@ impl fuse::Volume for LiteVolume {
     fn may_wait(&self, path: &Path) -> bool {
         let (Role::Wal(main) | Role::Journal(main)) = Role::of(path) else {
             let several = self.databases_of(path);
-            return several.iter().any(|db| self.commits_wait(db));
+            return several.iter().any(|db| db.commits_wait());
         };
-        self.owner(&main).is_some_and(|db| self.commits_wait(&db))
+        self.owner(&main).is_some_and(|db| db.commits_wait())
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {

@@ -366,8 +366,8 @@ impl LoansApi for Lender {
                 }
             }
         };
-        match ports.node.commit_wait_of(name) {
-            Some(wait) if !wait.wait(db.history(), pos) => Err(NodeError::NotReady(format!(
+        match db.wait_for_majority(pos) {
+            Some(false) => Err(NodeError::NotReady(format!(
                 "no majority has the transaction of {name} yet"
             ))),
             _ => {

@@ -78,6 +78,7 @@ pub(in crate::cluster) async fn run(election: Arc<Election>) {
             changed = views.changed() => if changed.is_err() { return },
             // The role may have gone and come back.
             _ = roles.changed() => known = Circumstances::default(),
+            () = node.gates().switched.notified() => known = Circumstances::default(),
             () = tokio::time::sleep_until(retry_at.into()), if !failed.is_empty() => {
                 (due, retry_at) = (std::mem::take(&mut failed), Instant::now() + RETRY);
             }

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::base::memory::Budget;
 use crate::base::{ChangeHub, DbName};
@@ -48,6 +48,8 @@ pub struct Gates {
     queue_room: OnceLock<Arc<Semaphore>>,
     /// Announces each database whose gate was switched, or whose confirmed position has moved.
     pub news: ChangeHub,
+    /// Tells the confirmer that a commit has switched a gate on, perhaps by a setting that is past.
+    pub switched: Notify,
 }
 
 /// The gate of one database, as a mark needs it.
@@ -91,6 +93,7 @@ impl Default for Gates {
             led_in: AtomicU64::new(0),
             queue_room: OnceLock::new(),
             news: ChangeHub::new(),
+            switched: Notify::new(),
         }
     }
 }
