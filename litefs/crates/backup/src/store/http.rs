@@ -35,6 +35,11 @@ const KEEP_IDLE: Duration = Duration::from_secs(15);
 /// Discord's API reference demands this header, and firewalls refuse requests without it.
 const CLIENT: &str = concat!("litefs/", env!("CARGO_PKG_VERSION"));
 
+/// Tigris's page "Consistency" has said that this header makes a request consistent in all regions.
+/// Litestream sends it too (`s3/replica_client.go`).
+const TIGRIS_HEADER: &str = "x-tigris-consistent";
+const TIGRIS_DOMAINS: [&str; 2] = [".tigris.dev", ".storage.dev"];
+
 #[derive(Debug, Clone)]
 pub(super) struct Http {
     client: Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>,
@@ -85,6 +90,19 @@ impl Http {
     }
 }
 
+fn add_headers(request: &mut HttpRequest) {
+    let host = request
+        .uri()
+        .host()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let headers = request.headers_mut();
+    (headers.entry(USER_AGENT)).or_insert(HeaderValue::from_static(CLIENT));
+    if TIGRIS_DOMAINS.iter().any(|domain| host.ends_with(domain)) {
+        headers.insert(TIGRIS_HEADER, HeaderValue::from_static("true"));
+    }
+}
+
 fn failure(kind: HttpErrorKind, cause: &dyn StdError) -> HttpError {
     HttpError::new(kind, std::io::Error::other(crate::error::chain(cause)))
 }
@@ -109,8 +127,7 @@ fn with_deadlines(body: Incoming) -> HttpResponseBody {
 #[async_trait::async_trait]
 impl HttpService for Http {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let client = HeaderValue::from_static(CLIENT);
-        request.headers_mut().entry(USER_AGENT).or_insert(client);
+        add_headers(&mut request);
         self.count(&request);
         let sending = request.body().content_length() as u64 / SLOWEST_LEN_PER_SECOND;
         let patience = SILENCE + Duration::from_secs(sending);
@@ -128,5 +145,24 @@ impl HttpService for Http {
 impl HttpConnector for Http {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tigris_is_asked_for_consistency_between_regions() {
+        for (url, is_asked) in [
+            ("https://fly.storage.tigris.dev/b/k", true),
+            ("https://b.T3.storage.dev/k", true),
+            ("https://s3.amazonaws.com/b/fly.storage.tigris.dev", false),
+        ] {
+            let mut request = HttpRequest::new(HttpRequestBody::empty());
+            *request.uri_mut() = url.parse().unwrap();
+            add_headers(&mut request);
+            assert_eq!(request.headers().contains_key(TIGRIS_HEADER), is_asked);
+        }
     }
 }
