@@ -1,5 +1,5 @@
 //! The model of a backup's requests and bytes. It follows the rules of the crate `backup`
-//! (`writer/line.rs` and `writer/upkeep.rs`), for commits that are spread evenly.
+//! (`writer/line.rs`, `look.rs` and `upkeep.rs`), for commits that are spread evenly.
 
 use crate::cluster::{Backup, Work};
 use crate::month::{BackupMonth, Requests};
@@ -19,6 +19,11 @@ const DOWNLOAD_PART_LEN: f64 = MIB;
 const FILE_LEN: f64 = 2048.0;
 /// The bytes of each commit in a records file, beside its new ones.
 const RECORD_LEN: f64 = 500.0;
+/// The primary looks at the store every four minutes, each time at two databases or more.
+const LOOKS_A_DAY: f64 = 360.0;
+/// The listings and the reads of a look at one database, at most. A listing costs as a write.
+const LOOK_LISTINGS: f64 = 5.0;
+const LOOK_READS: f64 = 3.0;
 
 /// Returns the uploads of a month's commits, with their merges.
 pub(crate) fn uploads(work: &Work, backup: &Backup) -> Requests {
@@ -44,8 +49,8 @@ pub(crate) fn uploads(work: &Work, backup: &Backup) -> Requests {
     }
 }
 
-/// Adds the snapshots, the daily checks and the stored bytes to a month's uploads. The databases
-/// count with their present size, and without compression.
+/// Adds the snapshots, the looks, the daily checks and the stored bytes to a month's uploads. The
+/// databases count with their present size, and without compression.
 pub(crate) fn month(work: &Work, backup: &Backup, uploads: Requests) -> BackupMonth {
     let commits = work.commit_rate * MONTH_SECONDS;
     let len = work.written_len / work.written_count.max(1.0);
@@ -57,10 +62,14 @@ pub(crate) fn month(work: &Work, backup: &Backup, uploads: Requests) -> BackupMo
     // An upload in parts has a request at each end.
     let parts = (len / UPLOAD_PART_LEN).ceil();
     let upload_count = if parts > 1.0 { parts + 2.0 } else { 1.0 };
+    let looks = LOOKS_A_DAY * MONTH_SECONDS / DAY_SECONDS;
+    let looked_at =
+        looks * (work.written_count.clamp(1.0, 2.0)).max(work.written_count / LOOKS_A_DAY);
     // Beside a writer, a snapshot takes two uploads and a download.
     let upkeep = Requests {
-        write_requests: snapshots * 2.0 * upload_count,
-        read_requests: (snapshots + checks) * (len / DOWNLOAD_PART_LEN).ceil(),
+        write_requests: snapshots * 2.0 * upload_count + looks + looked_at * LOOK_LISTINGS,
+        read_requests: (snapshots + checks) * (len / DOWNLOAD_PART_LEN).ceil()
+            + looked_at * LOOK_READS,
         sent_bytes: snapshots * 2.0 * len,
         received_bytes: (snapshots + checks) * len,
     };
