@@ -158,3 +158,34 @@ def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Sce
     survivor.cli(*command.split()[1:])
     expect(Database(survivor, DB).rows() == rows, "the printed command gives other rows")
     expect(survivor.problem() is None, f"the problem stays: {survivor.problem()}")
+
+
+@quick
+def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(scene: Scene) -> None:
+    lost = scene.start(scene.cluster(3, IF_EMPTY))
+    old = Database(lost.primary(), DB).create().node
+    old.cli("backup", "now")
+    lost.crash()
+    scene.start(scene.cluster(1, IF_EMPTY)).primary().cli("backup", "now")
+    old.start()
+    until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
+    expect_refusal(old.attempt("cluster", "recover", "--yes"), "second primary", "--force")
+    expect(not old.is_primary(), "the refused recovery has made a primary")
+    expect(not old.attempt("cluster", "recover", "--yes", "--force").returncode, "--force fails")
+    until("the refusal", lambda: "belongs to cluster" in (old.problem() or ""))
+
+
+@quick
+def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> None:
+    cluster = scene.start(scene.cluster(3))
+    old, survivor = Database(cluster.primary(), DB).create().node, cluster.replicas()[0]
+    cluster.catch_up(DB)
+    cluster.crash()
+    survivor.start()
+    until("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
+    survivor.attempt("cluster", "recover", "--yes")
+    until("an upload", lambda: not survivor.attempt("backup", "now").returncode)
+    survivor.crash()
+    old.start()
+    until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
+    expect_refusal(old.attempt("cluster", "recover", "--yes"), "has gone on without", "--force")

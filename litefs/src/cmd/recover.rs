@@ -5,7 +5,9 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use backup::Identity;
 use ltx::{Pos, Txid};
+use tokio::sync::oneshot;
 
 use super::NodeArgs;
 use super::backup::ahead;
@@ -28,6 +30,9 @@ pub(super) struct Args {
     /// Do not ask.
     #[arg(long, short)]
     yes: bool,
+    /// Recover although the backup shows that another cluster has taken this one's place.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -36,8 +41,16 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let client = Client::new(args.node.url.clone());
     let before = status::ask(&client).await?;
     check_is_needed(&before)?;
-    print!("{}", outlook(&before));
-    print!("{}", backup_outlook(args, &before).await);
+    let (writer, newer) = backup_outlook(args, &before).await;
+    match writer.and_then(|writer| successor(&before, &writer)) {
+        Some(successor) if !args.force => bail!(
+            "nothing was changed: {successor}. A recovery here would make a second primary. Stop \
+             this node, and keep its volume if it has commits that the backup lacked. If that \
+             cluster is only a copy, or is gone too, add --force"
+        ),
+        Some(successor) => println!("{}\nNote that {successor}.", outlook(&before)),
+        None => print!("{}{newer}", outlook(&before)),
+    }
     if !args.yes && !is_confirmed()? {
         bail!("nothing was changed");
     }
@@ -97,27 +110,53 @@ fn kept(status: &Status, copies: &[DbCopy]) -> Option<Txid> {
     copies.iter().filter(counts).filter_map(txid).max()
 }
 
-/// Describes the commits that the backup has and the survivors lack, or says that it is not known.
-async fn backup_outlook(args: &Args, status: &Status) -> String {
+/// Describes the cluster that has taken this one's place, if the backup's writer is of one.
+fn successor(status: &Status, writer: &Identity) -> Option<String> {
+    let Identity { cluster, url, .. } = writer;
+    if status.cluster_id.as_ref().is_some_and(|id| id != cluster) {
+        return Some(format!(
+            "the backup now belongs to cluster {cluster}, whose primary is {url}"
+        ));
+    }
+    let shut_out = survivors(status).find(|row| writer.expelled.contains(&row.node.id))?;
+    Some(format!(
+        "the backup shows that this cluster has gone on without {}, and its primary is {url}",
+        label(&shut_out.node)
+    ))
+}
+
+/// Returns the backup's last writer. Describes the commits that the backup has and the survivors
+/// lack, or says that it is not known.
+async fn backup_outlook(args: &Args, status: &Status) -> (Option<Identity>, String) {
     let kept = |db: &DbRow| Some((db.name.clone(), kept(status, &db.copies)?));
     let kept = HashMap::<_, _>::from_iter(status.databases.iter().filter_map(kept));
-    let (node, (sender, lines)) = (args.node.clone(), tokio::sync::oneshot::channel());
+    let (node, (sender, lines)) = (args.node.clone(), oneshot::channel());
+    // The writer is known long before thousands of databases are compared.
+    let (tell_writer, mut writer) = oneshot::channel();
     // The runtime would wait for a blocking task of its own before the command ends.
-    std::thread::spawn(move || sender.send(ahead::lines(node, &|name| kept.get(name).copied())));
-    let why = match tokio::time::timeout(BACKUP, lines).await {
+    std::thread::spawn(move || {
+        let on_writer = |writer| drop(tell_writer.send(writer));
+        sender.send(ahead::lines(node, &|db| kept.get(db).copied(), on_writer))
+    });
+    let lines = tokio::time::timeout(BACKUP, lines).await;
+    let writer = writer.try_recv().ok();
+    let why = match lines {
         Ok(Ok(Ok(lines))) => {
-            return String::from_iter(lines.iter().flat_map(|it| ["\n", it, "\n"]));
+            let lines = lines.iter().flat_map(|it| ["\n", it, "\n"]);
+            return (writer, lines.collect());
         }
         Ok(Ok(Err(error))) => format!("{error:#}"),
         _ => "it does not respond in time".to_owned(),
     };
-    match why.contains("makes no backup") || why.contains("without backups") {
+    let text = match why.contains("makes no backup") || why.contains("without backups") {
         true => String::new(),
         false => format!(
-            "\nThe backup may have later commits, and cannot be read: {why}.\n\
+            "\nThe backup cannot be read: {why}.\n\
+             It may have later commits, or belong to a cluster that has replaced this one.\n\
              After the recovery, see `litefs backup status`.\n"
         ),
-    }
+    };
+    (writer, text)
 }
 
 /// Describes what a recovery keeps, and what it can lose.

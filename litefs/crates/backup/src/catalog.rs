@@ -22,6 +22,8 @@ use crate::{Error, Target, claim, records, show_time};
 pub struct Contents {
     /// The cluster that writes it.
     pub cluster: String,
+    /// The primary that has last written it.
+    pub writer: crate::Identity,
     /// By name.
     pub databases: Vec<Member>,
     /// The settings of that cluster, as its node gave them.
@@ -50,7 +52,8 @@ impl Contents {
             listed,
         };
         Ok(claim::read(files)?.map(|(_, claim)| Contents {
-            cluster: claim.writer.cluster,
+            cluster: claim.writer.cluster.clone(),
+            writer: claim.writer,
             settings: claim.settings,
             databases: claim.databases.into_iter().map(member).collect(),
         }))

@@ -257,10 +257,11 @@ impl Applicant {
         let is_same_cluster = holder.cluster == me.cluster;
         let refuse = |why: &str| {
             Err(Error::Refused(format!(
-                "this backup belongs to cluster {} (primary {}, epoch {}), {why}. Give this \
-                 cluster another backup.url; or, if it has replaced the other one for good, run \
-                 `litefs backup now --take-over`. If this cluster lacks the data, first start it on \
-                 empty data directories with `restore: if-empty` under `backup`",
+                "this backup belongs to cluster {} (primary {}, epoch {}), {why}. To get the \
+                 backup's data, start this cluster on empty data directories with `restore: \
+                 if-empty` under `backup`. If the two run side by side, give this one another \
+                 backup.url. Only if this cluster has the right data and replaces the other for \
+                 good, run `litefs backup now --take-over`",
                 holder.cluster, holder.url, holder.epoch
             )))
         };
