@@ -105,7 +105,7 @@ it: setup
 	$(RUN_TESTS) --workspace --test it $(T)
 
 sim:
-	LITEFS_SIM_SEED=$(SEED) cargo test --workspace --lib cluster::sim::tests::a_seed_replays -- --nocapture
+	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
 
 test it: PACKAGES += curl iproute2
 test: PACKAGES += valgrind

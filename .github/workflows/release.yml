@@ -16,8 +16,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: The tag is the version in litefs/Cargo.toml
-        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" litefs/Cargo.toml
+      - name: The tag is the version in Cargo.toml
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Install the tools
         run: |
           sudo apt-get update

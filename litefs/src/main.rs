@@ -2,7 +2,7 @@
 
 fn main() {
     if let Some(commit) = commit_id::commit_id!() {
-        litefs::base::version::set_commit(commit);
+        litefs_base::version::set_commit(commit);
     }
-    std::process::exit(litefs::cmd::main(std::env::args_os()));
+    std::process::exit(litefs_cmd::main(std::env::args_os(), litefs_node::run));
 }

@@ -1,9 +1,9 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
-use litefs::db::epoch_table::EpochTable;
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
+use litefs::decide::epoch_table::EpochTable;
 use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
 use litefs::replication::message::{Message, PagePacker};
 use ltx::{Checksum, Pgno, Txid};

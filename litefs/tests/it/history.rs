@@ -61,7 +61,7 @@ fn a_lone_primary_resets_its_log_and_keeps_every_commit() {
         assert_eq!(primary.pos("a.db"), pos, "numbers go on");
         let log = primary.log();
         assert!(
-            !log.contains("WARN litefs::db") && !log.contains("ERROR"),
+            !log.contains("WARN litefs_db") && !log.contains("ERROR"),
             "{log}"
         );
     }

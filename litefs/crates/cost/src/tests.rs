@@ -116,15 +116,16 @@ fn a_bill_has_the_prices_of_each_region_and_the_free_allowance_of_its_store() {
         (sent[0] * 0.006 + sent[1] * 0.05) / GB,
         1e-9,
     );
-    // docs/operate/backups.md has 5.3 million requests for $26.
-    assert_near(price(&report, "backup-requests"), 26.4, 0.01);
+    // docs/operate/backups.md has 5.3 million requests for $26, and $0.35 for the looks.
+    assert_near(price(&report, "backup-requests"), 26.4 + 0.35, 0.01);
     assert_near(
         price(&predict(&busy, Some("r2")), "backup-requests"),
-        4.28 * 4.5,
+        (4.28 + 0.065) * 4.5,
         0.01,
     );
     let idle = predict(&description("ams", "", 0.0), Some("s3"));
-    assert_near(idle.total, 2.02 + 0.15 + 0.1 * 0.023, 1e-9);
+    let looks = 30.0 * 360.0 * (6.0 * 0.005 + 3.0 * 0.0004) / 1000.0;
+    assert_near(idle.total, 2.02 + 0.15 + 0.1 * 0.023 + looks, 1e-9);
 }
 
 #[test]

@@ -74,3 +74,26 @@ pub fn cannot_mount() -> bool {
     note_skip(REASON);
     true
 }
+
+/// Makes a write to a closed connection fail. In a test binary it would otherwise end all tests.
+pub fn survive_broken_pipes() {
+    // SAFETY: no handler runs, and no test depends on the signal.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+}
+
+/// Unpacks the data directories `primary` and `replica` that LiteFS 0.5 has written.
+///
+/// # Panics
+/// `tar` fails.
+#[must_use]
+pub fn litefs_0_5_data() -> TempDir {
+    let dir = tempfile::tempdir().expect("create a temporary directory");
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../testdata/litefs-0.5.tar.gz"
+    );
+    let mut tar = std::process::Command::new("tar");
+    let unpacked = tar.args(["-xzf", archive, "-C"]).arg(dir.path()).status();
+    assert!(unpacked.expect("run tar").success());
+    dir
+}

@@ -651,7 +651,7 @@ fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never
 
 #[test]
 fn every_crash_point_is_in_the_list_of_steps() {
-    let mut files = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut files = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("crates")];
     while let Some(path) = files.pop() {
         if path.is_dir() {
             files.extend(
@@ -662,7 +662,8 @@ fn every_crash_point_is_in_the_list_of_steps() {
             continue;
         }
         let is_test = path.components().any(|part| part.as_os_str() == "tests");
-        if is_test || path.ends_with("disk.rs") {
+        let is_code = path.extension().is_some_and(|it| it == "rs");
+        if is_test || !is_code || path.ancestors().any(|it| it.ends_with("crates/disk")) {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();

@@ -1,0 +1,301 @@
+//! One connection to the node, from its first byte to its last request.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::{HttpService, service_fn};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::limits::Limits;
+use super::routes::Route;
+use super::{Forwarded, NodeError, OwnNames, access, browsers};
+use litefs_net::as_last;
+use litefs_net::trunk::{self, Pipe};
+use litefs_net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
+use litefs_security::Security;
+
+/// A proxy takes 200 headers from a client, and adds some.
+const MAX_HEADERS: usize = 256;
+/// Bounds the head of a request. A proxy takes 64 KiB from a client, and adds some.
+const MAX_HEAD_LEN: usize = 128 << 10;
+/// The same for a connection that is known not to be a node's.
+const MAX_CLIENT_HEAD_LEN: usize = 32 << 10;
+/// A client has so long for its handshake, and again for the line and headers of each request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests at a time on one connection of HTTP/2.
+const MAX_STREAMS: u32 = 100;
+/// How often a silent client of HTTP/2 is asked whether it is there.
+const PING: Duration = Duration::from_secs(20);
+/// How often a trunk looks whether its secret is being replaced.
+const OUTDATED: Duration = Duration::from_secs(1);
+
+/// What all connections of a node share.
+pub(super) struct Connections {
+    pub(super) routes: Vec<Route>,
+    pub(super) router: Router,
+    pub(super) forwarded: Option<Arc<dyn Forwarded>>,
+    /// Slots of the connections that carry forwarded requests.
+    pub(super) forwarding: Arc<Semaphore>,
+    pub(super) security: Option<Arc<Security>>,
+    pub(super) names: OwnNames,
+    pub(super) lobby: Lobby,
+    pub(super) guards: Guards,
+    pub(super) closing: CancellationToken,
+}
+
+/// Keeps one client from crowding out the others.
+#[derive(Default)]
+pub(super) struct Guards {
+    strangers: Strangers,
+    of_clients: Limits,
+    of_nodes: Limits,
+}
+
+/// The resources of one connection.
+struct Client {
+    slot: Mutex<Slot>,
+    /// Its place in the lobby, until a request of it is allowed.
+    seat: Mutex<Option<Seat>>,
+    /// Ends the connection at once.
+    cut_off: CancellationToken,
+    /// Set when the connection turns into a trunk.
+    trunk: Mutex<Option<OnUpgrade>>,
+}
+
+impl Client {
+    fn new(slot: Slot, lobby: Option<&Lobby>) -> Arc<Client> {
+        let cut_off = CancellationToken::new();
+        Arc::new(Client {
+            slot: Mutex::new(slot),
+            seat: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
+            cut_off,
+            trunk: Mutex::default(),
+        })
+    }
+}
+
+impl Connections {
+    /// Serves a client of the port.
+    pub(super) async fn serve_tcp(self: Arc<Self>, slot: Slot, tcp: TcpStream, from: SocketAddr) {
+        let strangers = &self.guards.strangers;
+        if strangers.is_barred(from.ip(), Instant::now()) {
+            return;
+        }
+        let client = Client::new(slot, self.is_guarded().then_some(&self.lobby));
+        let serving = self.admit_and_serve(&client, tcp, from);
+        client.cut_off.run_until_cancelled(serving).await;
+        if client.seat.lock().is_some() {
+            strangers.note_failure(from.ip(), Instant::now());
+        }
+    }
+
+    /// Serves a client of the Unix socket.
+    pub(super) async fn serve_local(self: Arc<Self>, slot: Slot, unix: UnixStream) {
+        let client = Client::new(slot, None);
+        let serving = self.serve(client.clone(), admit_local(unix));
+        client.cut_off.run_until_cancelled(serving).await;
+    }
+
+    fn is_guarded(&self) -> bool {
+        self.security
+            .as_ref()
+            .is_some_and(|security| !security.allows_plaintext())
+    }
+
+    async fn admit_and_serve(
+        self: &Arc<Self>,
+        client: &Arc<Client>,
+        tcp: TcpStream,
+        from: SocketAddr,
+    ) {
+        let admitting = admit(tcp, from.ip(), self.security.as_ref());
+        let admitted = tokio::select! {
+            admitted = admitting => admitted,
+            () = tokio::time::sleep(HEADER_TIMEOUT) => return,
+            () = self.closing.cancelled() => return,
+        };
+        match admitted {
+            Ok(admitted) => {
+                if admitted.origin.is_node() {
+                    self.guards.strangers.note_node(from.ip());
+                }
+                self.serve(client.clone(), admitted).await;
+            }
+            // The other end reports the reason. Strangers must not fill this node's log.
+            Err(error) => tracing::debug!(%from, %error, "handshake failed"),
+        }
+    }
+
+    /// Answers requests until the connection ends.
+    async fn serve(self: &Arc<Self>, client: Arc<Client>, admitted: Admitted) {
+        let origin = admitted.origin;
+        let max_head_len = match self.is_guarded() && !origin.is_node() {
+            true => MAX_CLIENT_HEAD_LEN,
+            false => MAX_HEAD_LEN,
+        };
+        let service = self.service(client.clone(), origin.clone());
+        let io = TokioIo::new(admitted.stream);
+        if admitted.is_http2 {
+            let http = http2::Builder::new(TokioExecutor::new())
+                .timer(TokioTimer::new())
+                .max_concurrent_streams(MAX_STREAMS)
+                .keep_alive_interval(PING)
+                .serve_connection(io, service);
+            self.run(http, |http| http.graceful_shutdown()).await;
+        } else {
+            let http = http1_builder(max_head_len)
+                .serve_connection(io, service)
+                .with_upgrades();
+            self.run(http, |http| http.graceful_shutdown()).await;
+        }
+        let upgrade = client.trunk.lock().take();
+        if let Some(upgrade) = upgrade {
+            let serve_pipe = |slot, pipe| self.clone().serve_pipe(slot, pipe, origin.clone());
+            let (slots, retired) = (&self.forwarding, outdated(&origin));
+            trunk::serve(upgrade, slots, serve_pipe, retired, &self.closing).await;
+        }
+    }
+
+    /// Serves one pipe of a trunk. A shutdown does not close it: its request is on the way, and
+    /// the other node could not tell whether that was done.
+    async fn serve_pipe(self: Arc<Self>, slot: Slot, pipe: Pipe, origin: Origin) {
+        let client = Client::new(slot, None);
+        let http = http1_builder(MAX_HEAD_LEN)
+            .serve_connection(TokioIo::new(pipe), self.service(client.clone(), origin))
+            .with_upgrades();
+        // The other node reports a failure.
+        let _ = client.cut_off.run_until_cancelled(http).await;
+    }
+
+    fn service(
+        self: &Arc<Self>,
+        client: Arc<Client>,
+        origin: Origin,
+    ) -> impl HttpService<Incoming, ResBody = Body, Error = Infallible, Future: Send + 'static> + use<>
+    {
+        let this = self.clone();
+        service_fn(move |request| {
+            let (this, client, origin) = (this.clone(), client.clone(), origin.clone());
+            async move { Ok(this.answer(&client, &origin, request).await) }
+        })
+    }
+
+    async fn run<F: Future<Output = hyper::Result<()>>>(&self, http: F, end: impl Fn(Pin<&mut F>)) {
+        let mut http = pin!(http);
+        let result = tokio::select! {
+            result = &mut http => result,
+            () = self.closing.cancelled() => {
+                end(http.as_mut());
+                http.await
+            }
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, "connection ended");
+        }
+    }
+
+    async fn answer(
+        &self,
+        client: &Client,
+        origin: &Origin,
+        mut request: Request<Incoming>,
+    ) -> Response {
+        let Client {
+            slot,
+            seat,
+            cut_off,
+            ..
+        } = client;
+        if self.is_guarded()
+            && let Err(refusal) = access::check(&self.routes, origin, &mut request)
+        {
+            return as_last(refusal.into_response());
+        }
+        *seat.lock() = None;
+        let forwarded = self.forwarded.as_ref();
+        let response = match forwarded.filter(|forwarded| forwarded.takes(request.headers())) {
+            Some(_) if !move_to(&self.forwarding, slot) => no_room(),
+            Some(forwarded) => forwarded.handle(request).await,
+            None => {
+                if let Err(refusal) = browsers::check(&self.names, origin, &request) {
+                    return as_last(refusal.into_response());
+                }
+                if let Some((response, upgrade)) = trunk::accept(&mut request) {
+                    *client.trunk.lock() = Some(upgrade);
+                    return response;
+                }
+                let limits = match origin.is_node() {
+                    true => &self.guards.of_nodes,
+                    false => &self.guards.of_clients,
+                };
+                let request = request.map(Body::new);
+                let serving = limits.serve(&self.routes, self.router.clone(), request, cut_off);
+                serving
+                    .await
+                    .unwrap_or_else(|refusal| as_last(refusal.into_response()))
+            }
+        };
+        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        match origin {
+            Origin::Tls(session) if !is_upgrade && session.is_outdated() => as_last(response),
+            _ => response,
+        }
+    }
+}
+
+fn http1_builder(max_head_len: usize) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_headers(MAX_HEADERS)
+        .max_buf_size(max_head_len)
+        .preserve_header_case(true);
+    builder
+}
+
+/// Ends once a connection rests on a secret that is being replaced.
+async fn outdated(origin: &Origin) {
+    let Origin::Tls(session) = origin else {
+        return std::future::pending().await;
+    };
+    while !session.is_outdated() {
+        tokio::time::sleep(OUTDATED).await;
+    }
+}
+
+/// Gives a connection a slot of another kind for its own, unless it has one or there is none.
+fn move_to(kind: &Arc<Semaphore>, slot: &Mutex<Slot>) -> bool {
+    let mut slot = slot.lock();
+    if !Arc::ptr_eq(slot.semaphore(), kind) {
+        let Ok(other) = kind.clone().try_acquire_owned() else {
+            return false;
+        };
+        *slot = other;
+    }
+    true
+}
+
+fn no_room() -> Response {
+    let what = "it answers as many forwarded requests as it can; nothing of this one was done";
+    let mut response = NodeError::NotReady(what.to_owned()).into_response();
+    response
+        .headers_mut()
+        .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    as_last(response)
+}

@@ -1,0 +1,652 @@
+//! `GET /v1/status`: the cluster as the node that is asked sees it right now.
+//!
+//! The node asks every node it knows of, once and in parallel, for [`NodeStatus`] (`GET
+//! /v1/status?only=node`), and puts the answers together. A node that does not answer is a row that
+//! says so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::response::{IntoResponse, Response};
+use cost::usage::Usage;
+use serde::{Deserialize, Serialize};
+
+use super::backup::BackupStatus;
+use super::cluster::{Answering, Peer};
+use super::error::NodeError;
+use super::findings::{Checkup, Finding};
+use super::routes::{Kind, Need, Route, Table};
+use super::summary::{Choice, Counters, DbCounts, Pick};
+use super::verdict::Verdict;
+use litefs_base::illness::{HeldOutput, Illness};
+
+/// How the primary is found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LeaseType {
+    /// The configuration names it.
+    Static,
+    /// The candidates elect it.
+    Raft,
+}
+
+/// How a node guards its port.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Protection {
+    /// It has no secret, or is of a version without TLS.
+    #[default]
+    Open,
+    /// It has a secret, and still accepts everything without TLS.
+    Mixed,
+    /// It asks for a certificate or a token.
+    Tls,
+}
+
+impl Protection {
+    /// Returns the protection of the node that uses this dialer.
+    pub fn of(dialer: &litefs_net::Dialer) -> Protection {
+        match dialer.security() {
+            None => Protection::Open,
+            Some(security) if security.allows_plaintext() => Protection::Mixed,
+            Some(_) => Protection::Tls,
+        }
+    }
+
+    /// Says what is open to whom, and which line closes it.
+    #[must_use]
+    pub fn warning(self) -> Option<String> {
+        let remedy = match self {
+            Protection::Open => "add `security: {secret-file: PATH}` to litefs.yml",
+            Protection::Mixed => "remove security.allow-plaintext once all nodes have the secret",
+            Protection::Tls => return None,
+        };
+        Some(format!(
+            "everybody who reaches it can read and replace all databases; {remedy} \
+             (docs/operate/security.md)"
+        ))
+    }
+}
+
+/// The warning of `litefs status` and of the log for a cluster of two voters.
+pub const TWO_VOTERS: &str = "this cluster has two voters, so writes stop whenever either is down: \
+    add a third candidate, or a witness (lease.witness: true)";
+
+/// The warning of `litefs status` and of the log for candidates that have no vote.
+#[must_use]
+pub fn without_vote(names: &[String], voter_count: usize) -> String {
+    let (names, all) = (names.join(", "), voter_count + names.len());
+    format!(
+        "only {voter_count} of {all} candidates vote; without a vote: {names}. A candidate gets \
+         its vote once it has caught up; if it does not, see its log and that of the primary"
+    )
+}
+
+/// The warning of `litefs status` and of the log for voters that do not answer.
+#[must_use]
+pub fn silent_voters_warning(names: &str, margin: i64) -> String {
+    let margin = match margin {
+        ..0 => "too few voters are well".to_owned(),
+        0 => "writes stop if one more fails".to_owned(),
+        _ => format!("{margin} more may fail"),
+    };
+    format!(
+        "voters do not answer: {names}; {margin}. Start them again, or start a new node: it takes \
+         the vote of a silent one"
+    )
+}
+
+/// Says what to do about a node of another cluster. The counts are of databases.
+#[must_use]
+pub fn two_clusters(theirs: &str, their_count: u64, own_count: u64) -> String {
+    let remedy = match (their_count, own_count) {
+        (0, 1..) => "give that node an empty data directory",
+        (1.., 0) => "give this node an empty data directory, and leave that one as it is",
+        _ => {
+            "keep the one whose data you need. Export the databases of the other, and only then \
+             give its nodes empty data directories"
+        }
+    };
+    format!(
+        "it belongs to cluster {theirs} and has {their_count} databases; this node is of another \
+         cluster and has {own_count}. If the two clusters are meant to be apart, correct \
+         lease.peers. If not, {remedy}"
+    )
+}
+
+/// The warning of `litefs status` and of the log for a `lease.ttl` that is too short.
+#[must_use]
+pub fn ttl_too_short(ttl: Duration, needed: Duration) -> String {
+    let (ttl, needed) = (ttl.as_millis(), needed.as_millis());
+    format!(
+        "lease.ttl is {ttl}ms, and the round trips and stalls between the voters need {needed}ms: \
+         remove lease.ttl, so that the lease follows them, or raise it"
+    )
+}
+
+/// Returns a node's name for people.
+pub fn label(node: &Peer) -> String {
+    match (node.hostname.is_empty(), node.url.is_empty()) {
+        (true, _) => node.url.clone(),
+        (false, true) => node.hostname.clone(),
+        (false, false) => format!("{} ({})", node.hostname, node.url),
+    }
+}
+
+/// The length of a node's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LeaseLength {
+    /// The lease that the node asks for as the primary, in milliseconds.
+    pub ms: u64,
+    /// The lease that it would need, if its `lease.ttl` is too short.
+    pub needed_ms: Option<u64>,
+}
+
+/// Asks a node for its own status only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeStatus {
+    /// How the primary is found.
+    pub lease: LeaseType,
+    /// Identity of the cluster, if it has joined one.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: Option<String>,
+    /// The node.
+    pub node: Peer,
+    /// Of its program.
+    pub version: String,
+    /// How it guards its port.
+    #[serde(default)]
+    pub protection: Protection,
+    /// Whether it takes writes.
+    pub is_primary: bool,
+    /// Whether it may be elected.
+    pub candidate: bool,
+    /// Whether it votes without storing databases.
+    #[serde(default)]
+    pub is_witness: bool,
+    /// Its lease, if it takes part in elections.
+    #[serde(default)]
+    pub lease_length: Option<LeaseLength>,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
+    /// Why it cannot respond, if it holds the output of its programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_output: Option<HeldOutput>,
+    /// Whether it drains before a stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_draining: bool,
+    /// Newest epoch it knows of.
+    pub epoch: u64,
+    /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
+    pub lag_ms: Option<u64>,
+    /// When commits return, as the cluster agreed.
+    pub durability: Option<String>,
+    /// The same for single databases that have their own setting.
+    #[serde(default)]
+    pub database_durability: BTreeMap<String, String>,
+    /// Whether a command has set the cluster's durability to `async`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_async_chosen: bool,
+    /// The history number, for `/v1/wait?confirmed=true`. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<u64>,
+    /// The region whose voters are to have the primary's role; empty: none.
+    #[serde(default)]
+    pub preferred_region: String,
+    /// Members that vote.
+    #[serde(default)]
+    pub voters: Vec<Peer>,
+    /// Members that do not vote.
+    #[serde(default)]
+    pub learners: Vec<Peer>,
+    /// Whether voters are being changed: until that is done, it takes a majority of the old ones
+    /// too.
+    #[serde(default)]
+    pub is_changing: bool,
+    /// Its databases.
+    pub databases: Vec<DbStanding>,
+    /// Of the primary: databases whose commits should wait and do not, until the programs that have
+    /// them open open them again.
+    #[serde(default)]
+    pub unheld: Vec<String>,
+    /// Databases that were copied to it while another was the primary, and that no other node has.
+    #[serde(default)]
+    pub local: Vec<String>,
+    /// Names of databases that a file has there which is not replicated: SQLite cannot read it, or
+    /// it is a part of a database.
+    #[serde(default)]
+    pub replaced: Vec<String>,
+    /// Databases with pages that are damaged on its disk and not healed yet, and how many.
+    #[serde(default)]
+    pub damaged: BTreeMap<String, usize>,
+    /// Other paths in its mount that are not replicated, each with the cause and the remedy.
+    #[serde(default)]
+    pub unreplicated: BTreeMap<String, String>,
+    /// Who follows it, or did a moment ago.
+    #[serde(default)]
+    pub replicas: Vec<ReplicaSeen>,
+    /// Of the primary: warnings about other clusters and other primaries among its peers.
+    #[serde(default)]
+    pub rivals: Vec<String>,
+    /// What `litefs doctor` has found on it. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkup: Option<Checkup>,
+    /// Of the primary: its backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    /// For how long it has been ill, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ill_for_ms: Option<u64>,
+    /// The free space on the disk of its `data.dir`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
+    /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged: Option<Vec<DbDiverged>>,
+    /// How long ago it last heard a primary or was one, in milliseconds. The primary tells how long
+    /// ago it heard its predecessor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary_heard_ms_ago: Option<u64>,
+    /// Of the primary: how long ago each member last responded in this epoch, by id.
+    #[serde(default)]
+    pub members_heard_ms_ago: BTreeMap<String, u64>,
+    /// With `detail=usage`: its machine and its counters. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
+    /// How many databases it has, if `databases` lacks some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_count: Option<usize>,
+    /// With `detail=summary`: what it has counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counters: Option<Counters>,
+}
+
+/// The diverged transactions of one database that a node keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DbDiverged {
+    /// The name of the database.
+    pub database: String,
+    /// Its entries in `litefs lost list`.
+    pub entry_count: u64,
+    /// The most transactions that were lost, if every entry knows that.
+    pub tx_count: Option<u64>,
+    /// Whether exactly so many were lost.
+    #[serde(default)]
+    pub is_exact: bool,
+    /// When the node saved the oldest entry, in milliseconds since 1970.
+    pub since_ms: Option<i64>,
+}
+
+/// A database on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DbStanding {
+    /// Its name.
+    pub name: String,
+    /// TXID and checksum, as in the `-pos` file.
+    pub pos: String,
+    /// When its last transaction was committed, by the primary's clock, in milliseconds since 1970;
+    /// 0 if unknown.
+    #[serde(default)]
+    pub committed_ms: i64,
+}
+
+/// A replica as the node that it follows sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaSeen {
+    /// Its identity, 16 hex digits.
+    pub id: String,
+    /// Its host name.
+    pub hostname: String,
+    /// Whether it follows now.
+    pub is_connected: bool,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
+    /// Whether it drains before a stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_draining: bool,
+    /// How long ago it was last heard.
+    pub heard_ms_ago: u64,
+    /// The round trip to it, in milliseconds.
+    #[serde(default)]
+    pub round_trip_ms: Option<u64>,
+    /// What it has acknowledged.
+    pub databases: Vec<DbStanding>,
+}
+
+/// What a node is in its cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeRole {
+    /// It takes writes.
+    Primary,
+    /// It votes, and may be elected.
+    Voter,
+    /// It follows: not a candidate, or not level yet.
+    Follower,
+    /// The node that was asked gets no answer from it.
+    #[default]
+    Unreachable,
+    /// It answers, and belongs to another cluster.
+    Stranger,
+}
+
+impl NodeRole {
+    /// The word for it.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NodeRole::Primary => "primary",
+            NodeRole::Voter => "voter",
+            NodeRole::Follower => "follower",
+            NodeRole::Unreachable => "unreachable",
+            NodeRole::Stranger => "stranger",
+        }
+    }
+}
+
+/// Answer of `GET /v1/status`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// How the cluster is. It is missing with `detail=nodes`, and from release 0d54981.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
+    /// When the node that was asked made this report, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<i64>,
+    /// Without a primary: how long ago any node that responds last heard one, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary_heard_ms_ago: Option<u64>,
+    /// How the primary is found.
+    pub lease: LeaseType,
+    /// Identity of the cluster, if the node has joined one.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: Option<String>,
+    /// Newest epoch that was heard of.
+    pub epoch: u64,
+    /// When commits return; of a static lease nothing: at once.
+    pub durability: Option<String>,
+    /// The region whose voters are to have the primary's role; empty: none.
+    pub preferred_region: String,
+    /// Whether voters are being changed: until that is done, it takes a majority of the old ones
+    /// too.
+    pub is_changing: bool,
+    /// Databases whose commits should wait for other nodes and do not, until the programs that have
+    /// them open open them again.
+    pub unheld: Vec<String>,
+    /// Addresses in `lease.peers` that are not those of members, and do not answer.
+    #[serde(default)]
+    pub silent_peers: Vec<String>,
+    /// When the incidents of the last day began, newest first, as far as this node has heard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidents_ms: Vec<i64>,
+    /// How many more voters may fail before no majority is left; negative without a majority.
+    /// Nothing with a static lease.
+    #[serde(default)]
+    pub failure_tolerance: Option<i64>,
+    /// Former members that left or fell silent. They join again by themselves.
+    #[serde(default)]
+    pub departed: Vec<Peer>,
+    /// Warnings about other clusters and other primaries among the primary's peers.
+    #[serde(default)]
+    pub rivals: Vec<String>,
+    /// The findings of `litefs doctor`. Release 0d54981 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Vec<Finding>>,
+    /// The primary's backup, if it makes one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    /// The node that was asked.
+    pub asked: String,
+    /// The primary, if one answers.
+    pub primary: Option<String>,
+    /// All nodes.
+    pub nodes: Vec<NodeRow>,
+    /// All databases, or with `detail=summary` some.
+    pub databases: Vec<DbRow>,
+    /// With `detail=summary`: how many there are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_counts: Option<DbCounts>,
+}
+
+impl Status {
+    /// Returns whether the cluster or any of its databases uses the durability level `level`.
+    pub fn uses(&self, level: &str) -> bool {
+        let of_databases = self.databases.iter().map(|db| &db.durability);
+        (of_databases.chain([&self.durability])).any(|used| used.as_deref() == Some(level))
+    }
+}
+
+/// A node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRow {
+    /// Its identity, address and settings; what is not known is empty.
+    #[serde(flatten)]
+    pub node: Peer,
+    /// Its description.
+    pub role: NodeRole,
+    /// Whether it votes, also while it cannot be reached.
+    pub votes: bool,
+    /// Whether it is a member without a vote, which gets one when it is needed.
+    #[serde(default)]
+    pub stands_by: bool,
+    /// Whether it votes without storing databases.
+    #[serde(default)]
+    pub is_witness: bool,
+    /// Whether it says that it may be elected.
+    #[serde(default)]
+    pub candidate: bool,
+    /// Its lease, if it takes part in elections and was asked.
+    #[serde(default)]
+    pub lease_length: Option<LeaseLength>,
+    /// The round trip from the node that was asked, in milliseconds.
+    #[serde(default)]
+    pub round_trip_ms: Option<u64>,
+    /// The same from the primary, for a node that only the primary knows. A summary has it for all.
+    #[serde(default)]
+    pub primary_round_trip_ms: Option<u64>,
+    /// Of its program.
+    pub version: Option<String>,
+    /// How it guards its port, if it was asked.
+    #[serde(default)]
+    pub protection: Option<Protection>,
+    /// How old its state is at most, in milliseconds.
+    pub lag_ms: Option<u64>,
+    /// Why it is ill, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub illness: Option<Illness>,
+    /// Why it cannot respond, if it holds the output of its programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_output: Option<HeldOutput>,
+    /// Whether it drains before a stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_draining: bool,
+    /// Why it is unreachable or a stranger.
+    pub error: Option<String>,
+    /// Databases that were copied to it while another was the primary, and that no other node has.
+    #[serde(default)]
+    pub local: Vec<String>,
+    /// Names of databases that a file has there which is not replicated: SQLite cannot read it, or
+    /// it is a part of a database.
+    #[serde(default)]
+    pub replaced: Vec<String>,
+    /// Databases with pages that are damaged on its disk and not healed yet, and how many.
+    #[serde(default)]
+    pub damaged: BTreeMap<String, usize>,
+    /// Other paths in its mount that are not replicated, each with the cause and the remedy.
+    #[serde(default)]
+    pub unreplicated: BTreeMap<String, String>,
+    /// For how long it has been ill, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ill_for_ms: Option<u64>,
+    /// The free space on the disk of its `data.dir`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
+    /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged: Option<Vec<DbDiverged>>,
+    /// With `detail=usage`: its machine and its counters, if it tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
+    /// Of an unreachable node: how long ago the primary last heard it, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heard_ms_ago: Option<u64>,
+    /// With `detail=summary`: what it has counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counters: Option<Counters>,
+}
+
+/// A database on all nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DbRow {
+    /// Its name.
+    pub name: String,
+    /// When commits of it return.
+    pub durability: Option<String>,
+    /// Where it is, in the order of the nodes.
+    pub copies: Vec<DbCopy>,
+}
+
+/// A database on one node, held against the primary's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DbCopy {
+    /// Identity of the node.
+    pub node: String,
+    /// Its host name.
+    pub hostname: String,
+    /// TXID and checksum; nothing if the node does not have the database.
+    pub pos: Option<String>,
+    /// Transactions that the primary has and the node does not, if a primary answers.
+    pub behind: Option<u64>,
+    /// The same in milliseconds: how old its state of this database is at most.
+    pub lag_ms: Option<u64>,
+    /// At the same TXID with other contents.
+    pub differs: bool,
+}
+
+/// How much a status tells: the query's `detail`. Release 0d54981 always tells the usual.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Detail {
+    /// No databases and no findings, which is quick however many databases there are.
+    Nodes,
+    /// The same, with the counters from which `litefs cost` predicts.
+    Usage,
+    /// No findings.
+    Databases,
+    /// Each node first repeats all checks of `litefs doctor`.
+    Checked,
+    /// The usual with few databases, and with counters: see [`super::summary`].
+    Summary,
+    /// The nodes, the databases, and recent findings.
+    #[default]
+    #[serde(other)]
+    Usual,
+}
+
+impl Detail {
+    /// Returns whether the status lists the databases.
+    #[must_use]
+    pub fn has_databases(self) -> bool {
+        !matches!(self, Detail::Nodes | Detail::Usage)
+    }
+
+    /// Returns its part of a query.
+    #[must_use]
+    pub fn query(self) -> &'static str {
+        match self {
+            Detail::Nodes => "detail=nodes",
+            Detail::Usage => "detail=usage",
+            Detail::Databases => "detail=databases",
+            Detail::Checked => "detail=checked",
+            Detail::Summary => "detail=summary",
+            Detail::Usual => "detail=usual",
+        }
+    }
+}
+
+/// What the route needs of a node.
+pub trait StatusApi: Send + Sync + 'static {
+    /// Says what this node knows by itself.
+    fn node_status(&self, detail: Detail) -> Answering<'_, NodeStatus>;
+    /// Asks the others too.
+    fn status(&self, detail: Detail) -> Answering<'_, Status>;
+    /// Makes a summary, which lists databases whose name contains `text`.
+    fn summary(&self, text: String) -> Answering<'_, Status>;
+    /// Chooses the databases of a summary.
+    fn choice(&self, text: &str) -> Choice;
+    /// Returns this node's part of a summary.
+    fn picked_status(&self, pick: Pick) -> Answering<'_, NodeStatus>;
+}
+
+/// Declares the route.
+pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
+    let detail = "`databases` leaves the findings out, and `nodes` the databases too. With \
+                  `checked`, the nodes first repeat all checks of `litefs doctor`. `usage` is `nodes` \
+                  with the counters of `litefs cost`. `summary` has counters, few databases, and no \
+                  copies that have caught up";
+    let route = Route::get("/v1/status", Need::Observer, Kind::Report)
+        .does("asks all nodes for their state")
+        .see("operate/monitoring.md")
+        .optional("only", "`node` shows only this node's state")
+        .optional("detail", detail)
+        .optional(
+            "db",
+            "a summary lists only databases whose name contains this",
+        )
+        .optional(
+            "choice",
+            "for nodes: the primary chooses the databases of a summary",
+        )
+        .optional("pick", "for nodes: the databases of a summary")
+        .to(status);
+    Table::new(node, [route])
+}
+
+#[derive(Deserialize)]
+struct StatusQuery {
+    only: Option<String>,
+    #[serde(default)]
+    detail: Detail,
+    #[serde(default)]
+    db: String,
+    choice: Option<String>,
+    pick: Option<String>,
+}
+
+async fn status(
+    State(node): State<Arc<dyn StatusApi>>,
+    Query(query): Query<StatusQuery>,
+) -> Result<Response, NodeError> {
+    if query.db.len() > litefs_base::MAX_DB_NAME_LEN {
+        return Err(NodeError::BadValue {
+            what: "the parameter `db` is longer than any name of a database".to_owned(),
+            remedy: "search for a part of the name".to_owned(),
+        });
+    }
+    let pick = query.pick.map(|pick| serde_json::from_str(&pick));
+    let pick = pick.transpose().map_err(|_| NodeError::BadValue {
+        what: "the parameter `pick` is not a list of numbers".to_owned(),
+        remedy: "leave it out".to_owned(),
+    })?;
+    Ok(match (query.only.as_deref(), pick, query.detail) {
+        _ if query.choice.is_some() => Json(node.choice(&query.db)).into_response(),
+        (Some("node"), Some(pick), _) => Json(node.picked_status(pick).await?).into_response(),
+        (Some("node"), _, detail) => Json(node.node_status(detail).await?).into_response(),
+        (.., Detail::Summary) => Json(node.summary(query.db).await?).into_response(),
+        (.., detail) => Json(node.status(detail).await?).into_response(),
+    })
+}

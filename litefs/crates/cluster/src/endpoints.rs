@@ -1,0 +1,675 @@
+//! Implements the HTTP API for elections and membership.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::http::StatusCode;
+use consensus::View;
+
+use super::election::peers_of;
+use super::election::{Election, peer};
+use super::fence::write_reply;
+use super::identity::are_twins;
+use super::voters::Occasion;
+use litefs_api::NodeError;
+use litefs_api::client::{Client, ClientError};
+use litefs_api::cluster::{
+    Added, Answering, ClusterApi, FenceReply, FenceRequest, HELD, Invitation, JoinReply,
+    JoinRequest, Overview, Peer, parse_id, show_id,
+};
+use litefs_api::status::Detail;
+use litefs_config::NodeUrl;
+use litefs_decide::timing::ELECTION_NEWS;
+use litefs_store::identity::NEW_NODE;
+
+/// How long this node may take to apply an agreed setting.
+const SETTLE: Duration = Duration::from_millis(500);
+/// How long a promotion may take.
+const PROMOTE: Duration = Duration::from_secs(10);
+
+pub(crate) struct Cluster {
+    pub(crate) election: Arc<Election>,
+}
+
+fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
+    move |error| NodeError::NotReady(format!("{what}: {error:#}"))
+}
+
+fn another_cluster(node: &str, theirs: &str, ours: &str) -> NodeError {
+    NodeError::Conflict {
+        what: format!("{node} belongs to cluster {theirs}, but the request is from cluster {ours}"),
+        remedy: "two clusters are never merged: to move the node, export the databases that you \
+                 need from it, and start it on an empty data directory, with a node of the other \
+                 cluster in lease.peers"
+            .to_owned(),
+    }
+}
+
+/// Refuses a node that has a history of its own.
+fn check_may_join(found: &Overview, ours: &str, url: &str) -> Result<(), NodeError> {
+    let node = format!("{} at {url}", found.node.hostname);
+    match &found.cluster_id {
+        Some(theirs) if theirs != ours => Err(another_cluster(&node, theirs, ours)),
+        Some(_) => Ok(()),
+        None if found.database_count > 0 => Err(NodeError::Conflict {
+            what: format!(
+                "{node} has {} databases and belongs to no cluster",
+                found.database_count
+            ),
+            remedy: "export the databases that you need, and start it on an empty data directory"
+                .to_owned(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn raft_error(error: consensus::Error) -> NodeError {
+    match &error {
+        consensus::Error::NotLeader { leader, .. } => NodeError::NotPrimary {
+            primary: leader.as_ref().map(|(_, member)| member.hostname.clone()),
+        },
+        consensus::Error::NoQuorum | consensus::Error::ChangeInProgress => {
+            NodeError::NotReady(litefs_base::chain(&error))
+        }
+        _ => NodeError::conflict(litefs_base::chain(&error), "see `litefs status`"),
+    }
+}
+
+impl Cluster {
+    fn check_primary(&self) -> Result<(), NodeError> {
+        match self.election.ports.node.is_primary() {
+            true => Ok(()),
+            false => Err(NodeError::NotPrimary {
+                primary: self.election.ports.lag.primary_hostname(),
+            }),
+        }
+    }
+
+    /// Refuses a removal after which no majority could be reached. Raft could not finish it: the
+    /// members that remain have to agree to it themselves, so there is nothing that could be
+    /// forced.
+    async fn check_majority_without(&self, node: u64, view: &View) -> Result<(), NodeError> {
+        if !view.voters.contains_key(&node) {
+            return Ok(());
+        }
+        let election = &self.election;
+        let rest = view.voters.iter().filter(|(id, _)| **id != node);
+        let asked = rest.map(|(id, member)| async {
+            let is_here = *id == election.node_id();
+            let answers = is_here
+                || election
+                    .peers
+                    .status(&member.url, Detail::Nodes)
+                    .await
+                    .is_ok();
+            (format!("{} ({})", member.hostname, member.url), answers)
+        });
+        let rest = futures_util::future::join_all(asked).await;
+        let silent: Vec<&str> = rest
+            .iter()
+            .filter(|(_, answers)| !answers)
+            .map(|(name, _)| name.as_str())
+            .collect();
+        let reached = rest.len() - silent.len();
+        if reached * 2 > rest.len() {
+            return Ok(());
+        }
+        let what = match rest.len() {
+            0 => "it is the only voter".to_owned(),
+            all => format!(
+                "only {reached} of the {all} remaining voters can be reached, which is not a \
+                 majority: no answer from {}",
+                silent.join(", ")
+            ),
+        };
+        Err(NodeError::Conflict {
+            what: format!("node {} cannot be removed: {what}", show_id(node)),
+            remedy: match rest.len() {
+                0 => "stop it; a cluster ends with its last node".to_owned(),
+                _ => "start those again, or remove them first".to_owned(),
+            },
+        })
+    }
+
+    /// Hands the role over, and has the new primary remove this node.
+    async fn leave_for_good(&self) -> Result<(), NodeError> {
+        let id = show_id(self.election.node_id());
+        let handed = self.election.hand_over(None).await;
+        let to = handed.map_err(|error| NodeError::Conflict {
+            what: format!("node {id} is the primary, and no other node takes over: {error:#}"),
+            remedy: "it stays a member; see `litefs status` and try again".to_owned(),
+        })?;
+        let failed = |why: String| NodeError::Conflict {
+            what: format!(
+                "{} is primary now, and did not remove node {id}: {why}",
+                to.hostname
+            ),
+            remedy: "try again".to_owned(),
+        };
+        let url = to
+            .url
+            .parse::<NodeUrl>()
+            .map_err(|e| failed(e.to_string()))?;
+        let client = Client::with_dialer(url, &self.election.ports.dialer);
+        let path = format!("/v1/cluster/remove?node={id}");
+        let deadline = tokio::time::Instant::now() + PROMOTE;
+        loop {
+            match tokio::time::timeout(PROMOTE, client.relay(&path)).await {
+                Ok(Ok(_)) => return Ok(()),
+                // It may not have opened writes yet.
+                Ok(Err(ClientError::Status { status, .. }))
+                    if status == StatusCode::SERVICE_UNAVAILABLE
+                        && tokio::time::Instant::now() < deadline => {}
+                Ok(Err(error)) => return Err(failed(litefs_base::chain(&error))),
+                Err(_) => return Err(failed("no answer in time".to_owned())),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Tells all members whether to refuse a node.
+    async fn mark(&self, node: u64, is_removed: bool) -> Result<(), NodeError> {
+        let cluster = &self.election.cluster;
+        let is_known = cluster.view().state.removed.contains(&node) == is_removed;
+        if is_known {
+            return Ok(());
+        }
+        let mark = consensus::Command::SetRemoved { node, is_removed };
+        cluster.propose(mark).await.map_err(raft_error)
+    }
+
+    /// Follows the node that takes an epoch over, so that the stream waits there when writes open.
+    /// If that node loses the election, Raft names another.
+    fn expect_primary(&self, request: &FenceRequest) {
+        let election = &self.election;
+        let view = election.peers.with_addresses(election.cluster.view());
+        let sender = view
+            .voters
+            .iter()
+            .find(|(id, _)| show_id(**id) == request.node);
+        if let Some((id, member)) = sender
+            && request.epoch >= view.epoch.max(election.ports.newest_epoch())
+            && view.leader.as_ref().is_none_or(|(leader, _)| leader == id)
+            && *id != election.node_id()
+            && !election.ports.node.is_primary()
+        {
+            election.follow_url(&member.url);
+        }
+    }
+
+    /// Refuses a node that has the id of a member which still runs elsewhere.
+    async fn check_is_no_copy(&self, found: &Overview, view: &View) -> Result<(), NodeError> {
+        let id = parse_id(&found.node.id)?;
+        let (name, url) = (&found.node.hostname, &found.node.url);
+        if view.state.expelled.contains(&id) {
+            let what = format!("`litefs cluster recover` has shut {name} at {url} out");
+            return Err(NodeError::conflict(what, NEW_NODE));
+        }
+        if are_twins(found, &self.overview()) {
+            let what = format!("{name} at {url} runs on a copy of the primary's data directory");
+            return Err(NodeError::conflict(what, NEW_NODE));
+        }
+        let Some(listed) = view.member(id) else {
+            return Ok(());
+        };
+        let checked = self.election.check_is_no_copy(found, listed).await;
+        checked.map_err(|error| NodeError::conflict(format!("{error:#}"), "then add it again"))
+    }
+
+    /// INV-COPY-1
+    fn check_is_settled(&self) -> Result<(), NodeError> {
+        match self.election.roster.identity.is_settled() {
+            true => Ok(()),
+            false => Err(NodeError::NotReady(
+                "this node has another address than before, and may be a copy".to_owned(),
+            )),
+        }
+    }
+
+    fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
+        self.check_is_settled()?;
+        match self.election.ports.cluster_id() {
+            Some(ours) if ours == cluster_id => Ok(()),
+            ours => Err(NodeError::Conflict {
+                what: format!(
+                    "this node belongs to cluster {}, the request to {cluster_id}",
+                    ours.as_deref().unwrap_or("none")
+                ),
+                remedy: "check lease.peers of both nodes".to_owned(),
+            }),
+        }
+    }
+}
+
+impl ClusterApi for Cluster {
+    fn overview(&self) -> Overview {
+        let election = &self.election;
+        let (view, node) = (election.cluster.view(), &election.ports.node);
+        let me = peer(election.node_id(), &election.me);
+        let is_primary = node.is_known_as_primary();
+        let primary = match &view.leader {
+            // The other nodes of a new cluster must find this one, to follow it and to vote.
+            _ if is_primary || node.is_founding() => Some(me.clone()),
+            Some((id, member)) if *id != election.node_id() => Some(peer(*id, member)),
+            _ => None,
+        };
+        Overview {
+            cluster_id: election.ports.cluster_id(),
+            node: me,
+            candidate: self.election.is_candidate(),
+            is_witness: election.is_witness(),
+            is_member: election.cluster.is_initialized(),
+            epoch: view.epoch,
+            accepted_epoch: election.ports.epochs.accepted(),
+            primary,
+            is_primary,
+            voters: peers_of(&view.voters),
+            learners: peers_of(&view.learners),
+            is_changing: view.voter_sets.len() > 1,
+            database_count: election.ports.database_count(),
+            unheld: match is_primary {
+                true => election.ports.unheld(),
+                false => Vec::new(),
+            },
+            peers: (!election.cluster.is_initialized())
+                .then(|| self.election.roster.joining.named()),
+            is_in_setup: is_primary && election.holds.any(),
+            illness: election.ports.condition().illness(),
+            is_draining: election.ports.condition().is_draining(),
+            adopted: super::bootstrap::adopted(&election.ports),
+            txid_sum: Some(super::bootstrap::progress(&election.ports).1),
+            process: Some(election.process()),
+            newcomers: election.newcomers().into_iter().map(show_id).collect(),
+            may_return: false,
+            knows_gated: true,
+        }
+    }
+
+    fn may_return(&self, node: u64) -> bool {
+        self.election.cluster.view().state.may_return(node)
+    }
+
+    fn leave(&self, request: FenceRequest) -> Answering<'_, ()> {
+        Box::pin(async move {
+            self.check(&request.cluster_id)?;
+            self.check_primary()?;
+            let election = self.election.clone();
+            // A change of the voters goes on even if the node that asked has stopped.
+            let reviewing = tokio::spawn(async move {
+                let mut review = election.roster.review.lock().await;
+                (election.review_members(&mut review, Occasion::Leaving)).await
+            });
+            let reviewed = reviewing.await.map_err(|e| failed("leave")(e.into()))?;
+            reviewed.map_err(failed("leave"))
+        })
+    }
+
+    fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()> {
+        Box::pin(async move {
+            let election = &self.election;
+            let recovered = async {
+                match election.recover(self.overview(), &survivors).await? {
+                    Some(url) => election.peers.recover(&url, &survivors).await,
+                    None => Ok(()),
+                }
+            };
+            recovered.await.map_err(|error| NodeError::Conflict {
+                what: format!("the cluster is not recovered: {error:#}"),
+                remedy: "see `litefs status`".to_owned(),
+            })
+        })
+    }
+
+    fn raft(&self, request: Bytes) -> Answering<'_, Bytes> {
+        Box::pin(async move {
+            self.check_is_settled()?;
+            Ok(self.election.cluster.handle(request).await)
+        })
+    }
+
+    fn fence(&self, request: FenceRequest) -> Answering<'_, FenceReply> {
+        Box::pin(async move {
+            self.check(&request.cluster_id)?;
+            let election = self.election.clone();
+            let epoch = request.epoch;
+            // Raft must confirm the epoch. An epoch without an election would lock the cluster out.
+            let mut views = self.election.cluster.watch();
+            let is_seen = self.election.ports.newest_epoch() >= epoch;
+            let known = views.wait_for(|view| view.epoch >= epoch);
+            let patience = ELECTION_NEWS + election.peers.slack();
+            if !is_seen && tokio::time::timeout(patience, known).await.is_err() {
+                return Err(NodeError::NotReady(format!(
+                    "this node has not heard of an election in epoch {epoch}"
+                )));
+            }
+            let report = tokio::task::spawn_blocking(move || election.fence_here(epoch))
+                .await
+                .map_err(|e| failed("fence")(e.into()))?
+                .map_err(failed("fence"))?;
+            let winner = parse_id(&request.node).map(|id| self.election.name_of(id));
+            let winner = winner.unwrap_or_else(|_| request.node.clone());
+            tracing::info!(epoch, winner, "fenced for a new epoch");
+            self.expect_primary(&request);
+            let mut reply = write_reply(&report);
+            if self.election.is_witness() {
+                let note = self.election.ports.data_dir.witnessed();
+                reply.witnessed = Some(note.map_err(failed("fence"))?);
+            }
+            Ok(reply)
+        })
+    }
+
+    fn join(&self, request: JoinRequest) -> Answering<'_, JoinReply> {
+        Box::pin(async move { self.election.roster.joining.ask(&self.election, &request) })
+    }
+
+    fn add(&self, url: String) -> Answering<'_, Added> {
+        Box::pin(async move {
+            let election = &self.election;
+            self.check_primary()?;
+            let asked = election.peers.overview(&url).await;
+            let found = asked.map_err(|error| NodeError::Conflict {
+                what: format!("no node that elects its primary answers at {url}: {error:#}"),
+                remedy: "start `litefs mount` there with lease.type: raft, and check the address"
+                    .to_owned(),
+            })?;
+            let added = Added {
+                node: found.node.clone(),
+                is_candidate: found.candidate || found.is_witness,
+            };
+            let id = parse_id(&found.node.id)?;
+            let view = election.cluster.view();
+            self.check_is_no_copy(&found, &view).await?;
+            if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
+                return Ok(added);
+            }
+            let ours = election.ports.cluster_id().unwrap_or_default();
+            check_may_join(&found, &ours, &url)?;
+            // Its members will talk to it there.
+            let advertised = &found.node.url;
+            match election.peers.overview(advertised).await {
+                Ok(there) if there.node.id == found.node.id => {}
+                answer => {
+                    let instead = match answer {
+                        Ok(there) => format!("node {} answers", there.node.id),
+                        Err(error) => format!("nobody answers ({error:#})"),
+                    };
+                    return Err(NodeError::Conflict {
+                        what: format!(
+                            "the node at {url} says that it is reached at {advertised}, and from the primary {instead} there"
+                        ),
+                        remedy: "set lease.advertise-url in its litefs.yml to an address that all nodes reach, and restart it".to_owned(),
+                    });
+                }
+            }
+            self.mark(id, false).await?;
+            let invitation = Invitation {
+                cluster_id: ours,
+                url: election.me.url.clone(),
+            };
+            let invited = election.peers.invite(advertised, &invitation).await;
+            invited.map_err(|error| NodeError::Conflict {
+                what: format!("the node at {url} does not join: {error:#}"),
+                remedy: "see its log".to_owned(),
+            })?;
+            tracing::info!(
+                node = found.node.hostname,
+                url = advertised,
+                "told a node to join"
+            );
+            Ok(added)
+        })
+    }
+
+    fn invite(&self, invitation: Invitation) -> Result<(), NodeError> {
+        if let Some(ours) = self.election.ports.cluster_id()
+            && ours != invitation.cluster_id
+        {
+            return Err(another_cluster("this node", &ours, &invitation.cluster_id));
+        }
+        tracing::info!(
+            cluster = invitation.cluster_id,
+            by = invitation.url,
+            "told to join"
+        );
+        self.election.roster.joining.invited(invitation);
+        Ok(())
+    }
+
+    fn primary_elsewhere(&self) -> Option<String> {
+        let election = &self.election;
+        if election.ports.node.is_primary() {
+            return None;
+        }
+        // A node without a vote knows the primary only from its stream.
+        let led = election.cluster.view().leader;
+        match led.filter(|_| !election.is_outsider()) {
+            Some((id, leader)) => (id != election.node_id()).then_some(leader.url),
+            None => election.target.borrow().clone(),
+        }
+    }
+
+    fn remove(&self, node: u64) -> Answering<'_, ()> {
+        Box::pin(async move {
+            self.check_primary()?;
+            let view = self.election.cluster.view();
+            if !view.is_member(node) {
+                if view.state.departed.iter().any(|(id, _)| *id == node) {
+                    self.election.roster.joining.forget(node);
+                    return self.mark(node, true).await;
+                }
+                return Err(NodeError::Conflict {
+                    what: format!("node {} is not a member of this cluster", show_id(node)),
+                    remedy:
+                        "see `litefs cluster list`; a node without a vote needs no removal: stop it"
+                            .to_owned(),
+                });
+            }
+            self.check_majority_without(node, &view).await?;
+            if node == self.election.node_id() {
+                return self.leave_for_good().await;
+            }
+            self.mark(node, true).await?;
+            self.election.roster.joining.forget(node);
+            let (election, name) = (self.election.clone(), self.election.name_of(node));
+            // The removal goes on even if the client disconnects.
+            let removing = tokio::spawn(async move {
+                let _review = election.roster.review.lock().await;
+                let view = election.cluster.view();
+                if !view.is_member(node) {
+                    return Ok(()); // a review has dropped it meanwhile
+                }
+                if !view.voters.contains_key(&node) {
+                    return Ok(election.cluster.remove(node).await?);
+                }
+                let stay = view.voters.iter().filter(|(id, _)| **id != node);
+                let goal = stay.map(|(id, m)| (*id, m.url.clone())).collect();
+                let change = election.cluster.remove(node);
+                election.change_voters(goal, change).await
+            });
+            let removed = removing.await.map_err(|e| failed("remove")(e.into()))?;
+            removed.map_err(|error| match error.downcast::<consensus::Error>() {
+                Ok(error) => raft_error(error),
+                Err(error) => NodeError::Conflict {
+                    what: format!("{error:#}"),
+                    remedy: "see `litefs status`, and try again".to_owned(),
+                },
+            })?;
+            tracing::info!(node = name, id = show_id(node), "a node was removed");
+            Ok(())
+        })
+    }
+
+    fn opened(&self, request: FenceRequest) {
+        if self.check(&request.cluster_id).is_ok() {
+            self.expect_primary(&request);
+        }
+    }
+
+    fn accepted(&self, request: FenceRequest) {
+        if let Ok(id) = parse_id(&request.node)
+            && self.check(&request.cluster_id).is_ok()
+        {
+            self.election.quorum.accepted(id, request.epoch);
+        }
+    }
+
+    fn set_durability(
+        &self,
+        db: Option<String>,
+        value: Option<consensus::Durability>,
+    ) -> Answering<'_, Vec<String>> {
+        Box::pin(async move {
+            if value == Some(consensus::Durability::Gated) {
+                self.election.check_all_know_gated().await?;
+            }
+            let set = consensus::Command::SetDurability {
+                db: db.clone(),
+                value,
+            };
+            let mut views = self.election.cluster.watch();
+            let done = self.election.cluster.propose(set).await;
+            done.map_err(raft_error)?;
+            let is_known = views.wait_for(|view| match &db {
+                Some(db) => view.state.databases.get(db).copied() == value,
+                None => view.state.durability == value.unwrap_or_default(),
+            });
+            // A later request may have changed the setting again.
+            let _ = tokio::time::timeout(SETTLE, is_known).await;
+            // The promise of `gated` begins before the command returns.
+            if self.election.ports.node.is_primary() {
+                self.election.ports.switch_gates_on();
+            }
+            self.election.ports.warn_of_unheld();
+            Ok(self.election.ports.unheld())
+        })
+    }
+
+    fn set_preferred_region(&self, region: String) -> Answering<'_, ()> {
+        Box::pin(async move {
+            let cluster = &self.election.cluster;
+            let view = cluster.view();
+            let regions: BTreeSet<&str> = (view.voters.values().chain(view.learners.values()))
+                .map(|member| member.region.as_str())
+                .filter(|known| !known.is_empty())
+                .collect();
+            if !region.is_empty() && !regions.contains(region.as_str()) {
+                let known: Vec<&str> = regions.into_iter().collect();
+                return Err(NodeError::Conflict {
+                    what: format!("no voter is in region `{region}`"),
+                    remedy: match known.is_empty() {
+                        true => "set lease.region on the voters first".to_owned(),
+                        false => format!("name one of {}", known.join(", ")),
+                    },
+                });
+            }
+            let mut views = cluster.watch();
+            let set = consensus::Command::SetPreferredRegion(region.clone());
+            cluster.propose(set).await.map_err(raft_error)?;
+            let is_known = views.wait_for(|view| view.state.preferred_region == region);
+            // A later request may have changed the setting again.
+            let _ = tokio::time::timeout(SETTLE, is_known).await;
+            Ok(())
+        })
+    }
+
+    fn handoff(&self, to: Option<u64>) -> Answering<'_, Peer> {
+        Box::pin(async move {
+            self.check_primary()?;
+            match self.election.hand_over_unless_held(to).await {
+                Ok(Some(peer)) => Ok(peer),
+                Ok(None) => Err(NodeError::Conflict {
+                    what: format!(
+                        "handoff: {HELD}: the setup commands of `exec`, or `litefs run -promote`"
+                    ),
+                    remedy: "try again when it has ended".to_owned(),
+                }),
+                Err(error) => Err(NodeError::Conflict {
+                    what: format!("handoff: {error:#}"),
+                    remedy: match self.election.lease() {
+                        Some(_) => "this node stays the primary; see GET /v1/cluster and try again",
+                        None => "see `litefs status` for the current primary, and the log of the node that should have taken over",
+                    }
+                    .to_owned(),
+                }),
+            }
+        })
+    }
+
+    fn hold(&self) -> Answering<'_, Box<dyn Send>> {
+        Box::pin(async move {
+            // A handoff that has begun ends first, so the command sees its result.
+            let _no_handoff = self.election.roles.handing_over.lock().await;
+            Ok(Box::new(self.election.holds.take()) as Box<dyn Send>)
+        })
+    }
+
+    fn promote(&self) -> Answering<'_, Peer> {
+        Box::pin(async move {
+            let election = &self.election;
+            let me = peer(election.node_id(), &election.me);
+            if election.ports.node.is_primary() {
+                return Ok(me);
+            }
+            if election.is_witness() {
+                return Err(NodeError::Conflict {
+                    what: "a witness has no databases, and is never the primary".to_owned(),
+                    remedy: "promote a candidate".to_owned(),
+                });
+            }
+            if !election.roster.identity.is_settled() {
+                let what = "this node has a new address, and may run on a copy of a volume";
+                return Err(NodeError::conflict(what, "see its log"));
+            }
+            let view = election.cluster.view();
+            let id = election.node_id();
+            if !view.is_member(id) || !election.is_candidate() {
+                let remedy = match self.election.is_candidate() {
+                    true => "a node becomes a voter once it has caught up; see `litefs status`",
+                    false => "it has `lease.candidate: false`; promote a candidate",
+                };
+                let what = "this node does not vote in its cluster";
+                return Err(NodeError::conflict(what, remedy));
+            }
+            if election.ports.condition().is_draining() {
+                let remedy = "run `litefs drain --undo` first";
+                return Err(NodeError::conflict("this node drains", remedy));
+            }
+            // `litefs run -promote` holds the role. It may be the very program that keeps failing.
+            if !election.holds.any() {
+                election.ports.condition().pardon_programs();
+            }
+            if let Some(illness) = election.ports.condition().illness() {
+                let what = format!("this node is ill: {}", illness.why);
+                return Err(NodeError::conflict(what, illness.cause.remedy()));
+            }
+            let Some((_, leader)) = view.leader else {
+                return Err(NodeError::NotReady("no primary is known".to_owned()));
+            };
+            let patience = PROMOTE + election.roles.programs.handoff_delay();
+            let handed = election
+                .peers
+                .handoff(&leader.url, election.node_id(), patience)
+                .await;
+            handed.map_err(|error| match format!("{error:#}") {
+                why if why.contains(HELD) => NodeError::conflict(
+                    format!("{HELD}, on {}", leader.hostname),
+                    "try again when it has ended",
+                ),
+                why => NodeError::conflict(why, "see `litefs status`, and try again"),
+            })?;
+            let deadline = tokio::time::Instant::now() + PROMOTE;
+            while !election.ports.node.is_known_as_primary() {
+                if tokio::time::Instant::now() > deadline {
+                    return Err(NodeError::NotReady(
+                        "this node did not become the primary".to_owned(),
+                    ));
+                }
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+            Ok(me)
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Answers a fence: this node refuses older epochs, and reports its positions. `decide::fence` has
+//! the order of the steps.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use anyhow::Context;
+use consensus::NodeId;
+
+use super::election::Election;
+use litefs_api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
+use litefs_base::DbName;
+use litefs_db::range::Origin;
+use litefs_decide::choice::{Report, Standing};
+use litefs_decide::fence::Step;
+
+impl Election {
+    /// Ends older epochs on this node, and reports its positions. Blocks.
+    pub(super) fn fence_here(&self, epoch: u64) -> anyhow::Result<Report> {
+        let (ports, roles) = (&self.ports, &self.roles);
+        let (mut next, mut turn, mut report) = (Some(Step::FIRST), roles.turn(), None);
+        while let Some(step) = next {
+            match step {
+                Step::FinishLogged => self.finish_logged(),
+                Step::ReportAndSync => {
+                    report = Some(self.report());
+                    ports.store.sync_logs()?;
+                }
+                Step::RecordEpoch => ports.observe_epoch(epoch)?,
+                Step::Demote(patience) => {
+                    let left = roles.demote(turn, patience);
+                    roles
+                        .has_old_writers
+                        .store(!left.is_empty(), Ordering::Release);
+                }
+                Step::EndBorrowing(patience) => {
+                    if let Some(loans) = roles.loans.get() {
+                        loans.end_borrowing(patience);
+                    }
+                }
+                Step::Report => report = Some(self.report()),
+            }
+            turn = roles.turn(); // before the role is read (INV-ROLE-8)
+            next = step.next(epoch, || *ports.epochs.seen.read(), ports.primary_epoch());
+        }
+        report.context("the fence ended without a report")
+    }
+
+    fn finish_logged(&self) {
+        let seen = self.ports.newest_epoch();
+        for db in self.ports.store.all() {
+            if let Err(error) = db.replica().finish_logged(seen) {
+                tracing::warn!(db = %db.name(), error = litefs_base::chain(&error), "the files are behind the log");
+            }
+        }
+    }
+
+    fn report(&self) -> Report {
+        let mut is_damaged = self.ports.store.has_broken();
+        let accepted = self.ports.epochs.accepted();
+        let databases = self.ports.store.all().into_iter().filter_map(|db| {
+            // The winner may need a snapshot with the queue. If this fails, the log still has it.
+            let _ = db.replica().show_all();
+            db.history().disown_loans_before(self.ports.newest_epoch());
+            let pos = db.sound_pos();
+            is_damaged |= pos.is_none();
+            let epoch = db
+                .log()
+                .end()
+                .map_or(0, |end| match pos == Some(end.pos()) {
+                    true => end.epoch,
+                    // The log belongs to a snapshot that is not in the files.
+                    false => end.epoch.min(accepted),
+                });
+            let pos = pos?;
+            let standing = Standing {
+                pos,
+                epoch,
+                made_in: db.history().epoch_at(pos.txid),
+                disowned_after: db.history().disowned_after(pos.txid),
+                is_awaited: db.gate().is_ahead(),
+                committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
+            };
+            (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
+        });
+        let mut databases: BTreeMap<DbName, Standing> = databases.collect();
+        for (name, ended) in self.ports.store.all_ended() {
+            let (pos, epoch) = (ended.pos, ended.epoch);
+            databases.entry(name).or_insert(Standing::new(pos, epoch));
+        }
+        Report {
+            node: self.node_id(),
+            accepted_epoch: accepted,
+            databases,
+            is_damaged,
+        }
+    }
+}
+
+pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Report> {
+    let node = parse_id(&reply.node)?;
+    anyhow::ensure!(
+        node == id,
+        "node {} answered for node {}",
+        reply.node,
+        show_id(id)
+    );
+    let databases = reply.databases.iter().map(|db| {
+        let standing = Standing {
+            made_in: db.made_in,
+            disowned_after: db.disowned_after.map(ltx::Txid),
+            ..Standing::new(db.pos.parse()?, db.epoch)
+        };
+        Ok((db.name.parse()?, standing))
+    });
+    Ok(Report {
+        node,
+        accepted_epoch: reply.accepted_epoch,
+        databases: databases.collect::<anyhow::Result<_>>()?,
+        is_damaged: reply.is_damaged,
+    })
+}
+
+pub(crate) fn write_reply(report: &Report) -> FenceReply {
+    FenceReply {
+        node: show_id(report.node),
+        accepted_epoch: report.accepted_epoch,
+        databases: report
+            .databases
+            .iter()
+            .map(|(name, standing)| StandingText {
+                name: name.to_string(),
+                pos: standing.pos.to_string(),
+                epoch: standing.epoch,
+                made_in: standing.made_in,
+                disowned_after: standing.disowned_after.map(|txid| txid.0),
+                committed_ms: standing.committed_ms,
+            })
+            .collect(),
+        is_damaged: report.is_damaged,
+        witnessed: None,
+    }
+}

@@ -1,0 +1,183 @@
+//! The primary's own part in confirming the commits of gated databases (`db::gating`).
+//!
+//! It switches the gates as the cluster's settings say, and syncs the logs. All commits that are
+//! logged during one sync share the next. `quorum` counts the acknowledgements.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use consensus::{Durability, View};
+use futures_util::future::OptionFuture;
+
+use crate::election::Election;
+use litefs_api::NodeError;
+use litefs_base::complaint::is_news;
+use litefs_base::{Changes, DbName, chain, parallel};
+use litefs_db::{CommitWait, Db, DbError};
+use litefs_decide::epochs;
+
+/// When a database is tried again whose disk has failed, or whose gate is on its way off.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// The facts whose change makes the confirmer look at all databases.
+#[derive(Debug, Default, PartialEq)]
+struct Circumstances {
+    primary_epoch: Option<u64>,
+    is_current: bool,
+    durability: Durability,
+    databases: BTreeMap<String, Durability>,
+    voter_sets: Vec<BTreeSet<u64>>,
+}
+
+impl Circumstances {
+    fn of(view: &View, primary_epoch: Option<u64>) -> Circumstances {
+        Circumstances {
+            primary_epoch,
+            is_current: view.is_current,
+            durability: view.state.durability,
+            databases: view.state.databases.clone(),
+            voter_sets: view.voter_sets.clone(),
+        }
+    }
+}
+
+/// Runs until the process ends.
+pub(crate) async fn run(election: Arc<Election>) {
+    let (node, store) = (&election.ports.node, &election.ports.store);
+    let (mut views, mut roles) = (election.cluster.watch(), election.ports.role.subscribe());
+    let (mut known, mut changes) = (Circumstances::default(), None::<Changes>);
+    let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
+    let mut retry_at = Instant::now();
+    loop {
+        let now = Circumstances::of(&views.borrow_and_update(), election.ports.primary_epoch());
+        let is_needed =
+            now.primary_epoch.is_some() && (node.has_gated() || node.gates().is_any_on());
+        // Other clusters pay nothing for a commit. Subscribe first, and list after.
+        let looks_at_all = now != known || changes.is_none();
+        changes = is_needed.then(|| changes.take().unwrap_or_else(|| node.hub.subscribe()));
+        known = now;
+        let dbs = match looks_at_all {
+            _ if !is_needed => Vec::new(),
+            true => store.all(),
+            false => (due.iter().filter_map(|name| store.get(name.as_str()))).collect(),
+        };
+        due.clear();
+        if !dbs.is_empty() {
+            let election = election.clone();
+            let round = tokio::task::spawn_blocking(move || election.sync_gated(dbs));
+            failed.extend(round.await.unwrap_or_default());
+            failed.sort_unstable();
+            failed.dedup();
+        }
+        tokio::select! {
+            Some(Some(names)) = OptionFuture::from(changes.as_mut().map(Changes::recv)) => {
+                due = names;
+            }
+            changed = views.changed() => if changed.is_err() { return },
+            // The role may have gone and come back.
+            _ = roles.changed() => known = Circumstances::default(),
+            () = node.gates().switched.notified() => known = Circumstances::default(),
+            () = tokio::time::sleep_until(retry_at.into()), if !failed.is_empty() => {
+                (due, retry_at) = (std::mem::take(&mut failed), Instant::now() + RETRY);
+            }
+        }
+    }
+}
+
+impl Election {
+    /// Switches the gates of the primary as the cluster's settings say. Blocks.
+    fn switch_gates(&self, dbs: &[Arc<Db>]) {
+        let is_current = self.cluster.watch().borrow().is_current;
+        for db in dbs.iter().filter(|_| self.ports.node.is_primary()) {
+            if self.quorum.is_gated(db.name()) {
+                db.status().switch_gate_on();
+            } else if is_current
+                && db.gate().is_on()
+                && !self.owes_confirmation(db)
+                && let Err(error) = db.gate().switch_off()
+            {
+                tracing::warn!(db = %db.name(), error = chain(&error), "cannot note that the durability is no longer gated");
+            }
+        }
+    }
+
+    /// Returns whether a database has become `quorum` while some of its commits are not confirmed,
+    /// or while its programs still commit without waiting.
+    fn owes_confirmation(&self, db: &Db) -> bool {
+        let is_captured = || {
+            db.primary()
+                .capture_visible(Instant::now())
+                .unwrap_or(false)
+        };
+        self.quorum.hides(db.name())
+            && (self.ports.is_unheld(db.name()) || !is_captured() || db.gate().is_ahead())
+    }
+
+    /// Refuses `gated` unless every member and every replica knows it. An older node would show
+    /// commits that are not confirmed.
+    pub(crate) async fn check_all_know_gated(&self) -> Result<(), NodeError> {
+        let refuse = |what: String, remedy: &str| NodeError::Conflict {
+            what: format!("the durability stays as it is: {what}"),
+            remedy: remedy.to_owned(),
+        };
+        let is_old = |name: &str| {
+            let what = format!("{name} runs a version of litefs that does not know `gated`");
+            refuse(what, "upgrade all nodes first")
+        };
+        let view = self.peers.with_addresses(self.cluster.view());
+        let others =
+            (view.voters.iter().chain(&view.learners)).filter(|(id, _)| **id != self.node_id());
+        let asked = others.map(|(_, member)| async move {
+            match self.peers.overview(&member.url).await {
+                Ok(overview) if overview.knows_gated => Ok(()),
+                Ok(_) => Err(is_old(&member.hostname)),
+                Err(error) => Err(refuse(
+                    format!(
+                        "{} does not say whether it knows `gated` ({error:#})",
+                        member.hostname
+                    ),
+                    "start that node, or remove it with `litefs cluster remove`",
+                )),
+            }
+        });
+        futures_util::future::try_join_all(asked).await?;
+        self.replicas
+            .without_gates()
+            .map_or(Ok(()), |name| Err(is_old(&name)))
+    }
+
+    /// Has this node count for the commits of gated databases. Returns those to look at again.
+    /// Blocks.
+    fn sync_gated(&self, mut dbs: Vec<Arc<Db>>) -> Vec<DbName> {
+        self.switch_gates(&dbs);
+        dbs.retain(|db| db.gate().is_on());
+        let is_synced = parallel::map(&dbs, |db| {
+            let error = self.sync_one(db).err().map(|error| chain(&error));
+            if let Some(error) = &error
+                && is_news(format_args!("confirm {}", db.name()), error)
+            {
+                tracing::error!(db = %db.name(), error, "this node does not count for commits, will try again");
+            }
+            self.quorum.confirm(db);
+            // A gate that is on its way off needs another look.
+            error.is_none() && self.quorum.is_gated(db.name())
+        });
+        let failed = dbs.iter().zip(is_synced).filter(|(_, is_ok)| !is_ok);
+        failed.map(|(db, _)| db.name().clone()).collect()
+    }
+
+    fn sync_one(&self, db: &Db) -> Result<(), DbError> {
+        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
+        let end = db.log().end_pos();
+        db.gate().keep_on()?;
+        let counted = self.quorum.synced_txid(epoch, db.name());
+        db.sync_after(db.gate().confirmed().max(counted).unwrap_or_default())?;
+        // Check the role after the sync. An earlier fence has reported a position without `end`.
+        if epochs::may_commit(epoch, self.ports.primary_epoch()) {
+            self.quorum.synced_here(epoch, db.name(), end);
+        }
+        Ok(())
+    }
+}

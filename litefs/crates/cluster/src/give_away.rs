@@ -1,0 +1,230 @@
+//! An ill primary gives its role to a voter that is well.
+//!
+//! ```text
+//! ill, and a voter is well ─▶ handoff ─▶ done
+//!                               └─ the disk prevents it ─▶ end the lease, and name the successor
+//! ```
+//! The second way writes nothing on this node. The successor takes over as after a failover, so
+//! `async` commits that never left this node diverge.
+//!
+//! The role only ever moves from an ill node to a well one. So it stays where it is if no node is
+//! well. An ill node that wins an election passes the lead on in the same way.
+//!
+//! A node that drains counts as not well here. It has no `Cause`, and takes only the first way.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context;
+use consensus::NodeId;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::election::Election;
+use litefs_api::cluster::{Overview, show_id};
+use litefs_base::illness::Cause;
+use litefs_base::timeouts::DRAIN;
+use litefs_decide::successor::Search;
+use litefs_decide::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
+
+const LOOK: Duration = Duration::from_millis(250);
+/// The pause after a try that left the role here.
+const RETRY: Duration = Duration::from_secs(1);
+/// A drain doubles that pause up to this, because each try may keep programs from writing.
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+/// Runs until the process ends.
+pub(super) async fn run(election: Arc<Election>) {
+    let (mut said, mut pause) = (String::new(), RETRY);
+    loop {
+        let condition = election.ports.condition();
+        if !condition.is_unfit() {
+            (said, pause) = (String::new(), RETRY);
+            condition.until_unfit().await;
+        }
+        tokio::time::sleep(LOOK).await;
+        // A program that runs again may only have lacked the role.
+        let cause = condition.acute_illness().map(|illness| illness.cause);
+        let must_go = cause.is_some() || condition.is_draining();
+        let Some(lease) = election.lease().filter(|_| must_go) else {
+            said.clear();
+            continue;
+        };
+        if let Err(error) = election.give_away(lease.epoch, cause).await {
+            let error = format!("{error:#}");
+            if error != said && election.lease().is_some() {
+                let state = if cause.is_some() { "is ill" } else { "drains" };
+                tracing::warn!(
+                    error,
+                    "this node {state}, and keeps the primary's role for now"
+                );
+                said = error;
+            }
+            // An illness, or the end of the drain, ends a longer pause.
+            let began = tokio::time::Instant::now();
+            tokio::time::sleep(RETRY).await;
+            while began.elapsed() < pause
+                && condition.is_draining()
+                && condition.illness().is_none()
+            {
+                tokio::time::sleep(LOOK).await;
+            }
+            pause = (pause * 2).min(LONGEST_RETRY);
+        }
+    }
+}
+
+impl Election {
+    async fn give_away(self: &Arc<Self>, epoch: u64, cause: Option<Cause>) -> anyhow::Result<()> {
+        let to = self.find_successor(cause).await?;
+        let is_open = self.is_primary_in(epoch);
+        if !cause.is_some_and(Cause::is_of_disk) {
+            // The election loop sees to an epoch that is not open yet.
+            if is_open {
+                let to = match cause {
+                    Some(_) => to,
+                    None => self.ready_successor(to).await?,
+                };
+                let handed = self.hand_over_unless_held(Some(to)).await?;
+                handed.context("a command holds the role")?;
+            }
+            return Ok(());
+        }
+        if is_open && cause != Some(Cause::DiskHung) {
+            let patience = DRAIN + self.roles.programs.handoff_delay() + self.peers.slack();
+            let handed = tokio::time::timeout(patience, self.hand_over(Some(to))).await;
+            if matches!(handed, Ok(Ok(_))) {
+                return Ok(());
+            }
+        }
+        let turn = self.roles.turn();
+        if self.lease().is_none_or(|lease| lease.epoch != epoch) {
+            return Ok(());
+        }
+        let is_draining = &self.ports.node.role.is_draining;
+        is_draining.store(true, Ordering::Release);
+        let left = self.transfer_undrained(epoch, to).await;
+        is_draining.store(false, Ordering::Release);
+        if self.lease().is_none() {
+            // The lease guard may be waiting for the disk, and so may this thread.
+            let roles = self.roles.clone();
+            tokio::task::spawn_blocking(move || {
+                if !roles.demote(turn, GUARD_GRACE).is_empty() {
+                    roles.has_old_writers.store(true, Ordering::Release);
+                }
+            });
+            self.ports.change_role(|role| role.is_primary = false);
+        }
+        left
+    }
+
+    /// Returns the best voter if it can take over at once, or else `willing`. A drain has the time
+    /// to choose, and no reason to stop writes for a node that is behind.
+    async fn ready_successor(&self, willing: NodeId) -> anyhow::Result<NodeId> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        if let Ok(best) = self.choose(&view, None)
+            && let Some(member) = view.voters.get(&best)
+            && (self.peers.overview(&member.url).await).is_ok_and(|it| it.is_willing())
+            && self.until_close_behind(best).await.is_ok()
+        {
+            return Ok(best);
+        }
+        let is_close = self.until_close_behind(willing).await;
+        is_close.with_context(|| format!("wait for {}", self.name_of(willing)))?;
+        Ok(willing)
+    }
+
+    /// Passes the lead on instead of taking over, if this node is not well. Returns whether it did.
+    pub(super) async fn passes_lead_on(&self, epoch: u64) -> bool {
+        if !self.ports.condition().is_unfit() {
+            return false;
+        }
+        let cause = self.ports.condition().illness().map(|it| it.cause);
+        let Ok(to) = self.find_successor(cause).await else {
+            return false;
+        };
+        let _ = self.transfer_undrained(epoch, to).await;
+        self.lease().is_none()
+    }
+
+    async fn find_successor(&self, cause: Option<Cause>) -> anyhow::Result<NodeId> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        let others = view.voters.iter().filter(|(id, _)| **id != self.node_id());
+        let asked = others.map(|(id, member)| async {
+            let is_it = |overview: &Overview| overview.node.id == show_id(*id);
+            let overview = self.peers.overview(&member.url).await;
+            Some((*id, overview.ok().filter(is_it)?))
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut search = Search::new(&view.voter_sets);
+        search.hear(self.node_id(), cause, false);
+        while let Some(answer) = asked.next().await {
+            let Some((id, overview)) = answer else {
+                continue;
+            };
+            let is_willing = overview.is_willing();
+            search.hear(id, overview.illness.map(|i| i.cause), is_willing);
+            if let Some(to) = search.successor() {
+                return Ok(to);
+            }
+        }
+        match search.is_any_well() {
+            false => anyhow::bail!("no other voter is well"),
+            true => anyhow::bail!("too few voters are up to elect another primary"),
+        }
+    }
+
+    /// Returns whether the disk is the reason why writes could not be revoked for a handoff.
+    pub(super) fn is_fault_of_disk(&self, error: &anyhow::Error) -> bool {
+        let mut causes = error.chain().filter_map(|cause| {
+            let cause = cause.downcast_ref::<std::io::Error>()?;
+            cause.raw_os_error()
+        });
+        self.ports.condition().has_ill_disk()
+            || causes.any(|errno| matches!(errno, libc::ENOSPC | libc::EDQUOT | libc::EROFS))
+    }
+
+    /// Finishes a handoff that the disk has interrupted. The successor gets all that is logged.
+    pub(super) async fn hand_over_what_is_logged(
+        &self,
+        epoch: u64,
+        to: NodeId,
+    ) -> anyhow::Result<()> {
+        let store = self.ports.store.clone();
+        let revoking = tokio::task::spawn_blocking(move || {
+            for db in store.all() {
+                // The lease guard tries again, and logs the error.
+                let _ = db.write_access().revoke_writes(GUARD_GRACE);
+            }
+        });
+        let _ = tokio::time::timeout(HANDOFF_PATIENCE, revoking).await;
+        // A successor that stays behind fetches the rest from the other nodes.
+        let _ = self.until_close_behind(to).await;
+        self.transfer_undrained(epoch, to).await
+    }
+
+    /// Ends the lease, and has a voter stand for election at once.
+    async fn transfer_undrained(&self, epoch: u64, to: NodeId) -> anyhow::Result<()> {
+        let view = self.peers.with_addresses(self.cluster.view());
+        let member = view.voters.get(&to).context("the node is not a voter")?;
+        tracing::warn!(
+            epoch,
+            to = member.hostname,
+            "this node cannot do a primary's job, and ends its lease"
+        );
+        // Raft on this node learns of the next epoch only once it can write.
+        let has_taken_over = async {
+            let has_role = |overview: Overview| overview.is_primary && overview.epoch > epoch;
+            while !self.peers.overview(&member.url).await.is_ok_and(has_role) {
+                tokio::time::sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            transferred = self.give_up(epoch, self.cluster.transfer(to)) => {
+                transferred.context("transfer the lead")
+            }
+            () = has_taken_over => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Hands the role of the primary to another voter while both run.
+//!
+//! ```text
+//! the other node is close ─▶ revoke writes ─▶ it catches up ─▶ it leads ─▶ this node is a replica
+//!                                              └─ not in time ─▶ programs write here again
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use consensus::{NodeId, View};
+use ltx::{Checksum, Pos};
+
+use super::election::{Election, POLL, peer};
+use super::voters::{Occasion, Review};
+use litefs_api::cluster::{Peer, show_id};
+use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
+use litefs_db::range::Applied;
+use litefs_decide::placement::{self, Voter};
+use litefs_decide::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
+
+/// How long the stream may take to send `Decided` for the last commit.
+const DECIDED: Duration = Duration::from_millis(20);
+
+impl Election {
+    /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
+    ///
+    /// # Errors
+    /// The handoff failed, and the error says why.
+    pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
+        // The handoff goes on even if the client disconnects, because writers wait until it ends.
+        let this = self.clone();
+        let handing = tokio::spawn(async move {
+            let _one = this.roles.handing_over.lock().await;
+            this.hand_over_now(to).await
+        });
+        handing.await?
+    }
+
+    /// Like [`hand_over`](Election::hand_over), but returns `None` while a command holds the role.
+    pub(crate) async fn hand_over_unless_held(
+        self: &Arc<Self>,
+        to: Option<NodeId>,
+    ) -> anyhow::Result<Option<Peer>> {
+        let this = self.clone();
+        let handing = tokio::spawn(async move {
+            let _one = this.roles.handing_over.lock().await;
+            match this.holds.any() && this.ports.node.is_primary() {
+                true => Ok(None),
+                false => this.hand_over_now(to).await.map(Some),
+            }
+        });
+        handing.await?
+    }
+
+    /// The caller holds `Roles::handing_over`.
+    async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
+        let node = self.ports.node.clone();
+        let turn = self.roles.turn();
+        anyhow::ensure!(node.is_primary(), "this node is not the primary");
+        let _seated = self.seat_standby(to).await?;
+        let view = self.cluster.view();
+        let epoch = node.role.epoch.load(Ordering::Acquire);
+        // The other node may still be connecting, after a recent change of the primary.
+        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
+        let to = loop {
+            match self.choose(&view, to) {
+                Ok(to) => break to,
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => tokio::time::sleep(10 * POLL).await,
+            }
+        };
+        let member = view
+            .voters
+            .get(&to)
+            .context("the node is not a voter")?
+            .clone();
+        // Programs go on writing while a new stream gets going. A node that stays behind may need
+        // the pause to catch up, so the handoff is tried all the same.
+        let is_close = self.until_close_behind(to).await.is_ok();
+        let _stopped = self.roles.programs.stop_for_handoff().await;
+        let began = Instant::now();
+        node.role.is_draining.store(true, Ordering::Release);
+        let drained = self.drain(epoch, to, is_close).await;
+        let handed = match drained {
+            Ok(()) => {
+                let transfer = self.cluster.transfer_drained(to);
+                let transferred = self.give_up(epoch, transfer).await;
+                transferred.context("transfer the lead")
+            }
+            Err(error) if self.is_fault_of_disk(&error) => {
+                self.hand_over_what_is_logged(epoch, to).await
+            }
+            Err(error) => Err(error),
+        };
+        node.role.is_draining.store(false, Ordering::Release);
+        if let Err(error) = handed {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.take_back(turn, epoch)).await?;
+            return Err(error);
+        }
+        let left = {
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.roles.demote(turn, HANDOFF_PATIENCE)).await?
+        };
+        self.roles
+            .has_old_writers
+            .store(!left.is_empty(), Ordering::Release);
+        tracing::info!(
+            to = member.hostname,
+            elapsed_ms = began.elapsed().as_millis(),
+            "handed the primary's role over"
+        );
+        Ok(peer(to, &member))
+    }
+
+    /// Gives a vote to the next primary, if it stands by. No vote moves while the guard lives.
+    async fn seat_standby(
+        &self,
+        to: Option<NodeId>,
+    ) -> anyhow::Result<Option<tokio::sync::MutexGuard<'_, Review>>> {
+        // A review may wait for this node's disk, which may be the reason for the handoff.
+        let patience = FENCE_PATIENCE + self.peers.slack() * 2;
+        let Ok(mut review) = tokio::time::timeout(patience, self.roster.review.lock()).await else {
+            return Ok(None);
+        };
+        let Some(to) = to.filter(|to| self.cluster.view().learners.contains_key(to)) else {
+            return Ok(Some(review));
+        };
+        // After a recent change of the primary, the standby may not have caught up yet.
+        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
+        while !self.cluster.view().voters.contains_key(&to) && Instant::now() < deadline {
+            let seated = self
+                .review_members(&mut review, Occasion::Handoff(to))
+                .await;
+            seated.context("give the standby a vote")?;
+            tokio::time::sleep(20 * POLL).await;
+        }
+        // Programs go on writing while the new voter and the others connect to each other.
+        tokio::time::sleep(self.peers.slack()).await;
+        Ok(Some(review))
+    }
+
+    /// Programs write again in an epoch that was not given away after all.
+    fn take_back(&self, turn: u64, epoch: u64) {
+        let leased_epoch = || self.lease().map(|lease| lease.epoch);
+        let mut goes_on = true;
+        let mut all = self.ports.store.all();
+        let doubtful = self.roles.doubtful.lock();
+        // Databases in doubt stay read-only until a quorum has their last commit.
+        all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
+        drop(doubtful);
+        for db in all {
+            match self.roles.reopen(epoch, leased_epoch, [&db]) {
+                Ok(is_open) => goes_on &= is_open,
+                Err(error) => self.roles.leave_closed(&db, &error),
+            }
+        }
+        if goes_on {
+            self.roles.watcher.take_in(&self.ports.store);
+        } else if self.is_primary_in(epoch) {
+            // If the lease comes back, a new takeover opens all databases.
+            let left = self.roles.demote(turn, Duration::ZERO);
+            self.roles
+                .has_old_writers
+                .store(!left.is_empty(), Ordering::Release);
+        }
+    }
+
+    pub(super) fn choose(&self, view: &View, to: Option<NodeId>) -> anyhow::Result<NodeId> {
+        let connected = self.replicas.connected();
+        if let Some(to) = to {
+            anyhow::ensure!(to != self.node_id(), "this node is the primary already");
+            anyhow::ensure!(
+                view.voters.contains_key(&to),
+                "node {} does not vote in this cluster",
+                show_id(to)
+            );
+            anyhow::ensure!(
+                connected.contains(&to),
+                "node {} does not follow this one",
+                show_id(to)
+            );
+            if let Some(illness) = self.ports.condition().illness_of(to) {
+                anyhow::bail!("node {} is ill: {illness}", show_id(to));
+            }
+            anyhow::ensure!(
+                !self.ports.condition().is_reported_draining(to),
+                "node {} drains: run `litefs drain --undo` there",
+                show_id(to)
+            );
+            return Ok(to);
+        }
+        let is_well = |id: &NodeId| !self.ports.condition().is_reported_unfit(*id);
+        let others = view.voters.iter().filter(|(id, _)| connected.contains(id));
+        let is_any_well = others.clone().any(|(id, _)| is_well(id));
+        let others = others.filter(|(id, _)| is_well(id) || !is_any_well);
+        let best = placement::best(others.map(|(id, member)| Voter {
+            id: *id,
+            preference: view.state.preference(member),
+            to_majority: self.cluster.round_trip_to_majority(*id),
+        }));
+        (best.map(|voter| voter.id)).context("no other voter follows this node")
+    }
+
+    /// Waits until a node has what this one has now, while programs go on writing.
+    ///
+    /// # Errors
+    /// That takes longer than a few round trips and a second.
+    pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
+        let deadline = Instant::now() + HANDOFF_PATIENCE + self.peers.slack();
+        let all = self.ports.store.all();
+        let positions: Vec<Pos> = all.iter().map(|db| db.pos()).collect();
+        for (db, pos) in all.iter().zip(positions) {
+            let has_it = |applied: Applied| applied.pos.txid >= pos.txid;
+            while pos.txid.0 > 0
+                && pos.post_apply_checksum != Checksum::EMPTY
+                && !(self.replicas.acked(db.name()).iter()).any(|a| a.0 == to && has_it(a.1))
+            {
+                anyhow::ensure!(Instant::now() < deadline, "it is behind in {}", db.name());
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends writing here, and waits for the other node to have all. If that node `is_close` behind,
+    /// a majority will do for a `quorum` commit.
+    async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId, is_close: bool) -> anyhow::Result<()> {
+        let this = self.clone();
+        let revoked = tokio::task::spawn_blocking(move || {
+            this.roles
+                .await_loans(HANDOFF_PATIENCE + this.peers.slack());
+            if let Some(loans) = this.roles.loans.get() {
+                loans.recall();
+            }
+            let leased_epoch = || this.lease().map(|lease| lease.epoch);
+            this.roles.revoke_all(epoch, leased_epoch, REVOKE_ALL)
+        });
+        revoked.await??;
+        let began = Instant::now();
+        let deadline = began + DRAIN;
+        for db in self.ports.store.all() {
+            let (pos, end) = (db.pos(), db.logged_pos());
+            if end.txid.0 == 0 {
+                continue;
+            }
+            // The other node never hears of a database that was removed before it joined.
+            let is_removed = pos == end && pos.post_apply_checksum == Checksum::EMPTY;
+            let has_all = |applied: &Applied| {
+                applied.pos == pos && (pos == end || applied.durable == end)
+                    || is_removed && applied.pos == Pos::ZERO
+            };
+            loop {
+                let acked = self.replicas.acked(db.name());
+                let applied = acked
+                    .iter()
+                    .find(|acked| acked.0 == to)
+                    .map(|acked| acked.1);
+                // Responses that wait here would fail if this node stopped after the handoff.
+                let is_confirmed = !db.gate().is_ahead();
+                if is_confirmed
+                    && applied.is_some_and(|applied| {
+                        // The node shows the last commit once `Decided` arrives. This does not wait
+                        // a round trip to hear so: without `Decided`, the node asks a majority
+                        // itself.
+                        has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
+                    })
+                {
+                    break;
+                }
+                // The node's fence finds a commit that a majority has. Its own acknowledgement may
+                // take far longer than the commit takes to get there.
+                if is_close && began.elapsed() >= DECIDED && self.quorum.is_on_majority(&db, end) {
+                    break;
+                }
+                anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
+                anyhow::ensure!(
+                    Instant::now() < deadline,
+                    "{} did not reach {pos} on node {} within {DRAIN:?}",
+                    db.name(),
+                    show_id(to)
+                );
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! Moves the primary's role to a better voter, unless a command holds it here.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use consensus::NodeId;
+
+use super::election::Election;
+use litefs_api::cluster::show_id;
+use litefs_decide::placement::{Move, Voter, choose};
+use litefs_decide::timing::HANDOFF_PATIENCE;
+
+/// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
+const MAX_PAUSE: Duration = Duration::from_secs(300);
+
+/// Counts the commands that need the primary's role on this node: `litefs run -promote`, and the
+/// setup commands of `exec`.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Holds(Arc<AtomicUsize>);
+
+/// Keeps the role on this node, once it has it, until this is dropped. A failover and a stop of the
+/// node still end the role.
+#[derive(Debug)]
+pub(crate) struct Hold(Holds);
+
+impl Holds {
+    pub(crate) fn take(&self) -> Hold {
+        self.0.fetch_add(1, Ordering::AcqRel);
+        Hold(self.clone())
+    }
+
+    pub(crate) fn any(&self) -> bool {
+        self.0.load(Ordering::Acquire) > 0
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// Hands the role to a voter that has been the better one for a while. Runs until the process ends.
+pub(super) async fn run(election: Arc<Election>) {
+    let mut planned: Option<(Move, u64, Instant)> = None;
+    // Voters that are no candidates, with the turn in which they said so.
+    let mut unfit: HashMap<NodeId, u64> = HashMap::new();
+    // The turn of the last attempt that failed, and the pause after it.
+    let mut failed: Option<(u64, Duration)> = None;
+    loop {
+        litefs_base::clock::next_second().await;
+        let turn = election.roles.turn();
+        // A voter that has connected again may have another setting.
+        let connected = connected(&election);
+        unfit.retain(|id, of| *of == turn && connected.contains(id));
+        let fit = connected.into_iter().filter(|id| !unfit.contains_key(id));
+        planned = match (better_voter(&election, fit), planned) {
+            (Some(now), Some((before, of, since))) if (now, turn) == (before, of) => {
+                Some((now, turn, since))
+            }
+            (now, _) => now.map(|now| (now, turn, Instant::now())),
+        };
+        let pause =
+            (failed.filter(|(of, _)| *of == turn)).map_or(Duration::ZERO, |(_, pause)| pause);
+        let is_due =
+            |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= to.delay().max(pause);
+        let Some((to, ..)) = planned.take_if(is_due) else {
+            continue;
+        };
+        match carry_out(&election, to).await {
+            Ok(true) => {}
+            Ok(false) => drop(unfit.insert(to.voter(), turn)),
+            Err(error) => {
+                failed = Some((turn, (to.delay().max(pause) * 2).min(MAX_PAUSE)));
+                let (to, error) = (show_id(to.voter()), format!("{error:#}"));
+                tracing::warn!(to, error, "the preferred node does not take the role");
+            }
+        }
+    }
+}
+
+/// Returns the replicas that follow this node, are well, and do not drain.
+fn connected(election: &Election) -> Vec<NodeId> {
+    let replicas = election.replicas.connected().into_iter();
+    replicas
+        .filter(|id| !election.ports.condition().is_reported_unfit(*id))
+        .collect()
+}
+
+fn better_voter(election: &Election, others: impl Iterator<Item = NodeId>) -> Option<Move> {
+    if !election.ports.node.is_primary() || election.holds.any() {
+        return None;
+    }
+    let view = election.cluster.view();
+    let voter = |id: NodeId| {
+        Some(Voter {
+            id,
+            preference: view.state.preference(view.voters.get(&id)?),
+            to_majority: election.cluster.round_trip_to_majority(id),
+        })
+    };
+    choose(&voter(election.node_id())?, others.filter_map(voter))
+}
+
+/// Returns whether the voter is a candidate. It may have been restarted with another setting.
+async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
+    let view = election.peers.with_addresses(election.cluster.view());
+    let Some(member) = view.voters.get(&to.voter()) else {
+        return Ok(false);
+    };
+    let overview = election.peers.overview(&member.url).await?;
+    if !overview.candidate {
+        return Ok(false);
+    }
+    if let Some(illness) = overview.illness {
+        anyhow::bail!("it is ill: {illness}");
+    }
+    anyhow::ensure!(!overview.is_draining, "it drains");
+    // Programs cannot write while a handoff waits for a voter that is far behind.
+    election.until_close_behind(to.voter()).await?;
+    election.roles.stops_lending.store(true, Ordering::Release);
+    let moved = move_unless_lent(election, to, &member.hostname).await;
+    (election.roles.stops_lending).store(false, Ordering::Release);
+    moved.map(|()| true)
+}
+
+/// A handoff ends loans, and a commit on its way fails then. Nobody has asked for this move, so it
+/// waits for a moment without loans.
+async fn move_unless_lent(election: &Arc<Election>, to: Move, name: &str) -> anyhow::Result<()> {
+    let (roles, patience) = (
+        election.roles.clone(),
+        HANDOFF_PATIENCE + election.peers.slack(),
+    );
+    let are_back = tokio::task::spawn_blocking(move || roles.await_loans(patience)).await?;
+    anyhow::ensure!(are_back, "a program on another node is writing");
+    let why = match to {
+        Move::Preferred(_) => "its region or priority is preferred",
+        Move::Nearer(_) => "it reaches a majority sooner",
+    };
+    tracing::info!(to = name, why, "moving the primary's role");
+    election.hand_over_unless_held(Some(to.voter())).await?;
+    Ok(())
+}

@@ -1,0 +1,258 @@
+//! Connects the store to replication.
+//!
+//! | type | job |
+//! |---|---|
+//! | [`StoreSource`] | the store as a primary sends it |
+//! | [`StoreSink`] | the store as a replica fills it |
+//! | [`Epochs`] | the epochs that decide which primary this node listens to |
+//! | [`Ports`] | what these share with the rest of `cluster` |
+
+mod epochs;
+mod last_sign;
+mod sink;
+mod source;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ltx::Pos;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use litefs_api::illness::{IllnessApi, Report};
+use litefs_base::files::with_suffix;
+use litefs_base::illness::Condition;
+use litefs_base::lag::Lag;
+use litefs_base::{DatabaseFilter, DbName};
+use litefs_db::NodeContext;
+use litefs_decide::epochs::may_take;
+use litefs_replication::SinkError;
+use litefs_store::Store;
+use litefs_store::data_dir::DataDir;
+
+pub use self::{epochs::Epochs, last_sign::LastRun, sink::StoreSink, source::StoreSource};
+
+/// The only epoch under a static lease.
+pub const STATIC_EPOCH: u64 = 1;
+
+/// This node's store, together with its cluster state, such as the cluster id and the epochs.
+pub struct Ports {
+    pub dialer: litefs_net::Dialer,
+    pub node: Arc<NodeContext>,
+    pub store: Arc<Store>,
+    pub lag: Arc<Lag>,
+    pub data_dir: DataDir,
+    pub last_run: LastRun,
+    /// A leaf lock.
+    opening: Mutex<Option<last_sign::Opening>>,
+    condition: Arc<Condition>,
+    cluster_id: Mutex<Option<String>>,
+    pub epochs: Arc<Epochs>,
+    /// Databases to follow.
+    filter: DatabaseFilter,
+    /// Whether the node has had everything its primary had, once.
+    pub ready: watch::Sender<bool>,
+    pub is_connected: AtomicBool,
+    /// Announces each change of the primary.
+    pub role: watch::Sender<RoleNow>,
+    /// How often this node became primary, or ceased to be.
+    pub role_changes: AtomicU64,
+}
+
+/// The primary, as far as this node knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RoleNow {
+    pub is_primary: bool,
+    /// Host name of another node that is followed.
+    pub followed: Option<String>,
+    /// Newest epoch heard of.
+    pub epoch: u64,
+}
+
+impl Ports {
+    /// Reads the cluster id and the epochs from the data directory.
+    pub fn new(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        data_dir: DataDir,
+        lag: Arc<Lag>,
+        dialer: litefs_net::Dialer,
+        filter: DatabaseFilter,
+        last_run: LastRun,
+    ) -> anyhow::Result<Arc<Ports>> {
+        let cluster_id = data_dir.cluster_id()?;
+        // Only a static primary starts with the role.
+        let is_primary = node.is_primary();
+        Ok(Arc::new(Ports {
+            dialer,
+            epochs: Arc::new(Epochs::read(store.clone(), data_dir.clone())),
+            node,
+            store,
+            lag,
+            last_run,
+            opening: Mutex::default(),
+            condition: Arc::default(),
+            cluster_id: Mutex::new(cluster_id),
+            data_dir: data_dir.clone(),
+            filter,
+            ready: watch::Sender::new(is_primary),
+            is_connected: AtomicBool::new(false),
+            role: watch::Sender::new(RoleNow {
+                is_primary,
+                followed: None,
+                epoch: match is_primary {
+                    true => STATIC_EPOCH,
+                    false => data_dir.epoch(),
+                },
+            }),
+            role_changes: AtomicU64::new(0),
+        }))
+    }
+
+    /// Returns the record of whether this node is ill.
+    pub fn condition(&self) -> &Arc<Condition> {
+        &self.condition
+    }
+
+    /// Returns the id of this node's cluster, if it has one.
+    pub fn cluster_id(&self) -> Option<String> {
+        self.cluster_id.lock().clone()
+    }
+
+    /// Records the id of this node's cluster on disk.
+    pub(crate) fn adopt_cluster_id(&self, id: &str) -> Result<(), SinkError> {
+        self.data_dir
+            .set_cluster_id(id)
+            .map_err(|e| SinkError::Io {
+                what: format!("{e:#}"),
+                source: std::io::Error::other("cluster id"),
+            })?;
+        *self.cluster_id.lock() = Some(id.to_owned());
+        Ok(())
+    }
+
+    /// Raises the highest epoch seen to `epoch`, on disk first and then in memory. Fails if this
+    /// node has already seen a newer epoch.
+    pub(crate) fn observe_epoch(&self, epoch: u64) -> Result<(), SinkError> {
+        if *self.epochs.check(epoch)? == epoch {
+            return Ok(());
+        }
+        let mut seen = self.epochs.seen.write();
+        if !may_take(epoch, *seen) {
+            return Err(SinkError::StaleEpoch {
+                sent: epoch,
+                seen: *seen,
+            });
+        }
+        if epoch > *seen {
+            self.data_dir.set_epoch(epoch).map_err(|e| SinkError::Io {
+                what: format!("{e:#}"),
+                source: std::io::Error::other("epoch"),
+            })?;
+            *seen = epoch;
+            self.change_role(|role| role.epoch = role.epoch.max(epoch));
+        }
+        Ok(())
+    }
+
+    /// Returns the position of each database that has at least one committed transaction.
+    pub fn positions(&self) -> Vec<(DbName, Pos)> {
+        self.store
+            .all()
+            .iter()
+            .map(|db| (db.name().clone(), db.replica().pos_to_follow_from()))
+            .filter(|(_, pos)| pos.txid.0 > 0)
+            .collect()
+    }
+
+    /// Switches on the gates of the databases that the cluster's settings make gated.
+    pub(crate) fn switch_gates_on(&self) {
+        for db in self.store.matching(|db| self.node.is_gated(db.name())) {
+            db.status().switch_gate_on();
+        }
+    }
+
+    /// Returns whether `lease.databases` lets this node follow a database.
+    pub fn follows(&self, db: &DbName) -> bool {
+        self.filter.matches(db)
+    }
+
+    /// Returns the epoch in which this node is the primary, if it is.
+    pub fn primary_epoch(&self) -> Option<u64> {
+        self.node
+            .is_primary()
+            .then(|| self.node.role.epoch.load(Ordering::Acquire))
+    }
+
+    /// Announces a change of the role.
+    pub(crate) fn change_role(&self, change: impl FnOnce(&mut RoleNow)) {
+        self.role.send_if_modified(|role| {
+            let before = role.clone();
+            change(role);
+            if before.is_primary != role.is_primary {
+                self.role_changes.fetch_add(1, Ordering::Relaxed);
+            }
+            before != *role
+        });
+    }
+
+    /// Returns the databases whose commits should wait and do not: programs opened their WALs
+    /// before that was decided, and have kept them open since.
+    pub fn unheld(&self) -> Vec<String> {
+        let unheld = self
+            .store
+            .all()
+            .into_iter()
+            .filter(|db| self.is_unheld(db.name()));
+        unheld.map(|db| db.name().to_string()).collect()
+    }
+
+    /// Returns whether [`Ports::unheld`] has a database.
+    pub(crate) fn is_unheld(&self, db: &DbName) -> bool {
+        let wal = with_suffix(std::path::Path::new(db.as_str()), "-wal");
+        self.node.commit_wait_of(db).is_some() && self.node.is_served_by_kernel(&wal)
+    }
+
+    /// Returns how many databases have a transaction. It waits for none of them.
+    pub(crate) fn database_count(&self) -> u64 {
+        let all = self.store.all();
+        all.iter().filter(|db| db.pos().txid.0 > 0).count() as u64
+    }
+
+    /// Logs the databases that `unheld` returns.
+    pub(crate) fn warn_of_unheld(&self) {
+        let unheld = self.unheld();
+        if !unheld.is_empty() {
+            tracing::warn!(
+                databases = unheld.join(", "),
+                "commits of programs that already had these databases open do not wait for other \
+                 nodes: restart all of these programs, or have them all reopen the databases"
+            );
+        }
+    }
+
+    /// Returns where a database is, with what readers do not see yet; one that was removed long ago
+    /// is where it ended.
+    pub fn logged_pos(&self, name: &DbName) -> Pos {
+        match self.store.get(name.as_str()) {
+            Some(db) => db.logged_pos(),
+            None => self.store.ended(name).map_or(Pos::ZERO, |ended| ended.pos),
+        }
+    }
+
+    /// Returns the newest epoch that this node has seen. It does not wait for a thread that raises
+    /// the epoch, which can take as long as installing a snapshot, or as a disk hangs.
+    pub fn newest_epoch(&self) -> u64 {
+        let seen = self.epochs.seen.try_read_recursive();
+        seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
+    }
+}
+
+impl IllnessApi for Ports {
+    fn hear(&self, node: u64, report: Report) {
+        if report.cluster_id == self.cluster_id() {
+            self.condition()
+                .hear(node, report.illness, report.is_draining);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Ties programs to the node's role. Every program finishes its writing requests before a handoff;
+//! `exec` entries with `if-primary` also start and end with the role.
+//!
+//! ```text
+//! handoff:   hold new requests ─▶ finish running ones ─▶ end the program ─▶ revoke writes
+//! failover:  revoke writes ─▶ end the program
+//! ```
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
+
+use super::ports::RoleNow;
+use litefs_base::output::InFlight;
+use litefs_base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
+use litefs_config::ExecCommand;
+use litefs_exec::Supervisor;
+
+/// How long the program gets to exit after this node stops being the primary. The next primary may
+/// already be running its own copy of the program.
+const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
+/// A program without `if-primary` gets requests again if it takes longer than this to end.
+const ENDING: Duration = Duration::from_secs(1);
+
+/// Holds requests, and starts and ends those entries.
+pub struct PrimaryPrograms {
+    has_entries: bool,
+    supervisor: OnceLock<Arc<Supervisor>>,
+    /// The epoch in which they run. A handoff holds this lock, after `handing_over`.
+    running_in: Mutex<Option<u64>>,
+    /// Whether the proxy holds new requests. Each request in the program has a receiver.
+    holds_requests: watch::Sender<bool>,
+    handoff_ended: Notify,
+}
+
+/// Keeps the programs from starting again until a handoff has succeeded or failed.
+pub(crate) struct Stopped<'a> {
+    programs: &'a PrimaryPrograms,
+    _running_in: MutexGuard<'a, Option<u64>>,
+}
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.programs.holds_requests.send_replace(false);
+        self.programs.handoff_ended.notify_one();
+    }
+}
+
+impl PrimaryPrograms {
+    pub fn new(commands: &[ExecCommand]) -> Arc<PrimaryPrograms> {
+        Arc::new(PrimaryPrograms {
+            has_entries: commands.iter().any(|command| command.if_primary),
+            supervisor: OnceLock::new(),
+            running_in: Mutex::default(),
+            holds_requests: watch::Sender::new(false),
+            handoff_ended: Notify::new(),
+        })
+    }
+
+    /// Follows the role. A program never runs on into another epoch: its memory would be outdated.
+    pub async fn follow(
+        &self,
+        supervisor: &Arc<Supervisor>,
+        mut role: watch::Receiver<RoleNow>,
+    ) -> Infallible {
+        let _ = self.supervisor.set(supervisor.clone());
+        loop {
+            let mut running_in = self.running_in.lock().await;
+            let now = role.borrow_and_update().clone();
+            let epoch = (self.has_entries && now.is_primary).then_some(now.epoch);
+            if running_in.take_if(|old| Some(*old) != epoch).is_some() {
+                self.holds_requests.send_replace(true);
+                self.end(GRACE_WITHOUT_ROLE).await;
+                self.holds_requests.send_replace(false);
+                continue;
+            }
+            if epoch.is_some() {
+                supervisor.grant_role();
+            }
+            *running_in = epoch;
+            drop(running_in);
+            tokio::select! {
+                Ok(()) = role.changed() => {}
+                () = self.handoff_ended.notified() => {}
+            }
+        }
+    }
+
+    /// Ends the programs while they can still write.
+    pub(crate) async fn stop_for_handoff(&self) -> Stopped<'_> {
+        let mut running_in = self.running_in.lock().await;
+        self.finish_requests().await;
+        if running_in.take().is_some() {
+            self.end(HANDOFF_GRACE).await;
+        }
+        Stopped {
+            programs: self,
+            _running_in: running_in,
+        }
+    }
+
+    /// Returns how much longer a handoff may take because of the programs.
+    pub(crate) fn handoff_delay(&self) -> Duration {
+        match self.has_entries {
+            true => RUNNING_REQUESTS + HANDOFF_GRACE,
+            false => RUNNING_REQUESTS,
+        }
+    }
+
+    /// Makes the proxy hold new requests for the next primary, and waits for the running ones.
+    async fn finish_requests(&self) {
+        self.holds_requests.send_replace(true);
+        // A stream of events never ends by itself.
+        let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
+    }
+
+    /// Finishes the running requests before a stopping node asks its programs to end.
+    pub async fn before_stop(self: &Arc<Self>) {
+        self.finish_requests().await;
+        if !self.has_entries {
+            let this = self.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(ENDING).await;
+                this.holds_requests.send_replace(false);
+            });
+        }
+    }
+
+    pub fn holds_requests(&self) -> bool {
+        *self.holds_requests.borrow()
+    }
+
+    pub fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+        (self.has_entries || is_write)
+            .then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
+    }
+
+    async fn end(&self, grace: Duration) {
+        if let Some(supervisor) = self.supervisor.get().cloned() {
+            // A panic is in the log.
+            let _ = tokio::task::spawn_blocking(move || supervisor.revoke_role(grace)).await;
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `lease.promote`: a node takes the primary's role at its start, before it runs its programs.
+//!
+//! Nodes often start together, and each wants the role for its migrations. So a node keeps the
+//! role while it runs the setup commands (all of `exec` but the last), and the others wait.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+
+use super::election::Election;
+use litefs_base::timeouts::PROMOTE_AT_START;
+
+/// How long one handoff may take.
+const HANDOFF: Duration = Duration::from_secs(10);
+/// Pause after a refused handoff: each try holds up the primary's writers.
+const RETRY: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(50);
+
+/// Returns once this node is the primary, or has given up.
+pub(crate) async fn take_role(election: Arc<Election>) {
+    // The election owns the sender, so the wait cannot fail.
+    let _ = election.ports.ready.subscribe().wait_for(|is| *is).await;
+    let mut deadline = Instant::now() + PROMOTE_AT_START;
+    let mut why = "the role did not arrive".to_owned();
+    let mut has_waited = false;
+    while !election.ports.node.is_known_as_primary() {
+        let illness = election.ports.condition().illness();
+        if let Some(illness) = &illness {
+            why = format!("this node is ill: {illness}");
+        }
+        if illness.is_some() || Instant::now() > deadline {
+            tracing::warn!(error = why, "lease.promote: the primary keeps its role");
+            return;
+        }
+        match ask(&election).await {
+            Ok(Answer::Coming) => {}
+            Ok(Answer::InSetup) => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    tracing::info!("lease.promote: waiting for the primary's setup commands");
+                }
+                deadline = Instant::now() + PROMOTE_AT_START;
+            }
+            Err(error) => why = format!("{error:#}"),
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+enum Answer {
+    /// This node leads, and is about to open writes.
+    Coming,
+    /// The primary runs its own setup commands.
+    InSetup,
+}
+
+async fn ask(election: &Election) -> anyhow::Result<Answer> {
+    let (me, peers) = (election.node_id(), &election.peers);
+    let view = peers.with_addresses(election.cluster.view());
+    anyhow::ensure!(view.is_member(me), "this node has no vote");
+    let (id, leader) = view.leader.context("no primary is known")?;
+    if id == me {
+        return Ok(Answer::Coming);
+    }
+    if peers.overview(&leader.url).await?.is_in_setup {
+        return Ok(Answer::InSetup);
+    }
+    let patience = HANDOFF + election.roles.programs.handoff_delay();
+    let handed = peers.handoff(&leader.url, me, patience).await;
+    if handed.is_err() {
+        tokio::time::sleep(RETRY).await;
+    }
+    handed.map(|_| Answer::Coming)
+}

@@ -1,0 +1,48 @@
+//! Tells `litefs cluster recover` who writes the backup, and what it has beyond the survivors.
+
+use backup::store::Files;
+use backup::writer::restore_command;
+use backup::{Catalog, Contents, Identity, Member, Target, show_time};
+use ltx::Txid;
+
+use super::source::{First, Source, SourceArgs};
+use crate::NodeArgs;
+use litefs_base::parallel;
+
+/// Gives the backup's last writer to `on_writer`. Then returns a line for each database whose
+/// backup is newer than `kept` says. Blocks.
+pub(crate) fn lines(
+    node: NodeArgs,
+    kept: &(dyn Fn(&str) -> Option<Txid> + Sync),
+    on_writer: impl FnOnce(Identity),
+) -> anyhow::Result<Vec<String>> {
+    let Source { files, .. } = SourceArgs::of_node(node).open(First::Nothing)?;
+    let Some(Contents {
+        writer, databases, ..
+    }) = Contents::read(&*files)?
+    else {
+        return Ok(Vec::new());
+    };
+    on_writer(writer);
+    let lines = parallel::map(&databases, |db| line(&*files, db, kept(&db.name)));
+    lines.into_iter().filter_map(Result::transpose).collect()
+}
+
+fn line(files: &dyn Files, member: &Member, kept: Option<Txid>) -> anyhow::Result<Option<String>> {
+    let name = &member.name;
+    let catalog = Catalog::open(files, name)?;
+    let Some(history) = catalog.newest_history().filter(|_| !member.is_dropped()) else {
+        return Ok(None);
+    };
+    let state = catalog.plan(Target::Newest)?.state;
+    let is_newer = state.page_count > 0 && Some(state.pos.txid) > kept;
+    Ok(is_newer.then(|| {
+        format!(
+            "The backup has a newer {name}, up to transaction {} at {}. After the recovery, this \
+             brings it back:\n  {}",
+            state.pos.txid,
+            show_time(state.time_ms),
+            restore_command(name, history)
+        )
+    }))
+}

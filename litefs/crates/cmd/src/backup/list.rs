@@ -1,0 +1,146 @@
+//! `litefs backup list`: the databases of a backup, or the last changes of one.
+
+use backup::store::Files;
+use backup::{Catalog, Change, Contents, Error, Target, show_time};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::source::{First, Source, SourceArgs};
+use super::when::{self, When};
+use crate::output::Output;
+use crate::table::table;
+use litefs_base::{DbName, parallel};
+
+/// List the databases of the backup, or the states of one.
+///
+/// With --db each line is a state that `litefs restore --txid` can reach. The number of pages that
+/// its commits wrote helps to find a large DELETE. Times are in UTC.
+///
+/// If the backup has commits that the cluster's history lacks, the column HISTORY has the number
+/// that `--history` takes for them.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// List the last states of this database.
+    #[arg(long, value_name = "NAME")]
+    db: Option<DbName>,
+    /// End the list at this time or TXID.
+    #[arg(long, value_name = "TIME|TXID", requires = "db")]
+    until: Option<When>,
+    /// List the states of this history.
+    #[arg(long, value_name = "N", requires = "db")]
+    history: Option<u32>,
+    /// List so many states.
+    #[arg(long, value_name = "N", default_value_t = 20, requires = "db")]
+    limit: usize,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let first = args.db.as_ref().map_or(First::Nothing, First::One);
+    let Source { url, files, .. } = args.source.open(first)?;
+    let Some(db) = &args.db else {
+        return databases(&url, &*files, args.output);
+    };
+    let catalog = Catalog::of_history(&*files, db.as_str(), args.history)?;
+    let mut changes = catalog.changes(when::target(args.until.as_ref()), args.limit)?;
+    changes.reverse();
+    let rows = Vec::from_iter(changes.iter().map(|change| (row(change), change.history)));
+    let text = with_histories(["TXID", "TIME", "COMMITS", "PAGES WRITTEN", "SIZE"], &rows);
+    let states = Vec::from_iter(changes.iter().map(|change| {
+        let mut state = when::json(&change.state);
+        state["firstTxid"] = json!(change.range.map(|(first, _)| first.to_string()));
+        state["pagesWritten"] = json!(change.range.map(|(_, count)| count));
+        state["history"] = json!(change.history);
+        state
+    }));
+    let json = json!({"db": db.as_str(), "states": states});
+    Ok(args.output.done(text.trim_end(), &json))
+}
+
+/// Lays out rows of states. The last column shows only if some state is of another history.
+fn with_histories(header: [&str; 5], rows: &[([String; 5], Option<u32>)]) -> String {
+    if rows.iter().all(|(_, history)| history.is_none()) {
+        return table(header, &Vec::from_iter(rows.iter().map(|it| it.0.clone())));
+    }
+    let rows = Vec::from_iter(rows.iter().cloned().map(|([a, b, c, d, e], history)| {
+        let history = history.map_or_else(|| "current".to_owned(), |it| it.to_string());
+        [a, b, c, d, e, history]
+    }));
+    let [a, b, c, d, e] = header;
+    table([a, b, c, d, e, "HISTORY"], &rows)
+}
+
+fn row(Change { state, range, .. }: &Change) -> [String; 5] {
+    let count = range.map(|(first, _)| (state.pos.txid.0 + 1).saturating_sub(first.0));
+    [
+        state.pos.txid.to_string(),
+        show_time(state.time_ms),
+        count.map_or("-".to_owned(), |count| count.to_string()),
+        range.map_or("snapshot".to_owned(), |(_, count)| count.to_string()),
+        size(state),
+    ]
+}
+
+fn size(state: &backup::State) -> String {
+    match state.page_count {
+        0 => "removed".to_owned(),
+        _ => HumanBytes(state.file_len()).to_string(),
+    }
+}
+
+/// Returns what a backup has, or says that there is none.
+pub(super) fn contents(url: &str, files: &dyn Files) -> anyhow::Result<Contents> {
+    Contents::read(files)?.ok_or_else(|| {
+        anyhow::anyhow!("there is no backup of litefs at {url}: give the URL as in backup.url")
+    })
+}
+
+pub(super) fn names(url: &str, files: &dyn Files) -> anyhow::Result<Vec<String>> {
+    let databases = contents(url, files)?.databases;
+    Ok(databases.into_iter().map(|db| db.name).collect())
+}
+
+fn databases(url: &str, files: &dyn Files, output: Output) -> anyhow::Result<i32> {
+    let names = names(url, files)?;
+    let ends = parallel::map(&names, |name| {
+        let catalog = Catalog::open(files, name)?;
+        let (oldest, newest) = (catalog.oldest()?, catalog.plan(Target::Newest)?.state);
+        Ok::<_, Error>((oldest, newest, catalog.histories()))
+    });
+    let (mut rows, mut listed, mut code) = (Vec::new(), Vec::<Value>::new(), 0);
+    for (name, ends) in names.into_iter().zip(ends) {
+        match ends {
+            Ok((oldest, newest, others)) => {
+                let others = others.unwrap_or_else(|error| {
+                    eprintln!("litefs: {name}: its other histories cannot be listed: {error}");
+                    code = crate::exit::RUNTIME;
+                    Vec::new()
+                });
+                let histories = Vec::from_iter(others.iter().map(|(history, last)| {
+                    let (first, last) = (history.first_txid.to_string(), when::json(last));
+                    json!({"history": history.number, "firstTxid": first, "newest": last})
+                }));
+                let (from, to) = (when::json(&oldest), when::json(&newest));
+                listed.push(
+                    json!({"name": name, "oldest": from, "newest": to, "histories": histories}),
+                );
+                let others = others.iter().map(|(it, last)| (*last, Some(it.number)));
+                for (last, history) in [(newest, None)].into_iter().chain(others) {
+                    let [from, to] = [oldest, last].map(|state| show_time(state.time_ms));
+                    let txid = last.pos.txid.to_string();
+                    rows.push(([name.clone(), from, to, txid, size(&last)], history));
+                }
+            }
+            Err(Error::NotKept(_)) => {}
+            Err(error) => {
+                eprintln!("litefs: {name}: {error}");
+                code = crate::exit::RUNTIME;
+            }
+        }
+    }
+    let text = with_histories(["DATABASE", "OLDEST", "NEWEST", "TXID", "SIZE"], &rows);
+    Ok(code.max(output.done(text.trim_end(), &json!({"url": url, "databases": listed}))))
+}

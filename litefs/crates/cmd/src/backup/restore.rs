@@ -1,0 +1,367 @@
+//! `litefs restore`: brings back a state of a database, into a file or into the cluster.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use backup::store::Files;
+use backup::{
+    Catalog, Contents, Error, Moment, Pace, PartialFile, Plan, Restored, Target, show_time,
+};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::source::{First, Source, SourceArgs, post};
+use super::when::{self, When};
+use crate::output::Output;
+use crate::{DEFAULT_PORT, block_on, import};
+use litefs_api::backup::{BackedUp, Copied, show_privacy};
+use litefs_base::disk::{Disk, RealDisk};
+use litefs_base::files::{if_found, with_suffix};
+use litefs_base::{DbName, parallel, progress};
+use litefs_config::NodeUrl;
+
+/// Restore a database from the backup: its newest state, or that of a time or a transaction.
+///
+/// Every page is checked against the checksum of that state. A restore into a file that was
+/// interrupted continues where it stopped. A restore into the cluster is one transaction that all
+/// nodes follow, and it prints the command that undoes it.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("to").args(["file", "into_cluster", "dry_run"]).required(true).multiple(true))]
+pub(crate) struct Args {
+    /// The database, by its path in the mount.
+    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    db: Option<DbName>,
+    /// All databases of the backup, one after the other. With -o, FILE is a directory.
+    #[arg(long, conflicts_with_all = ["db", "txid", "history"])]
+    all: bool,
+    /// The state at this time: "2026-12-01 14:00", "2026-12-01T14:00:00Z" or "5 minutes ago".
+    /// Without a zone, that of this machine is assumed.
+    #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid", alias = "at")]
+    timestamp: Option<Moment>,
+    /// The state after this transaction: 16 hex digits, or a decimal number.
+    #[arg(long, value_name = "TXID", value_parser = backup::parse_txid)]
+    txid: Option<ltx::Txid>,
+    /// Take the state from this history of the backup, as `litefs backup list` numbers it. The
+    /// default is the history that the cluster has now.
+    #[arg(long, value_name = "N")]
+    history: Option<u32>,
+    /// Write the database into this file.
+    #[arg(
+        short = 'o',
+        long = "output",
+        value_name = "FILE",
+        conflicts_with = "into_cluster"
+    )]
+    file: Option<PathBuf>,
+    /// Replace the database on all nodes.
+    #[arg(long)]
+    into_cluster: bool,
+    /// Replace FILE if it exists.
+    #[arg(long, requires = "file")]
+    force: bool,
+    /// Only say which state would be restored, and how much would be downloaded.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The result of one database's restore, for people and for programs.
+type Done = (String, Value);
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
+    litefs_base::memory::tune_allocator();
+    let when = (args.timestamp.clone().map(When::Time)).or(args.txid.map(When::Txid));
+    let target = when::target(when.as_ref());
+    let Some(db) = &args.db else {
+        return restore_all(args, target);
+    };
+    let (text, json) = match args.is_for_primary() {
+        true => ask_primary(args, db, target)?,
+        false => {
+            (args.file.iter()).try_for_each(|file| check_output(file, args.force))?;
+            let source = args.source.open(First::One(db))?;
+            let plan = plan(args, &source, db, target)?;
+            restore_here(args, &source, db, &plan, args.file.as_deref())?
+        }
+    };
+    Ok(args.output.done(text, &json))
+}
+
+impl Args {
+    /// Returns whether the primary finds the state itself, in its log or in its own backup.
+    fn is_for_primary(&self) -> bool {
+        self.into_cluster && self.source.from.is_none() && !self.dry_run
+    }
+
+    /// Refuses a state that this restore must not give.
+    fn check(&self, plan: Plan) -> Result<Plan, Error> {
+        match self.into_cluster {
+            true => plan.undiverged()?.existing(),
+            false => plan.existing(),
+        }
+    }
+}
+
+/// Restores all databases to one moment. Changes nothing unless the backup has that moment of each.
+fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
+    let source = args.source.open(First::All)?;
+    let (plans, absent) = plan_all(args, &source, target)?;
+    let file_of = |db: &DbName| Some(args.file.as_ref()?.join(db.as_str()));
+    for file in plans.iter().filter_map(|(db, _)| file_of(db)) {
+        check_output(&file, args.force)?;
+    }
+    let mut done = Vec::new();
+    let restored = plans.iter().try_for_each(|(db, plan)| {
+        let file = file_of(db);
+        if let Some(dir) = file
+            .as_deref()
+            .and_then(Path::parent)
+            .filter(|_| !args.dry_run)
+        {
+            fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        }
+        let one = match args.is_for_primary() {
+            true => ask_primary(args, db, target),
+            false => restore_here(args, &source, db, plan, file.as_deref()),
+        };
+        done.push(
+            one.with_context(|| format!("{db} and the databases after it are not restored"))?,
+        );
+        anyhow::Ok(())
+    });
+    // The commands that undo the first restores matter most after a failure.
+    let (mut lines, databases): (Vec<_>, Vec<_>) = done.into_iter().unzip();
+    lines.extend(
+        (absent.iter()).map(|db| format!("left out {db}, which was not in the backup then")),
+    );
+    let json = json!({"databases": databases, "absent": absent});
+    let code = args.output.done(lines.join("\n"), &json);
+    restored.map(|()| code)
+}
+
+/// The plans of the databases that existed at a moment, and the names of the others.
+type Plans = (Vec<(DbName, Plan)>, Vec<String>);
+
+fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plans> {
+    let (files, _spinner) = (&*source.files, progress::spinner("searching the backup"));
+    let Contents { mut databases, .. } = super::list::contents(&source.url, files)?;
+    databases.retain(|member| !member.is_dropped());
+    let found = parallel::map(&databases, |member| {
+        if target == Target::Newest {
+            return member.last_state(files);
+        }
+        let catalog = Catalog::open(files, &member.name)?;
+        match catalog.began_after(target)? {
+            true => Ok(None),
+            false => catalog.plan(target).map(Some),
+        }
+    });
+    let (mut plans, mut absent) = (Vec::new(), Vec::new());
+    for (member, found) in databases.into_iter().zip(found) {
+        let checked = |plan: Plan| (plan.state.page_count > 0).then(|| args.check(plan));
+        let plan = found.and_then(|plan| plan.and_then(checked).transpose());
+        match plan.context("nothing was restored; --db restores one database at a time")? {
+            Some(plan) => plans.push((member.name.parse()?, plan)),
+            None => absent.push(member.name),
+        }
+    }
+    anyhow::ensure!(!plans.is_empty(), "the backup has no database of that time");
+    Ok((plans, absent))
+}
+
+fn ask_primary(args: &Args, db: &DbName, target: Target) -> anyhow::Result<Done> {
+    let query = [("name", db.to_string())].into_iter();
+    let query = query.chain(when::parameters(target, args.history));
+    let done = super::ask(&args.source.node, "/v1/restore", query, "restoring")?;
+    Ok(report_cluster(args, db, &done))
+}
+
+/// Downloads a state into a file or the cluster, or only describes it.
+fn restore_here(
+    args: &Args,
+    source: &Source,
+    db: &DbName,
+    plan: &Plan,
+    file: Option<&Path>,
+) -> anyhow::Result<Done> {
+    let is_last = plan.is_last && args.txid.is_none() && args.history.is_none();
+    if let Some(why) = source.upload_failure.as_ref().filter(|_| is_last) {
+        eprintln!(
+            "note: this is the backup's last state, and the cluster may have later commits: {why}"
+        );
+    }
+    let is_diverged = plan.diverged.is_some();
+    when::warn_if_diverged(is_diverged);
+    let describe = |state: backup::State| {
+        let mut json = when::json(&state);
+        (json["db"], json["isDiverged"]) = (json!(db.as_str()), json!(is_diverged));
+        let (txid, time) = (state.pos.txid.to_string(), show_time(state.time_ms));
+        (when::words(&txid, &time, state.file_len()), json)
+    };
+    if args.dry_run {
+        let (downloads, (words, mut json)) = (plan.downloads(), describe(plan.state));
+        let (count, len) = (downloads.len(), downloads.iter().map(|(_, len)| len).sum());
+        json["files"] = downloads
+            .iter()
+            .map(|(key, len)| json!({"key": key, "bytes": len}))
+            .collect();
+        let text = format!(
+            "would restore {db} at {words}\nwould download {} in {count} file(s) from {}",
+            HumanBytes(len),
+            source.url
+        );
+        return Ok((text, json));
+    }
+    let Some(file) = file else {
+        return import_into_cluster(args, &*source.files, db, plan);
+    };
+    let restored = write_file(&*source.files, plan, file)?;
+    let (words, mut json) = describe(restored.state);
+    (json["path"], json["resumedBytes"]) =
+        (json!(file.to_string_lossy()), json!(restored.resumed_len));
+    let text = format!("restored {db} at {words}, into {}", file.display());
+    Ok((text, json))
+}
+
+fn plan(args: &Args, source: &Source, db: &DbName, target: Target) -> anyhow::Result<Plan> {
+    let (files, _spinner) = (&*source.files, progress::spinner("searching the backup"));
+    let catalog = Catalog::of_history(files, db.as_str(), args.history);
+    let plan = catalog.and_then(|it| args.check(it.plan(target)?));
+    if plan
+        .as_ref()
+        .is_err_and(|error| error.to_string().contains("has no database"))
+    {
+        super::list::contents(&source.url, files)?; // the URL may be wrong, and not the name
+    }
+    plan.with_context(|| source.url.clone())
+}
+
+fn check_output(file: &Path, may_replace: bool) -> anyhow::Result<()> {
+    let shown = file.display();
+    anyhow::ensure!(!file.is_dir(), "{shown} is a directory: name a file");
+    anyhow::ensure!(
+        file.metadata().ok().is_none_or(|found| found.is_file()),
+        "{shown} is not a regular file"
+    );
+    // Only a mount of litefs has the file `.lag`.
+    let is_in_mount = std::path::absolute(file)?
+        .ancestors()
+        .any(|dir| dir.join(".lag").is_file());
+    anyhow::ensure!(
+        !is_in_mount,
+        "{shown} is in the mount: use --into-cluster, or `litefs branch`"
+    );
+    anyhow::ensure!(
+        may_replace || !file.exists(),
+        "{shown} exists already: --force replaces it"
+    );
+    Ok(())
+}
+
+/// Restores into a file beside `path`, and then gives it that name.
+fn write_file(files: &dyn Files, plan: &Plan, path: &Path) -> anyhow::Result<Restored> {
+    let partial_path = with_suffix(path, ".partial");
+    let (partial, bar) = (
+        PartialFile::open(&partial_path)?,
+        progress::spinner("restoring"),
+    );
+    progress::count_bytes(&bar, plan.downloads().iter().map(|(_, len)| len).sum());
+    let restored = match partial.fill(files, plan, Pace::FAST, &mut |len| bar.inc(len)) {
+        Err(error) if partial.can_resume() => {
+            let rest = partial_path.display();
+            anyhow::bail!("{error}; run the command again to continue, or remove {rest}*");
+        }
+        restored => restored.inspect_err(|_| partial.remove())?,
+    };
+    let name = || {
+        // SQLite would play an old WAL or journal into the restored file.
+        for suffix in ["-wal", "-shm", "-journal"] {
+            if_found(fs::remove_file(with_suffix(path, suffix)))?;
+        }
+        let (from, to) = (
+            std::path::absolute(&partial_path)?,
+            std::path::absolute(path)?,
+        );
+        RealDisk.rename(litefs_store::steps::ADOPT_RENAME, &from, &to)
+    };
+    name().with_context(|| format!("write {}", path.display()))?;
+    Ok(restored)
+}
+
+/// Restores another backup than the cluster's own into a temporary file, and imports that.
+fn import_into_cluster(
+    args: &Args,
+    files: &dyn Files,
+    db: &DbName,
+    plan: &Plan,
+) -> anyhow::Result<Done> {
+    let (node, name) = (&args.source.node, db.as_str());
+    let private = backup::private(files, name)?;
+    let path = std::env::temp_dir().join(format!("litefs-restore-{:016x}", rand::random::<u64>()));
+    let import = || {
+        let state = write_file(files, plan, &path)?.state;
+        // A cluster may have no backup, or no such database yet.
+        if post::<BackedUp>(node, "/v1/backup/now", &[("name", name)]).is_err() {
+            eprintln!(
+                "note: the cluster has no backup of {name}, so this restore cannot be undone"
+            );
+        }
+        let (file, bar) = (File::open(&path)?, progress::spinner("importing"));
+        let query = [("name", name), ("restore", &show_privacy(private))];
+        let response = block_on(import::send(node, &query, file, &bar))?;
+        anyhow::Ok((state, serde_json::from_slice::<Value>(&response)?))
+    };
+    let imported = import();
+    for suffix in ["", ".partial", ".partial.json"] {
+        // Most of these do not exist.
+        let _ = fs::remove_file(with_suffix(&path, suffix));
+    }
+    let (state, response) = imported?;
+    if private.is_some() && response.get("undoTxid").is_none() {
+        eprintln!("note: {name} was private, which the primary's release ignores: run chmod on it");
+    }
+    let done = Copied {
+        txid: state.pos.txid.to_string(),
+        timestamp: show_time(state.time_ms),
+        bytes: state.file_len(),
+        source: "backup".to_owned(),
+        is_diverged: false,
+        undo_txid: response["undoTxid"].as_str().map(str::to_owned),
+    };
+    Ok(report_cluster(args, db, &done))
+}
+
+fn report_cluster(args: &Args, db: &DbName, done: &Copied) -> Done {
+    when::warn_if_diverged(done.is_diverged);
+    let (db, url) = (db.as_str(), &args.source.node.url);
+    let undo = done.undo_txid.as_ref().and_then(|txid| {
+        let (flag, url_text) = (format!("--db={db}"), url.to_string());
+        let name = if db.starts_with('-') {
+            vec![&flag[..]]
+        } else {
+            vec!["--db", db]
+        };
+        let mut words = [
+            &["litefs", "restore"],
+            &name[..],
+            &["--txid", txid, "--into-cluster"],
+        ]
+        .concat();
+        if *url != NodeUrl::new("localhost", DEFAULT_PORT) {
+            words.extend(["--url", &url_text]);
+        }
+        shlex::try_join(words).ok()
+    });
+    let state = when::words(&done.txid, &done.timestamp, done.bytes);
+    let next = undo
+        .as_ref()
+        .map_or_else(String::new, |undo| format!("\nto undo this: {undo}"));
+    let mut json = json!(done);
+    (json["db"], json["undo"]) = (json!(db), json!(undo));
+    let text = format!("restored {db} at {state}, into the cluster{next}");
+    (text, json)
+}

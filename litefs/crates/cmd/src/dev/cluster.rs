@@ -1,0 +1,446 @@
+//! The nodes of `litefs dev`. Dropping the cluster stops them, and removes temporary data.
+//!
+//! ```text
+//! DIR/fra          a region's mount
+//! DIR/.nodes/fra   its litefs.yml, log and data
+//! ```
+//! In a new cluster the first region starts alone. Its program can so create its tables before
+//! the copies on replicas start.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use wan::Region;
+
+use super::plan::{self, Plan, Ports, Site};
+use super::relay::{self, Network, Relay, Uplink};
+use super::{Args, say};
+use crate::node_process::{NodeProcess, is_interrupted, wait_until};
+use litefs_api::client::{Client, ClientError, path_with_query};
+use litefs_api::cluster::Overview;
+use litefs_config::NodeUrl;
+use litefs_net::Dialer;
+
+/// The first port of each kind. They lie below the ports that the kernel gives to connections.
+const FIRST_RELAY_PORT: u16 = 20302;
+const FIRST_PROGRAM_PORT: u16 = 20402;
+/// How long the first program may take to listen, before the others start anyway.
+const HEAD_START: Duration = Duration::from_secs(15);
+const FORMING: Duration = Duration::from_secs(120);
+const REQUEST: Duration = Duration::from_secs(20);
+const END: Duration = Duration::from_secs(40);
+const CALM_POLL: Duration = Duration::from_millis(50);
+
+pub(super) struct Node {
+    index: usize,
+    pub(super) name: String,
+    pub(super) ports: Ports,
+    pub(super) process: NodeProcess,
+    /// Has its litefs.yml, log and data.
+    home: PathBuf,
+}
+
+pub(super) struct Cluster {
+    pub(super) plan: Plan,
+    pub(super) nodes: Vec<Node>,
+    pub(super) network: Arc<Network>,
+    pub(super) dir: PathBuf,
+    pub(super) is_kept: bool,
+    import: Option<PathBuf>,
+    setup: Option<String>,
+    /// Keeps a second `litefs dev` out of the directory.
+    _lock: File,
+}
+
+impl Cluster {
+    /// Makes the directories, chooses the ports, and starts the network.
+    pub(super) fn prepare(plan: Plan, args: &Args) -> anyhow::Result<Cluster> {
+        let import = args.import.as_ref().map(|path| {
+            fs::canonicalize(path).with_context(|| format!("--import {}", path.display()))
+        });
+        let import = import.transpose()?;
+        let (ports, relays) = choose_ports(args.port, plan.regions.len())?;
+        let network = Network::start(&plan.regions, relays).context("start the network")?;
+        let dir = make_dir(args.dir.as_deref())?;
+        let lock = claim(&dir, &plan).with_context(|| format!("use {}", dir.display()))?;
+        let nodes = ports.into_iter().enumerate().map(|(index, ports)| Node {
+            index,
+            name: plan.name(index),
+            ports,
+            process: NodeProcess::new(dir.join(plan.name(index))),
+            home: dir.join(".nodes").join(plan.name(index)),
+        });
+        Ok(Cluster {
+            nodes: nodes.collect(),
+            plan,
+            network,
+            dir,
+            is_kept: args.dir.is_some(),
+            import,
+            setup: args.setup.clone(),
+            _lock: lock,
+        })
+    }
+
+    /// Returns once every node has joined, and has caught up.
+    pub(super) fn start(&mut self) -> anyhow::Result<()> {
+        let (all, is_new) = (self.peers(), !self.nodes[0].home.join("data").exists());
+        let names = Vec::from_iter(self.nodes.iter().map(|node| node.name.as_str())).join(", ");
+        say(format_args!(
+            "Starting {names}, with durability {}.",
+            self.plan.durability
+        ));
+        self.plan.durability_note().into_iter().for_each(say);
+        let done = self.dir.join(".nodes/setup-status");
+        fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
+        let script = self.setup_script(&done)?;
+        self.launch(0, if is_new { &all[..1] } else { &all }, Some(&script))?;
+        if !is_new {
+            self.start_stopped()?;
+        }
+        self.wait_for("the setup", Duration::MAX, |_| {
+            match fs::read_to_string(&done)?.trim() {
+                "" => Ok(false),
+                "0" => Ok(true),
+                code => {
+                    bail!("the import or the setup has failed with exit code {code}: see above")
+                }
+            }
+        })?;
+        self.wait_for_first_program()?;
+        self.start_stopped()?;
+        self.until_formed()?;
+        let path = path_with_query("/v1/cluster/durability", "value", &self.plan.durability);
+        let set =
+            self.nodes[0].ask(async |client| client.post_json::<serde_json::Value>(&path).await);
+        // A new cluster has it from its files.
+        set.map(drop)
+            .or_else(|error| if is_new { Ok(()) } else { Err(error) })
+    }
+
+    /// Returns the script that imports and sets up, and then writes its exit code into `done`.
+    fn setup_script(&self, done: &Path) -> anyhow::Result<String> {
+        let litefs = std::env::current_exe().context("find this program")?;
+        let (url, data) = (self.nodes[0].url().to_string(), PathBuf::new());
+        let mut steps = vec!["true".to_owned()];
+        steps.extend(self.import.as_ref().map(|file| {
+            let (litefs, file) = (litefs.to_string_lossy(), file.to_string_lossy());
+            plan::line([
+                &litefs,
+                "import",
+                "--url",
+                &url,
+                "--name",
+                self.plan.db.as_str(),
+                &file,
+            ])
+        }));
+        steps.extend(self.setup.as_ref().map(|setup| {
+            let setup = self
+                .plan
+                .fill(self.nodes[0].site(&data, &data), setup, plan::quote);
+            plan::line(["sh", "-c", &setup])
+        }));
+        let done = plan::quote(&done.to_string_lossy());
+        Ok(format!(
+            "{}; code=$?; echo $code >{done}; exit $code",
+            steps.join(" && ")
+        ))
+    }
+
+    fn wait_for_first_program(&mut self) -> anyhow::Result<()> {
+        let began = Instant::now();
+        self.wait_for("the program", Duration::MAX, |cluster| {
+            Ok(cluster.port_hint().is_none() || began.elapsed() > HEAD_START)
+        })
+    }
+
+    /// Says what to do if no copy of the program listens where its proxy expects it.
+    pub(super) fn port_hint(&self) -> Option<&'static str> {
+        let listens = |node: &Node| TcpStream::connect(("localhost", node.ports.program)).is_ok();
+        (self.plan.has_program() && !self.nodes.iter().any(listens)).then_some(
+            "WARNING: no copy of the program listens on its port yet, so these addresses do not \
+             work.\nEach copy needs its own port: let it read $PORT, or put {port} into its command.",
+        )
+    }
+
+    /// Waits while the cluster starts. A node that ends meanwhile is an error.
+    fn wait_for(
+        &mut self,
+        what: &str,
+        patience: Duration,
+        mut is_so: impl FnMut(&Cluster) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        wait_until(what, patience, || {
+            std::thread::sleep(CALM_POLL);
+            let ended = self.nodes.iter_mut().find_map(Node::take_end);
+            let is_so = is_so(self)?;
+            ended.map_or(Ok(is_so), |why| bail!(why))
+        })
+    }
+
+    pub(super) fn until_formed(&mut self) -> anyhow::Result<()> {
+        let what = format!(
+            "the nodes to catch up; their logs are in {}/.nodes",
+            self.dir.display()
+        );
+        self.wait_for(&what, FORMING, |cluster| {
+            let views: Option<Vec<Overview>> = cluster.nodes.iter().map(Node::overview).collect();
+            let (views, count) = (views.unwrap_or_default(), cluster.plan.candidate_count);
+            let is_ready = |view: &Overview| view.process.as_ref().is_some_and(|p| p.is_ready);
+            let leads_all = |view: &Overview| {
+                view.is_primary
+                    && !view.is_changing
+                    && view.voters.len() >= count.min(3)
+                    && view.voters.len() + view.learners.len() == count
+                    && views
+                        .iter()
+                        .take(count)
+                        .all(|other| other.accepted_epoch == view.accepted_epoch)
+            };
+            Ok(views.iter().all(is_ready) && views.iter().any(leads_all))
+        })
+    }
+
+    fn peers(&self) -> Vec<Ports> {
+        let candidates = &self.nodes[..self.plan.candidate_count];
+        candidates.iter().map(|node| node.ports).collect()
+    }
+
+    /// Starts every node that does not run.
+    pub(super) fn start_stopped(&mut self) -> anyhow::Result<()> {
+        let all = self.peers();
+        for index in 0..self.nodes.len() {
+            if !self.nodes[index].process.is_started() {
+                self.launch(index, &all, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn launch(&mut self, index: usize, peers: &[Ports], setup: Option<&str>) -> anyhow::Result<()> {
+        let node = &self.nodes[index];
+        let (data, secret) = (node.home.join("data"), self.dir.join(".nodes/secret"));
+        let (site, config) = (node.site(&data, &secret), node.home.join("litefs.yml"));
+        fs::create_dir_all(&node.home)
+            .and_then(|()| fs::write(&config, self.plan.config(site, peers, setup)))
+            .with_context(|| format!("write {}", config.display()))?;
+        let (output, input) = io::pipe()?;
+        let variables = self
+            .plan
+            .variables(site)
+            .map(|(name, _, value)| (name, value));
+        let mut command = NodeProcess::command(&config)?;
+        command
+            .envs(variables)
+            .stdout(input.try_clone()?)
+            .stderr(input);
+        // Python would hold its output back, because a pipe is no terminal.
+        command.env("PYTHONUNBUFFERED", "1");
+        command.arg("--log-file").arg(node.home.join("log"));
+        command.arg(format!("--dial-from={}", relay::source_of(index)));
+        let name = node.name.clone();
+        std::thread::spawn(move || {
+            for line in io::BufReader::new(output)
+                .split(b'\n')
+                .map_while(Result::ok)
+            {
+                say(format_args!("{name} | {}", String::from_utf8_lossy(&line)));
+            }
+        });
+        self.nodes[index].process.start(&mut command)
+    }
+
+    /// Returns the node that takes writes in the newest epoch, among those that are not cut off.
+    pub(super) fn primary(&self) -> Option<usize> {
+        let is_only_voter = self.plan.candidate_count == 1;
+        let is_reached =
+            |index: &usize| is_only_voter || self.network.uplink(*index) != Uplink::Cut;
+        let reached = (0..self.nodes.len()).filter(is_reached);
+        let views = reached.filter_map(|index| Some((self.nodes[index].overview()?, index)));
+        let primaries = views.filter(|(view, _)| view.is_primary);
+        primaries
+            .max_by_key(|(view, _)| view.epoch)
+            .map(|(_, index)| index)
+    }
+
+    /// Reports the nodes that have ended by themselves. It is an error if that leaves none.
+    pub(super) fn notice_ends(&mut self) -> anyhow::Result<()> {
+        let ends = Vec::from_iter(self.nodes.iter_mut().filter_map(Node::take_end));
+        ends.iter().for_each(say);
+        let is_any_left = self.nodes.iter().any(|node| node.process.is_started());
+        ensure!(
+            ends.is_empty() || is_any_left || is_interrupted(),
+            "all nodes have ended"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        say("Stopping.");
+        for (index, node) in self.nodes.iter().enumerate() {
+            self.network.set_uplink(index, Uplink::Healthy);
+            node.process.terminate();
+        }
+        let deadline = Instant::now() + END;
+        let unmounted = self
+            .nodes
+            .iter_mut()
+            .map(|node| node.process.finish(deadline));
+        let is_unmounted = !Vec::from_iter(unmounted).contains(&false);
+        let dir = self.dir.display();
+        if self.is_kept || !is_unmounted {
+            return say(format_args!("Stopped. The data stays in {dir}."));
+        }
+        match fs::remove_dir_all(&self.dir) {
+            Ok(()) => say(format_args!("Stopped, and removed {dir}.")),
+            Err(error) => say(format_args!("Stopped. Cannot remove {dir}: {error}")),
+        }
+    }
+}
+
+impl Node {
+    fn site<'a>(&'a self, data: &'a Path, secret: &'a Path) -> Site<'a> {
+        Site {
+            index: self.index,
+            ports: self.ports,
+            mount: self.process.mount(),
+            data,
+            secret,
+        }
+    }
+
+    pub(super) fn url(&self) -> NodeUrl {
+        NodeUrl::new("127.0.0.1", self.ports.api)
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::with_dialer(self.url(), &Dialer::Local)
+    }
+
+    pub(super) fn ask<T>(
+        &self,
+        ask: impl AsyncFnOnce(Client) -> Result<T, ClientError>,
+    ) -> anyhow::Result<T> {
+        let client = self.client();
+        crate::block_on(async {
+            let response = tokio::time::timeout(REQUEST, ask(client)).await;
+            Ok(response.with_context(|| format!("ask {}", self.name))??)
+        })
+    }
+
+    fn overview(&self) -> Option<Overview> {
+        let ask = || {
+            self.ask(async |client| client.get_json("/v1/cluster").await)
+                .ok()
+        };
+        self.process.is_started().then(ask)?
+    }
+
+    /// Says why the node has ended by itself, once.
+    fn take_end(&mut self) -> Option<String> {
+        let (status, name) = (self.process.take_end()?, &self.name);
+        let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
+        let is_trouble = |line: &&str| line.contains(" ERROR ");
+        let last = log
+            .lines()
+            .rev()
+            .take(5)
+            .find(is_trouble)
+            .map(|line| format!("\n{line}"));
+        Some(format!(
+            "the node in {name} has ended ({status}), as a node does with its program: see the \
+             output above{}",
+            last.unwrap_or_default()
+        ))
+    }
+}
+
+/// Returns free ports for each region, and its relay.
+fn choose_ports(first: u16, count: usize) -> anyhow::Result<(Vec<Ports>, Vec<Relay>)> {
+    // They stay bound until all are chosen.
+    let mut taken = Vec::new();
+    let mut take = |from: u16| {
+        let mut ports = if first == 0 { 0..=0 } else { from..=u16::MAX };
+        let listener = ports.find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok());
+        let listener = listener.with_context(|| format!("no port is free from {from} on"))?;
+        taken.push(listener.try_clone()?);
+        anyhow::Ok((listener.local_addr()?.port(), listener))
+    };
+    let mut choose = || {
+        let (api, _) = take(crate::DEFAULT_PORT)?;
+        let (relay, listener) = take(FIRST_RELAY_PORT)?;
+        let (proxy, program) = (take(first)?.0, take(FIRST_PROGRAM_PORT)?.0);
+        anyhow::Ok((
+            Ports {
+                api,
+                relay,
+                proxy,
+                program,
+            },
+            (listener, api),
+        ))
+    };
+    (0..count).map(|_| choose()).collect()
+}
+
+/// Makes the directory that the user has named, or a new temporary one.
+fn make_dir(named: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if let Some(dir) = named {
+        let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        return made.with_context(|| format!("--dir {}", dir.display()));
+    }
+    let parent = std::env::temp_dir();
+    let numbered = (2..1000).map(|no| format!("litefs-dev-{no}"));
+    for name in std::iter::once("litefs-dev".to_owned()).chain(numbered) {
+        match fs::DirBuilder::new().mode(0o700).create(parent.join(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            made => {
+                let made = made.and_then(|()| parent.join(name).canonicalize());
+                return made.with_context(|| format!("make a directory in {}", parent.display()));
+            }
+        }
+    }
+    bail!(
+        "remove the old litefs-dev directories in {}",
+        parent.display()
+    )
+}
+
+/// Locks the directory, and gives it a secret. Its data belongs to the regions of its first run.
+fn claim(dir: &Path, plan: &Plan) -> anyhow::Result<File> {
+    let nodes = dir.join(".nodes");
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .recursive(true)
+        .create(&nodes)?;
+    let lock = File::open(&nodes)?;
+    ensure!(
+        lock.try_lock().is_ok(),
+        "another `litefs dev` runs there: stop it, or name another --dir"
+    );
+    let list = |regions: &[Region]| Vec::from_iter(regions.iter().map(Region::to_string)).join(",");
+    let names = match plan.regions.split_at(plan.candidate_count) {
+        (candidates, []) => list(candidates),
+        (candidates, followers) => format!("{} --followers {}", list(candidates), list(followers)),
+    };
+    match fs::read_to_string(nodes.join("regions")) {
+        Ok(before) => ensure!(
+            before == names,
+            "it has other regions: add `--regions {before}`"
+        ),
+        Err(_) => {
+            crate::secret::create(&nodes.join("secret"))?;
+            fs::write(nodes.join("regions"), names)?;
+        }
+    }
+    Ok(lock)
+}

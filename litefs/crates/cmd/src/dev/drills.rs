@@ -1,0 +1,200 @@
+//! Carries a key out: causes a fault while probes write and read, and prints what it did.
+
+use std::time::{Duration, Instant};
+
+use super::cluster::Cluster;
+use super::outcome::Outcome;
+use super::probes::{self, Probes};
+use super::relay::{SLOWDOWN, Uplink};
+use super::say;
+use crate::node_process::{is_interrupted, wait_until};
+
+pub(super) const HELP: &str = "
+Keys:  k kill the primary   c cut it off   s slow it down   h hand its role over
+       r repair everything   ? show this again   q quit
+A digit first chooses another region: 3 c cuts the third one off, 2 h hands over to the second.
+";
+
+/// How long the probes may take to see commits, before a fault and after it.
+const BEFORE: Duration = Duration::from_secs(3);
+const AFTER: Duration = Duration::from_secs(12);
+/// A drill is over after so many commits, and so much time since the first of them.
+const COMMIT_COUNT: usize = 3;
+const SETTLING: Duration = Duration::from_millis(1200);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Drill {
+    Kill(usize),
+    Cut(usize),
+    Slow(usize),
+    HandOver(usize),
+    Repair,
+}
+
+#[derive(Default)]
+pub(super) struct Drills {
+    /// The region that a digit has chosen for the next key.
+    chosen: Option<usize>,
+    /// The primary that the user knows of.
+    primary: Option<usize>,
+}
+
+impl Drills {
+    /// Reports a change of the primary that no key has caused.
+    pub(super) fn notice_primary(&mut self, cluster: &Cluster) {
+        let Some(now) = cluster.primary() else {
+            return;
+        };
+        if self
+            .primary
+            .replace(now)
+            .is_some_and(|before| before != now)
+        {
+            let name = &cluster.nodes[now].name;
+            say(format_args!(
+                "{name} is the primary now. The role moves to the voter nearest to a majority."
+            ));
+        }
+    }
+
+    pub(super) fn press(&mut self, key: char, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let count = cluster.nodes.len();
+        if let Some(no) = key.to_digit(10) {
+            self.chosen = (no as usize).checked_sub(1).filter(|index| *index < count);
+            match self.chosen {
+                Some(index) => say(format_args!(
+                    "The next key is for {}.",
+                    cluster.nodes[index].name
+                )),
+                None => say(format_args!("There is no region {no}.")),
+            }
+            return Ok(());
+        }
+        match self.choose(key, cluster) {
+            Ok(drill) => self.run(drill, cluster),
+            Err(why) => {
+                say(why);
+                Ok(())
+            }
+        }
+    }
+
+    fn choose(&mut self, key: char, cluster: &Cluster) -> Result<Drill, &'static str> {
+        let (chosen, primary) = (self.chosen.take(), cluster.primary());
+        let is_up = |index: &usize| cluster.nodes[*index].process.is_started();
+        let target = chosen
+            .or(primary)
+            .ok_or("There is no primary. Press r to repair everything.");
+        let target = target.and_then(|i| Some(i).filter(is_up).ok_or("That region is down."));
+        let count = cluster.plan.candidate_count;
+        let others = primary
+            .into_iter()
+            .flat_map(|at| (1..count).map(move |i| (at + i) % count));
+        let mut fit = others
+            .filter(is_up)
+            .filter(|i| cluster.network.uplink(*i) != Uplink::Cut);
+        match key {
+            'k' => target.map(Drill::Kill),
+            'c' => target.map(Drill::Cut),
+            's' => target.map(Drill::Slow),
+            'h' => (fit.find(|index| chosen.is_none_or(|chosen| chosen == *index)))
+                .map(Drill::HandOver)
+                .ok_or("A handoff needs a primary, and another voter that it reaches."),
+            'r' => Ok(Drill::Repair),
+            _ => Err("The keys are k, c, s, h, r, ? and q."),
+        }
+    }
+
+    fn run(&mut self, drill: Drill, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.clone()));
+        let mounts = Vec::from_iter(
+            cluster
+                .nodes
+                .iter()
+                .map(|node| node.process.mount().to_owned()),
+        );
+        let primary = cluster.primary();
+        if let Some(Err(error)) = primary.map(|index| probes::create(&mounts[index])) {
+            say(format_args!(
+                "Cannot create the database of the probes: {error}"
+            ));
+        }
+        let is_gated = cluster.plan.durability.trim().eq_ignore_ascii_case("gated");
+        let gates = cluster.nodes.iter().map(|it| is_gated.then(|| it.client()));
+        let probes = Probes::start(mounts.iter().cloned().zip(gates));
+        let has_baseline = || {
+            let reads = probes.reads();
+            let last_read = |region| reads.iter().rfind(|read| read.region == region);
+            let reads_work = |region| last_read(region).is_some_and(|r| r.newest_id.is_some());
+            let mut up = (0..names.len()).filter(|i| cluster.nodes[*i].process.is_started());
+            probes.writes().len() >= COMMIT_COUNT && up.all(reads_work)
+        };
+        // Without commits, the line has no time to compare with.
+        let _ = wait_until(
+            "commits",
+            BEFORE,
+            || Ok(primary.is_none() || has_baseline()),
+        );
+        let fault_at = Instant::now();
+        let done = match cause(drill, cluster, &names) {
+            Ok(done) => done,
+            Err(error) if is_interrupted() => return Err(error),
+            Err(error) => format!("That did not work: {error:#}"),
+        };
+        let caused_at = Instant::now();
+        let is_settled = || {
+            let mut writes = probes.writes();
+            // A primary that is cut off acknowledges commits until its lease ends.
+            writes
+                .retain(|w| w.began > caused_at && cluster.network.uplink(w.region) != Uplink::Cut);
+            writes.len() >= COMMIT_COUNT && writes[0].ended.elapsed() > SETTLING
+        };
+        let _ = wait_until("commits", AFTER, || Ok(is_settled()));
+        let (writes, reads) = (probes.writes(), probes.reads());
+        drop(probes);
+        self.primary = cluster.primary();
+        let outcome = Outcome {
+            names: &names,
+            fault_at,
+            writes: &writes,
+            reads: &reads,
+            primary: self
+                .primary
+                .and_then(|i| Some((i, probes::ids(&mounts[i]).ok()?))),
+        };
+        if !is_interrupted() {
+            say(format_args!("{done}. {}", outcome.line()));
+        }
+        Ok(())
+    }
+}
+
+/// Causes the fault or the repair, and returns the words for it.
+fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Result<String> {
+    Ok(match drill {
+        Drill::Kill(index) => {
+            cluster.nodes[index].process.kill()?;
+            format!("Killed {}", names[index])
+        }
+        Drill::Cut(index) => {
+            cluster.network.set_uplink(index, Uplink::Cut);
+            format!("Cut {} off", names[index])
+        }
+        Drill::Slow(index) => {
+            cluster.network.set_uplink(index, Uplink::Slow);
+            format!("Slowed {} by {} ms", names[index], SLOWDOWN.as_millis())
+        }
+        Drill::HandOver(index) => {
+            let promote =
+                async |client: litefs_api::client::Client| client.post_json("/promote").await;
+            let _: serde_json::Value = cluster.nodes[index].ask(promote)?;
+            format!("Handed over to {}", names[index])
+        }
+        Drill::Repair => {
+            (0..names.len()).for_each(|index| cluster.network.set_uplink(index, Uplink::Healthy));
+            cluster.start_stopped()?;
+            cluster.until_formed()?;
+            "Repaired everything".to_owned()
+        }
+    })
+}

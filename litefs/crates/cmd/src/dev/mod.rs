@@ -1,0 +1,212 @@
+//! `litefs dev`: a cluster across regions on one machine, with a copy of the program in each.
+//!
+//! ```text
+//! browser ─▶ proxy ─▶ program ─▶ mount       one of each for a region
+//!              └─ node ─▶ relay (delay, cut) ─▶ the node of another region
+//! ```
+//! | module | job |
+//! |---|---|
+//! | `plan` | turns the flags into each node's settings, without I/O |
+//! | `cluster` | starts, kills and stops the nodes |
+//! | `relay` | the network between the regions |
+//! | `keys`, `drills` | reads the user's keys, and carries them out |
+//! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
+//!
+//! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
+
+mod cluster;
+mod drills;
+mod keys;
+mod outcome;
+mod plan;
+mod probes;
+mod relay;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::bail;
+use wan::Region;
+
+use super::dashboard::Relay;
+use super::node_process::{is_interrupted, stop_on_signals};
+use super::table::table;
+use cluster::{Cluster, Node};
+use drills::Drills;
+use keys::Keys;
+use litefs_base::DbName;
+use plan::Plan;
+
+/// How often the nodes are looked at while no key is pressed.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// Prints a line. A closed terminal or pipe must not keep the nodes from being stopped.
+fn say(line: impl std::fmt::Display) {
+    use std::io::Write as _;
+    let _ = writeln!(std::io::stdout().lock(), "{line}");
+}
+
+/// Run a cluster across regions on this machine, with a copy of your program in each.
+///
+/// Each region gets a node, a mount and a proxy, with the real delays between them. Keys kill the
+/// primary, cut a region off, slow it down, or hand the role over.
+///
+/// The program finds its port in $PORT and its database in $DATABASE_PATH. $LITEFS_DIR is the mount,
+/// $LITEFS_REGION the region, and $LITEFS_URL the node's API. In CMD, {port}, {db}, {dir}, {region}
+/// and {url} stand for the same.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The regions, nine at most: ams, arn, bom, cdg, dfw, fra, gru, iad, jnb, lhr, nrt, ord, sin,
+    /// sjc, syd, yyz. A region that is named again gets a further node.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "fra,iad,sin", value_parser = parse_region)]
+    regions: Vec<Region>,
+    /// Further regions, whose nodes follow and do not vote. Commits wait only for the voters.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_region)]
+    followers: Vec<Region>,
+    /// The port of the first region's proxy. The others take the next free ones. 0: any ports.
+    #[arg(long, default_value_t = 8080)]
+    port: u16,
+    /// Keep the data in this directory. Without it, the data is removed at the end.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// The name of the program's database. The default is proxy.db of litefs.yml, or app.db.
+    #[arg(long, value_name = "NAME")]
+    db: Option<DbName>,
+    /// Begin with a copy of this database.
+    #[arg(long, value_name = "FILE")]
+    import: Option<PathBuf>,
+    /// Run this shell command on the primary before the program, such as a migration.
+    #[arg(long, value_name = "LINE")]
+    setup: Option<String>,
+    /// Run the program on the primary only, because it keeps documents in memory.
+    #[arg(long)]
+    if_primary: bool,
+    /// When commits return: async, gated, quorum or bounded:TIME,COUNT. The default is that of
+    /// litefs.yml. Without that file, it is gated for a program, and quorum without one.
+    #[arg(long, value_name = "LEVEL")]
+    durability: Option<String>,
+    /// Take the proxy's rules, write-forwarding and if-primary from this file. The default is
+    /// ./litefs.yml, if it exists.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The program. Without one, there are only the mounts.
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<String>,
+}
+
+fn parse_region(name: &str) -> Result<Region, String> {
+    name.trim().to_ascii_lowercase().parse()
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let plan = Plan::new(args, read_config(args)?.as_deref())?;
+    if let Some((problem, fix)) = litefs_doctor::host::mount_obstacle() {
+        bail!("cannot mount: {problem}. {fix}");
+    }
+    stop_on_signals()?;
+    let served = Cluster::prepare(plan, args).and_then(|mut cluster| {
+        cluster.start()?;
+        serve(&mut cluster)
+    });
+    match served {
+        Err(_) if is_interrupted() => Ok(0),
+        served => served.map(|()| 0),
+    }
+}
+
+/// Returns the project's litefs.yml, with its variables replaced.
+fn read_config(args: &Args) -> anyhow::Result<Option<String>> {
+    let here = Some(PathBuf::from("litefs.yml")).filter(|path| path.exists());
+    let Some(path) = args.config.clone().or(here) else {
+        return Ok(None);
+    };
+    let text = litefs_config::read(&path)?;
+    say(format_args!(
+        "Using the proxy's rules and the durability of {}.",
+        path.display()
+    ));
+    Ok(Some(litefs_config::expand(
+        &text,
+        &litefs_config::Env::from_process(),
+    )?))
+}
+
+fn serve(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let keys = Keys::open();
+    let mut drills = Drills::default();
+    let dashboard = start_dashboard(cluster)?;
+    greet(cluster, &dashboard, keys.is_terminal());
+    while !is_interrupted() {
+        match keys.next(LOOK) {
+            Some('q') => break,
+            Some('?') => greet(cluster, &dashboard, true),
+            Some(key) => drills.press(key, cluster)?,
+            None => drills.notice_primary(cluster),
+        }
+        cluster.notice_ends()?;
+    }
+    Ok(())
+}
+
+/// Serves the dashboard of the first node that runs. Returns its address.
+fn start_dashboard(cluster: &Cluster) -> anyhow::Result<String> {
+    let relay = Relay::bind(0, cluster.nodes.iter().map(Node::client).collect())?;
+    let address = relay.address();
+    std::thread::spawn(move || {
+        if let Err(error) = super::block_on(relay.serve()) {
+            say(format_args!("The dashboard has ended: {error:#}"));
+        }
+    });
+    Ok(address)
+}
+
+fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
+    let (plan, primary) = (&cluster.plan, cluster.primary());
+    let rows = cluster.nodes.iter().enumerate().map(|(index, node)| {
+        let trip = primary.filter(|primary| *primary != index);
+        let trip = trip.map(|primary| plan.regions[index].round_trip(plan.regions[primary]));
+        let role = match trip {
+            _ if !node.process.is_started() => "down".to_owned(),
+            Some(trip) if index >= plan.candidate_count => {
+                format!("follower, {} ms away", trip.as_millis())
+            }
+            Some(trip) => format!("replica, {} ms away", trip.as_millis()),
+            None if primary.is_some() => "primary".to_owned(),
+            None => "replica".to_owned(),
+        };
+        let app = match plan.has_program() {
+            true => format!("http://localhost:{}", node.ports.proxy),
+            false => "-".to_owned(),
+        };
+        let database = node.process.mount().join(plan.db.as_str());
+        [
+            format!("{} {}", index + 1, node.name),
+            role,
+            app,
+            database.display().to_string(),
+        ]
+    });
+    let rows = table(
+        ["  REGION", "ROLE", "APP", "DATABASE"],
+        &Vec::from_iter(rows),
+    );
+    let fate = match cluster.is_kept {
+        true => "and stays there",
+        false => "and is removed at the end; --dir DIR keeps it",
+    };
+    let (dir, api) = (cluster.dir.display(), cluster.nodes[0].url());
+    say(format_args!("\n{rows}\nThe data is in {dir}, {fate}."));
+    say(format_args!(
+        "The nodes' logs are in {dir}/.nodes. Try `litefs status --url {api}`."
+    ));
+    say(format_args!("The dashboard is at {dashboard}"));
+    if !plan.has_program() {
+        say("No program runs: name one behind `--`. Only the primary's mount takes writes.");
+    } else if let Some(hint) = cluster.port_hint() {
+        say(hint);
+    }
+    if has_keys {
+        say(drills::HELP);
+    }
+    say("Ready.");
+}

@@ -1,0 +1,185 @@
+//! `litefs doctor`: shows the findings for a configuration or for a running cluster.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+
+use crate::exit;
+use litefs_api::client::{Client, ClientError};
+use litefs_api::status::Detail;
+use litefs_config::{self as config, ConfigError, Env, NodeUrl, Overrides, Resolved};
+use litefs_doctor::machine::{self, Load};
+use litefs_doctor::{self as doctor, Finding, Severity, host, settings};
+
+const WIDTH: usize = 100;
+
+/// Say what will cause trouble in production, and what to change.
+///
+/// Without flags it asks the node on this machine about its whole cluster. If none runs, it checks
+/// litefs.yml and this machine. The exit code is 0 without findings, and 1 with findings.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Check this file and this machine. No node has to run.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Check the running cluster of the node at this URL.
+    #[arg(long, value_name = "URL")]
+    url: Option<NodeUrl>,
+    /// Check the file only, because it is for another machine.
+    #[arg(long)]
+    skip_machine: bool,
+    /// Print JSON: what was checked, and the findings.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Default, serde::Serialize)]
+struct Report {
+    checked: Vec<String>,
+    findings: Vec<Finding>,
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let mut report = Report::default();
+    let wants_file = args.config.is_some() || args.skip_machine;
+    if let Some(url) = &args.url {
+        check_cluster(url, &mut report)?;
+    }
+    if wants_file {
+        check_file(&load(args)?, args, &mut report);
+    } else if args.url.is_none() {
+        check_whatever_is_here(load(args), args, &mut report)?;
+    }
+    match args.json {
+        true => println!("{}", serde_json::to_string_pretty(&report)?),
+        false => print!("{}", show(&report)),
+    }
+    Ok(if report.findings.is_empty() {
+        0
+    } else {
+        exit::RUNTIME
+    })
+}
+
+/// Loads the file. It may need variables that only its platform sets.
+fn load(args: &Args) -> Result<Resolved, ConfigError> {
+    let load = |env: &Env| config::load(args.config.as_deref(), &Overrides::default(), env);
+    let env = Env::from_process();
+    load(&env).or_else(|error| {
+        let config = load(&env.with_unset_as("1")).map_err(|_| error)?;
+        eprintln!("litefs: the file needs variables that are not set here, so each counts as 1");
+        Ok(config)
+    })
+}
+
+/// Asks the node at the port of this machine's litefs.yml. Checks the file if none listens there.
+fn check_whatever_is_here(
+    config: Result<Resolved, ConfigError>,
+    args: &Args,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let config = match config {
+        Err(missing @ (ConfigError::NotFound { .. } | ConfigError::Read { .. })) => Err(missing),
+        config => Ok(config?),
+    };
+    let port = (config.as_ref()).map_or(super::DEFAULT_PORT, |config| config.http.addr.port());
+    let Err(error) = check_cluster(&NodeUrl::new("localhost", port), report) else {
+        return Ok(());
+    };
+    if !matches!(error.downcast_ref(), Some(ClientError::Connect { .. })) {
+        return Err(error);
+    }
+    let config = config.context("no node runs here (name another with --url URL)")?;
+    check_file(&config, args, report);
+    Ok(())
+}
+
+fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
+    let client = Client::new(url.clone());
+    let status = super::block_on(super::status::ask_for(&client, Detail::Checked))?;
+    let findings = status.findings.with_context(|| {
+        format!("the node at {url} is of an older release: upgrade it, or ask another with --url")
+    })?;
+    let names = Vec::from_iter(status.nodes.iter().map(|row| row.node.hostname.as_str()));
+    report
+        .checked
+        .push(format!("the running cluster ({})", names.join(", ")));
+    report.findings.extend(findings);
+    Ok(())
+}
+
+fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
+    let name = args.config.as_ref().map(|path| path.display().to_string());
+    report
+        .checked
+        .push(name.unwrap_or_else(|| "litefs.yml".to_owned()));
+    let mut found = match args.skip_machine {
+        true => settings::check(config, &Default::default()),
+        false => settings::check(config, &host::surroundings()),
+    };
+    if !args.skip_machine {
+        report.checked.push("this machine".to_owned());
+        let mut measured = host::measure(config, None);
+        measured.sync_time = host::sync_time(config);
+        found.extend(machine::check(config, &measured, Load::default()));
+    }
+    found.splice(..0, std::mem::take(&mut report.findings));
+    report.findings = doctor::arrange(found, &config.log.ignored_checks);
+}
+
+fn show(report: &Report) -> String {
+    let mut out = String::new();
+    for finding in &report.findings {
+        let severity = match finding.severity {
+            Severity::Danger => "DANGER ",
+            Severity::Warning => "warning",
+        };
+        let nodes = match finding.nodes.is_empty() {
+            true => String::new(),
+            false => format!(" on {}", finding.nodes.join(", ")),
+        };
+        out += &format!("{severity}  {}{nodes}\n", finding.id);
+        out += &paragraph("  found  ", &finding.problem);
+        out += &paragraph("  why    ", &finding.reason);
+        out += &paragraph("  fix    ", &finding.fix);
+        out.push('\n');
+    }
+    let count = doctor::count_in_words(&report.findings);
+    out += &format!("Checked {}: {count}.\n", report.checked.join(" and "));
+    if !report.findings.is_empty() {
+        out += "To accept one, name it in litefs.yml: `doctor: {ignore: [NAME]}`.\n";
+    }
+    out
+}
+
+/// Wraps a text behind its label. Text between backticks stays on one line, so it can be copied.
+fn paragraph(label: &str, text: &str) -> String {
+    let (mut out, mut line) = (String::new(), label.to_owned());
+    let mut is_code = false;
+    let words = text.split(|c| {
+        is_code ^= c == '`';
+        c == ' ' && !is_code
+    });
+    for word in words {
+        if line.len() > label.len() && line.len() + word.len() > WIDTH {
+            out += &format!("{}\n", line.trim_end());
+            line = " ".repeat(label.len());
+        }
+        line.extend(word.chars().filter(|c| !c.is_control()).chain([' ']));
+    }
+    out + line.trim_end() + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_in_a_fix_is_not_broken_and_no_control_character_reaches_the_terminal() {
+        let words = "word ".repeat(18);
+        assert_eq!(
+            paragraph("fix  ", &format!("{words}`a long command` ends\x1b")),
+            format!("fix  {}\n     `a long command` ends\n", words.trim_end())
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! The examples in `--help`, and the completions and manual pages that packages install.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::{Command, CommandFactory as _};
+
+/// Each command, and lines that show its use.
+#[rustfmt::skip]
+const EXAMPLES: &[(&str, &[&str])] = &[
+    ("", &["dev -- python3 app.py", "init", "doctor"]),
+    ("dev", &[
+        "dev -- node server.js",
+        "dev --regions fra,ams,lhr,syd -- ./server --port {port} --database {db}",
+        "dev --setup 'bin/rails db:prepare' -- bin/rails server --pid {dir}.pid",
+    ]),
+    ("doctor", &["doctor", "doctor --config litefs.yml --skip-machine"]),
+    ("mount", &["mount -- myapp --database /litefs/app.db"]),
+    ("run", &["run --promote -- python3 manage.py migrate"]),
+    ("export", &["export --name app.db /backup/app.db"]),
+    ("import", &["import --name app.db old.db"]),
+    ("status", &["status --watch", "status --url http://node2:20202 --json"]),
+    ("incidents", &["incidents", "incidents show 3fa9c21e --markdown"]),
+    ("incidents list", &["incidents list --json"]),
+    ("incidents show", &["incidents show 3fa9c21e"]),
+    ("cluster", &["cluster list"]),
+    ("cluster list", &["cluster list --json"]),
+    ("cluster add", &["cluster add http://node4:20202"]),
+    ("cluster remove", &["cluster remove node4"]),
+    ("cluster recover", &["cluster recover --url http://node1:20202"]),
+    ("cluster durability", &["cluster durability gated", "cluster durability async --db log.db"]),
+    ("cluster prefer", &["cluster prefer fra"]),
+    ("cost", &["cost", "cost --window 10m", "cost --regions fra,ams,lhr --followers iad --commits 2 --backup s3"]),
+    ("dashboard", &["dashboard", "dashboard --url http://node2:20202 --port 20280"]),
+    ("handoff", &["handoff --to node2"]),
+    ("promote", &["promote --url http://node2:20202"]),
+    ("drain", &["drain", "drain --idle 15s --timeout 1m", "drain --undo"]),
+    ("bench", &["bench failover"]),
+    ("bench failover", &["bench failover --kills 5 --handoffs 5"]),
+    ("bench start", &["bench start --starts 5"]),
+    ("lost", &["lost list"]),
+    ("lost list", &["lost list --url http://node1:20202"]),
+    ("lost show", &["lost show 3fa9 --pages"]),
+    ("lost export", &["lost export 3fa9 --output lost.db"]),
+    ("lost discard", &["lost discard 3fa9 --yes"]),
+    ("backup", &["backup status", "backup list --db app.db"]),
+    ("backup status", &["backup status"]),
+    ("backup now", &["backup now"]),
+    ("backup verify", &["backup verify", "backup verify --from s3://bucket/app"]),
+    ("backup list", &["backup list", "backup list --db app.db --until 2026-12-01"]),
+    ("restore", &["restore --db app.db -o copy.db", "restore --db app.db --txid 42 --into-cluster", "restore --db app.db --from s3://bucket/app -o copy.db"]),
+    ("branch", &["branch app.db preview.db", "branch app.db before.db --at 2026-12-01T14:00:00Z"]),
+    ("verify", &["verify --db app.db"]),
+    ("wait", &["wait --db app.db --consistency strong"]),
+    ("changes", &["changes --db app.db", "changes --db app.db --tables cards,votes --json"]),
+    ("secret", &["secret new /etc/litefs.secret"]),
+    ("secret new", &["secret new /etc/litefs.secret"]),
+    ("secret authority", &["secret authority /etc/litefs.secret"]),
+    ("token", &["token new grafana read /etc/litefs.tokens"]),
+    ("token new", &["token new grafana read /etc/litefs.tokens"]),
+    ("version", &["version --json"]),
+    ("completions", &["completions bash"]),
+];
+
+/// Returns the whole command line, with an example under the help of each command.
+pub(super) fn command() -> Command {
+    with_examples(super::Cli::command(), "")
+}
+
+fn with_examples(command: Command, path: &str) -> Command {
+    let command = command.mut_subcommands(|sub| {
+        let path = format!("{path} {}", sub.get_name());
+        with_examples(sub, path.trim_start())
+    });
+    match EXAMPLES.iter().find(|(of, _)| *of == path) {
+        Some((_, lines)) if command.get_after_help().is_none() => {
+            let lines = lines.iter().map(|line| format!("\n  litefs {line}"));
+            command.after_help(format!("Examples:{}", String::from_iter(lines)))
+        }
+        _ => command,
+    }
+}
+
+/// Print the script that completes commands and flags in a shell.
+#[derive(Debug, clap::Args)]
+pub(super) struct CompletionsArgs {
+    /// The shell.
+    shell: clap_complete::Shell,
+}
+
+pub(super) fn completions(args: &CompletionsArgs) -> anyhow::Result<i32> {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command(), "litefs", &mut script);
+    std::io::Write::write_all(&mut std::io::stdout(), &script).context("print the script")?;
+    Ok(0)
+}
+
+/// Write the manual pages of all commands.
+#[derive(Debug, clap::Args)]
+pub(super) struct ManpagesArgs {
+    /// The directory for the pages. It is made if it is missing.
+    dir: PathBuf,
+}
+
+pub(super) fn manpages(args: &ManpagesArgs) -> anyhow::Result<i32> {
+    std::fs::create_dir_all(&args.dir)
+        .and_then(|()| clap_mangen::generate_to(command(), &args.dir))
+        .with_context(|| format!("write pages to {}", args.dir.display()))?;
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_has_an_example_that_is_understood() {
+        let mut commands = vec![command()];
+        while let Some(one) = commands.pop() {
+            assert!(one.get_after_help().is_some(), "{}", one.get_name());
+            commands.extend(one.get_subcommands().filter(|c| !c.is_hide_set()).cloned());
+        }
+        for line in EXAMPLES.iter().flat_map(|(_, lines)| *lines) {
+            let words = shlex::split(&format!("litefs {line}")).unwrap();
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            crate::check(&words).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Gives the crate `init` what `litefs init` needs from this one.
+
+use crate::exit;
+use litefs_base::{chain, version};
+use litefs_config::{self as config, Env, Overrides};
+
+struct Litefs;
+
+impl init::Product for Litefs {
+    fn new_secret(&self) -> std::io::Result<String> {
+        litefs_security::random_text()
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<String, String> {
+        config::decode_text(bytes).map_err(|error| chain(&error))
+    }
+
+    fn check_config(&self, text: &str, env: &[(&str, &str)]) -> Result<(), String> {
+        let variables = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
+        let env = Env::new(variables, "node1".to_owned());
+        let parsed = config::parse(text, &Overrides::default(), &env);
+        parsed.map(drop).map_err(|error| chain(&error))
+    }
+
+    fn version(&self) -> &str {
+        version::text()
+    }
+}
+
+pub(super) fn run(args: &init::Args) -> anyhow::Result<i32> {
+    match init::run(args, &Litefs) {
+        Err(error) if error.is_usage() => {
+            eprintln!("litefs: {}", chain(&error));
+            Ok(exit::USAGE)
+        }
+        end => Ok(end?),
+    }
+}

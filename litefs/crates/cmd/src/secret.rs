@@ -1,0 +1,66 @@
+//! `litefs secret`: makes the cluster's secret, and shows the authority that it stands for.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+
+use litefs_security::{Authority, Secrets, random_text, read_text};
+
+/// Make the secret that switches on TLS between nodes.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Make a secret. Every node of a cluster needs the same.
+    New {
+        /// New file that only its owner can read; without it the secret is printed.
+        file: Option<PathBuf>,
+    },
+    /// Print the public certificates by which clients recognise the nodes.
+    Authority {
+        /// File with the secrets, as in `security.secret-file`.
+        file: PathBuf,
+    },
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let named = |file: &Path| format!("secret file {}", file.display());
+    match &args.command {
+        Command::New { file: None } => println!("{}", random_text()?),
+        Command::New { file: Some(file) } => create(file).with_context(|| named(file))?,
+        Command::Authority { file } => {
+            print!("{}", authorities(file).with_context(|| named(file))?)
+        }
+    }
+    Ok(0)
+}
+
+pub(super) fn create(path: &Path) -> anyhow::Result<()> {
+    let mut file = match File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+    {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            bail!(
+                "it exists, and is left as it is: docs/operate/security.md says how to change a secret"
+            )
+        }
+        file => file?,
+    };
+    writeln!(file, "{}", random_text()?)?;
+    Ok(file.sync_all()?)
+}
+
+fn authorities(path: &Path) -> anyhow::Result<String> {
+    let authorities = Secrets::parse(&read_text(path)?)?.authorities()?;
+    Ok(authorities.iter().map(Authority::to_pem).collect())
+}

@@ -1,0 +1,383 @@
+//! What all databases of a node share: its directories, its role, its mount, and its callbacks.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use ltx::{Pos, Txid};
+use parking_lot::Mutex;
+
+use super::diverged_entry::Entry;
+use super::{DbError, Published, log};
+use litefs_base::disk::{Disk, RealDisk};
+use litefs_base::history::History;
+use litefs_base::memory::Budget;
+use litefs_base::{ChangeHub, DbName};
+
+/// The operations that a [`CommitWait`] needs from a database.
+pub trait LoggedDb {
+    /// Returns the name.
+    fn name(&self) -> &DbName;
+
+    /// Returns the TXID at which the log begins, and the most bytes that a snapshot needs.
+    fn base_and_len(&self) -> (Txid, u64);
+
+    /// Syncs the log, if it has grown since the last sync.
+    ///
+    /// # Errors
+    /// The disk fails. The log then refuses new records until `Upkeep::repair_log` repairs it.
+    fn sync_log(&self) -> Result<(), DbError>;
+}
+
+/// Decides when a commit may be acknowledged to its program.
+pub trait CommitWait: Send + Sync {
+    /// Returns whether commits of a database wait for other nodes. Does not block.
+    fn waits(&self, db: &DbName) -> bool;
+    /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
+    /// doubt.
+    fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
+    /// Returns whether the cluster's settings make a database gated. Does not block.
+    fn is_gated(&self, _db: &DbName) -> bool {
+        false
+    }
+
+    /// Returns whether the cluster's settings make any database gated. Does not block.
+    fn has_gated(&self) -> bool;
+
+    /// Returns whether a replica hides the last commit of a database until a majority has it.
+    fn hides(&self, db: &DbName) -> bool;
+    /// Returns whether a majority has `pos`, this primary's last position, on disk.
+    fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
+}
+
+/// Receives each new entry of diverged transactions.
+pub type OnDiverged = Box<dyn Fn(&Entry) + Send + Sync>;
+
+/// What all databases of a node share.
+pub struct NodeContext {
+    /// Identity of this node, in LTX headers.
+    pub node_id: u64,
+    /// Name of this node, in entries of diverged transactions.
+    pub hostname: String,
+    /// Where the files are.
+    pub dirs: NodeDirs,
+    /// Whether this node is the primary.
+    pub role: NodeRole,
+    /// The FUSE mount.
+    pub mount: MountState,
+    /// Calls from the databases into the layers above them.
+    pub hooks: Hooks,
+    /// File operations that a crash could interrupt.
+    pub disk: Arc<dyn Disk>,
+    /// Tells subscribers that a database has a new position.
+    pub hub: ChangeHub,
+
+    /// Whether a replica may need what the logs hold.
+    pub history: Arc<History>,
+    /// The newest ranges, packed for far replicas.
+    pub packed: super::packed::PackedRanges,
+    /// Settings of logs.
+    pub log_options: log::LogOptions,
+    /// The memory that the node allows itself.
+    pub memory: Budget,
+}
+
+/// The directories of a node.
+#[derive(Debug)]
+pub struct NodeDirs {
+    /// The directory that the mount shows.
+    pub files: PathBuf,
+    /// Holds a directory for each database, with its log and page checksums.
+    pub metas: PathBuf,
+    /// The mount point.
+    pub mount: PathBuf,
+    /// The mount point without symbolic links.
+    pub real_mount: PathBuf,
+}
+
+/// The role of a node. Requests of the mount read it without a lock.
+#[derive(Debug, Default)]
+pub struct NodeRole {
+    /// The node may become the primary, so programs may open a replica's databases for writing.
+    pub is_candidate: bool,
+    /// The node borrows a database as soon as a program wants to write it.
+    pub forwards_writes: bool,
+    /// The current epoch.
+    pub epoch: AtomicU64,
+    /// Whether this node is the primary. Each database becomes writable or read-only separately,
+    /// and may lag behind this value (see `Db::is_writable`).
+    pub standing: AtomicStanding,
+    /// The primary is about to hand its role over, and begins nothing new.
+    pub is_draining: AtomicBool,
+    /// The node was the primary and has not caught up since. It may have diverged transactions.
+    pub was_primary: AtomicBool,
+    /// The node died as a replica and is starting as the primary. Only its logs are whole.
+    pub was_replica: AtomicBool,
+    /// The node is starting, and will sync its whole volume before it records the session.
+    pub syncs_volume: AtomicBool,
+    /// Some database has a commit in doubt.
+    pub has_doubts: AtomicBool,
+    /// A database was found damaged, and the primary has not been told yet.
+    pub has_new_damage: AtomicBool,
+    /// Counts the commits of programs on this node, in all databases. A borrower's count too.
+    pub commit_count: AtomicU64,
+    /// A time after the last write to a gated database that could not be captured
+    /// (`db::uncaptured`). Order: after `Status::uncaptured`.
+    pub uncaptured_at: Mutex<Option<std::time::Instant>>,
+}
+
+/// Whether a node is the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The node is not the primary.
+    Replica,
+    /// The node has begun a cluster, and confirms nothing until other nodes vote (INV-BEGIN-3).
+    Founding,
+    /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
+    /// itself the primary until its readers see them.
+    Settling,
+    /// The node is the primary, and reports itself as the primary.
+    Primary,
+}
+
+/// A [`Standing`] that threads read without a lock. The initial value is `Replica`.
+#[derive(Debug, Default)]
+pub struct AtomicStanding(AtomicU8);
+
+impl AtomicStanding {
+    const ALL: [Standing; 4] = [
+        Standing::Replica,
+        Standing::Founding,
+        Standing::Settling,
+        Standing::Primary,
+    ];
+
+    /// Returns the current [`Standing`].
+    pub fn get(&self) -> Standing {
+        Self::ALL[usize::from(self.0.load(Ordering::Acquire))]
+    }
+
+    /// Stores a new [`Standing`], and returns the previous value.
+    pub fn set(&self, standing: Standing) -> Standing {
+        Self::ALL[usize::from(self.0.swap(standing as u8, Ordering::AcqRel))]
+    }
+}
+
+/// The FUSE mount, as the databases use it.
+#[derive(Default)]
+pub struct MountState {
+    /// When a read-only database in a rollback mode gets a WAL.
+    pub replica_wal: litefs_base::WalPolicy,
+    /// The kernel serves files straight from the backing directory, and not from its cache.
+    pub passthrough: AtomicBool,
+    /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.
+    pub invalidator: Mutex<Option<fuse::Invalidator>>,
+    /// Ends the mount if this process is killed. A leaf lock.
+    pub guard: Mutex<Option<fuse::Guard>>,
+    /// The directory below the mount.
+    pub bare: OnceLock<fuse::BareDir>,
+    /// Threads of litefs whose requests the mount lets through. A leaf lock.
+    pub own_threads: Mutex<HashSet<u32>>,
+    /// Tells the next start that programs wrote to the kernel's cache. The guard holds its lock.
+    pub cache_note: Option<litefs_base::cache_note::CacheNote>,
+}
+
+/// Calls from the databases into the layers above them. Each is set once, during the start.
+#[derive(Default)]
+pub struct Hooks {
+    /// Decides when a commit may be acknowledged.
+    pub commit_wait: OnceLock<Arc<dyn CommitWait>>,
+
+    /// Receives diverged transactions.
+    pub on_diverged: OnceLock<OnDiverged>,
+    /// Receives each new position.
+    pub on_position: OnceLock<OnPosition>,
+    /// Calls for good copies of damaged pages.
+    pub repairs: Repairs,
+    /// Releases the output that waits for the commits of gated databases.
+    pub gates: super::gating::Gates,
+    /// Takes observations for the records of incidents.
+    pub observations: litefs_base::observations::Observations,
+}
+
+/// The signals of the task that exchanges good copies of damaged pages with other nodes.
+#[derive(Debug, Default)]
+pub struct Repairs {
+    /// Wakes the task.
+    pub wake: tokio::sync::Notify,
+    /// The primary has damaged pages, and has asked this node for copies.
+    pub is_asked: AtomicBool,
+}
+
+impl std::fmt::Debug for NodeContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeContext")
+            .field("dirs", &self.dirs)
+            .finish_non_exhaustive()
+    }
+}
+
+impl NodeContext {
+    /// Makes the context of a replica that is no candidate and is not mounted.
+    #[must_use]
+    pub fn new(files: PathBuf, metas: PathBuf, mount: PathBuf) -> Self {
+        Self {
+            node_id: rand::random(),
+            hostname: String::new(),
+            dirs: NodeDirs {
+                files,
+                metas,
+                real_mount: mount.clone(),
+                mount,
+            },
+            role: NodeRole::default(),
+            mount: MountState::default(),
+            hooks: Hooks::default(),
+            disk: Arc::new(RealDisk),
+            hub: ChangeHub::new(),
+
+            history: Arc::new(History::new(None, None)),
+            packed: Default::default(),
+            log_options: log::LogOptions::new(log::ltx_meta),
+            memory: Budget::default(),
+        }
+    }
+
+    /// Returns whether this node is the primary.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.role.standing.get() != Standing::Replica
+    }
+
+    /// Returns whether this node tells others that it is the primary.
+    #[must_use]
+    pub fn is_known_as_primary(&self) -> bool {
+        self.role.standing.get() == Standing::Primary
+    }
+
+    /// Returns whether this node is the first primary of a cluster that lacks its other voters.
+    #[must_use]
+    pub fn is_founding(&self) -> bool {
+        self.role.standing.get() == Standing::Founding
+    }
+
+    /// Returns the wait, if the commits of this database wait for other nodes.
+    #[must_use]
+    pub fn commit_wait_of(&self, db: &DbName) -> Option<&dyn CommitWait> {
+        self.hooks
+            .commit_wait
+            .get()
+            .map(AsRef::as_ref)
+            .filter(|wait| wait.waits(db))
+    }
+
+    /// Returns what the gates of the databases share.
+    #[must_use]
+    pub fn gates(&self) -> &super::gating::Gates {
+        &self.hooks.gates
+    }
+
+    /// Returns whether the cluster's settings make a database gated, as far as this node knows
+    /// them.
+    #[must_use]
+    pub fn is_gated(&self, db: &DbName) -> bool {
+        self.hooks
+            .commit_wait
+            .get()
+            .is_some_and(|wait| wait.is_gated(db))
+    }
+
+    /// Returns whether those settings make any database gated, even one that does not exist yet.
+    #[must_use]
+    pub fn has_gated(&self) -> bool {
+        self.hooks
+            .commit_wait
+            .get()
+            .is_some_and(|wait| wait.has_gated())
+    }
+
+    /// Returns whether no program has a file open, or is opening it.
+    #[must_use]
+    pub fn is_closed_in_mount(&self, path: &std::path::Path) -> bool {
+        (self.invalidator()).is_none_or(|inv| inv.unless_open(path, || ()))
+    }
+
+    /// Returns whether a read-only database may become writable here. Programs may then open it for
+    /// writing.
+    #[must_use]
+    pub fn keeps_writers(&self) -> bool {
+        self.role.is_candidate || self.role.forwards_writes || self.is_primary()
+    }
+
+    /// Returns whether programs may make new databases here.
+    #[must_use]
+    pub fn takes_writes(&self) -> bool {
+        self.is_primary() && !self.role.is_draining.load(Ordering::Acquire)
+    }
+
+    /// Returns whether programs read and write the backing files, and not the kernel's cache.
+    pub fn has_passthrough(&self) -> bool {
+        self.mount.passthrough.load(Ordering::Acquire)
+    }
+
+    /// Runs `call`, and makes the mount treat this thread's requests as litefs's own.
+    pub fn in_mount<T>(&self, call: impl FnOnce() -> T) -> T {
+        let tid = thread_id();
+        let is_outermost = self.mount.own_threads.lock().insert(tid);
+        let _end = OwnThread {
+            node: self,
+            tid: is_outermost.then_some(tid),
+        };
+        call()
+    }
+
+    /// Tells the kernel that what a name stands for has changed.
+    pub fn invalidate_name(&self, path: &std::path::Path) {
+        self.invalidate(|inv| inv.name(path));
+    }
+
+    /// Returns whether programs have a file open whose reads and writes the kernel serves by
+    /// itself.
+    #[must_use]
+    pub fn is_served_by_kernel(&self, path: &std::path::Path) -> bool {
+        (self.invalidator()).is_some_and(|inv| inv.is_served_by_kernel(path))
+    }
+
+    /// Returns the way to the kernel, while there is a mount. It holds no lock, because a call may
+    /// wait for a directory that a pending commit has locked.
+    pub(super) fn invalidator(&self) -> Option<fuse::Invalidator> {
+        self.mount.invalidator.lock().clone()
+    }
+
+    pub(super) fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
+        if let Some(inv) = self.invalidator() {
+            call(&inv);
+        }
+    }
+}
+
+/// The mount treats a thread as litefs's own until this is dropped.
+struct OwnThread<'a> {
+    node: &'a NodeContext,
+    tid: Option<u32>,
+}
+
+impl Drop for OwnThread<'_> {
+    fn drop(&mut self) {
+        if let Some(tid) = self.tid {
+            self.node.mount.own_threads.lock().remove(&tid);
+        }
+    }
+}
+
+/// Returns the kernel's number of this thread, as FUSE requests carry it.
+fn thread_id() -> u32 {
+    rustix::thread::gettid()
+        .as_raw_nonzero()
+        .get()
+        .cast_unsigned()
+}
+
+/// Receives each new position of a database, in order, under the database's lock. Must not block.
+pub type OnPosition = Box<dyn Fn(&DbName, &Published) + Send + Sync>;

@@ -1,0 +1,293 @@
+//! A commit becomes pending once, whatever the WAL had before. It is refused only if it does not
+//! take place. The captured state never goes back.
+
+use std::fs;
+
+use proptest::prelude::*;
+use sqlite_format::wal::{ByteOrder, WalChecksum};
+
+use super::sqlite_model::{Kind, PAGE_COUNT, Writer, page};
+use crate::{Db, NodeContext, Trust};
+
+/// What a program does in a transaction before it ends.
+#[derive(Debug, Clone)]
+enum Act {
+    /// Its cache is full: pages go to the WAL.
+    Spill(Vec<(u32, u8)>),
+    Savepoint,
+    RollBackTo,
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Commit(Vec<Act>, Vec<(u32, u8)>),
+    RollBack(Vec<Act>),
+    Checkpoint { is_mapped: bool },
+}
+
+fn pages() -> impl Strategy<Value = Vec<(u32, u8)>> {
+    // SQLite sorts them, and has each once.
+    proptest::collection::btree_map(1..=PAGE_COUNT, 0..4_u8, 1..4)
+        .prop_map(|pages| pages.into_iter().collect())
+}
+
+fn acts() -> impl Strategy<Value = Vec<Act>> {
+    let act = prop_oneof![
+        3 => pages().prop_map(Act::Spill),
+        1 => Just(Act::Savepoint),
+        1 => Just(Act::RollBackTo),
+    ];
+    prop_oneof![2 => Just(Vec::new()), 1 => proptest::collection::vec(act, 0..6)]
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        6 => (acts(), pages()).prop_map(|(acts, pages)| Step::Commit(acts, pages)),
+        1 => acts().prop_map(Step::RollBack),
+        2 => any::<bool>().prop_map(|is_mapped| Step::Checkpoint { is_mapped }),
+    ];
+    proptest::collection::vec(step, 1..30)
+}
+
+fn made(pages: &[(u32, u8)]) -> Vec<(u32, Vec<u8>)> {
+    pages
+        .iter()
+        .map(|(p, value)| (*p, page(*p, *value)))
+        .collect()
+}
+
+fn run(kind: Kind, steps: &[Step]) {
+    // Between a header and its page, a look at frames alone could take one of two such pages for
+    // the other.
+    let made = |pages: &[(u32, u8)]| match kind.is_held {
+        true => made(pages),
+        false => made(&pages.iter().map(|(p, v)| (*p, v & 2)).collect::<Vec<_>>()),
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), kind);
+    for step in steps {
+        let (acts, last) = match step {
+            Step::Commit(acts, last) => (acts, Some(last)),
+            Step::RollBack(acts) => (acts, None),
+            Step::Checkpoint { is_mapped } => {
+                writer.checkpoint(*is_mapped).unwrap();
+                writer.assert_captured();
+                continue;
+            }
+        };
+        let (held, before) = (writer.held_count, writer.db.pos());
+        let mut txn = writer.begin();
+        let mut again = std::collections::BTreeMap::new();
+        for act in acts {
+            match act {
+                Act::Spill(pages) => writer.frames(&mut txn, &made(pages), false).unwrap(),
+                Act::Savepoint => writer.savepoint(&mut txn),
+                Act::RollBackTo => again.extend(writer.undo(&mut txn)),
+            }
+        }
+        assert_eq!(writer.held_count, held, "held before it was committed");
+        if let Some(last) = last {
+            again.extend(made(last));
+            let last: Vec<_> = again.into_iter().collect();
+            writer.frames(&mut txn, &last, true).unwrap();
+            if kind.is_held {
+                assert_eq!(writer.held_count, held + 1, "held once");
+                assert_eq!(writer.db.pos().txid.0, before.txid.0 + 1);
+            }
+        }
+        match kind.is_held {
+            true => writer.assert_captured(),
+            false => writer.assert_not_older(),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_commit_is_held_once_and_none_is_refused(
+        steps in steps(),
+        shares_index: bool,
+        forgets_checksums: bool,
+        is_watched: bool,
+    ) {
+        run(Kind { shares_index, is_held: true, forgets_checksums, is_watched }, &steps);
+    }
+
+    #[test]
+    fn what_is_captured_is_a_state_that_readers_saw_and_never_an_older_one(
+        steps in steps(),
+        shares_index: bool,
+        forgets_checksums: bool,
+        is_watched: bool,
+    ) {
+        run(Kind { shares_index, is_held: false, forgets_checksums, is_watched }, &steps);
+    }
+
+    #[test]
+    fn a_wal_that_is_reset_without_a_sign_is_captured_to_its_end(
+        rounds in proptest::collection::vec(proptest::collection::vec(pages(), 0..5), 1..6),
+        looks in proptest::collection::vec(any::<bool>(), 30),
+    ) {
+        let dir = tempfile::tempdir().unwrap();
+        let kind = Kind { shares_index: false, is_held: false, ..PLAIN };
+        let mut writer = Writer::new(dir.path(), kind);
+        let mut looks = looks.into_iter().cycle();
+        for commits in rounds {
+            for pages in commits {
+                let mut txn = writer.begin();
+                writer.frames(&mut txn, &made(&pages), true).unwrap();
+                if looks.next() == Some(true) {
+                    writer.db.primary().capture_wal().unwrap();
+                }
+            }
+            writer.reset_without_a_sign().unwrap();
+            writer.assert_captured();
+        }
+    }
+}
+
+const CHECKPOINT: Step = Step::Checkpoint { is_mapped: false };
+
+const PLAIN: Kind = Kind {
+    shares_index: true,
+    is_held: true,
+    forgets_checksums: false,
+    is_watched: false,
+};
+
+#[test]
+fn a_page_that_an_earlier_round_of_the_wal_had_at_the_same_place_is_committed() {
+    let toggles = (0..20).flat_map(|i| {
+        let commit = Step::Commit(Vec::new(), vec![(2, i % 2 * 2)]);
+        let checkpoint = (i % 2 == 1).then_some(CHECKPOINT);
+        [Some(commit), checkpoint].into_iter().flatten()
+    });
+    run(PLAIN, &toggles.collect::<Vec<_>>());
+}
+
+/// The frame header of such a page also matches the old page in the WAL.
+#[test]
+fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is() {
+    let sum = |value| WalChecksum::default().update(ByteOrder::NATIVE, &page(2, value));
+    assert_eq!(sum(0), sum(1));
+    let steps = (0..8).flat_map(|i| [Step::Commit(Vec::new(), vec![(2, i % 2)]), CHECKPOINT]);
+    run(PLAIN, &steps.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_restart_does_not_undo_a_commit_in_doubt() {
+    for (trust, removes_wal) in [
+        (Trust::CleanEnd, false),
+        (Trust::CleanEnd, true),
+        (Trust::PageCache, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), PLAIN);
+        writer
+            .frames(&mut writer.begin(), &made(&[(2, 2)]), true)
+            .unwrap();
+        writer.checkpoint(false).unwrap();
+        let (before, paths) = (writer.db.pos(), writer.db.paths().clone());
+        let companions = [&paths.wal, &paths.shm].map(|path| (path, fs::read(path).unwrap()));
+        writer
+            .frames(&mut writer.begin(), &made(&[(1, 2), (3, 2)]), true)
+            .unwrap();
+        let db = writer.db;
+        // The write was refused, so the files never had it.
+        for (path, bytes) in &companions {
+            fs::write(path, bytes).unwrap();
+        }
+        db.primary().leave_in_doubt(before);
+        if removes_wal {
+            db.primary().capture_last_of_wal().unwrap();
+            companions
+                .iter()
+                .for_each(|(path, _)| fs::remove_file(path).unwrap());
+        }
+        if trust == Trust::CleanEnd {
+            db.upkeep().persist(true).unwrap();
+        }
+        // A program's last checkpoint may come after the daemon's end.
+        fs::File::open(&paths.main)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+        let (node, name, in_doubt) = (db.node.clone(), db.name().clone(), db.pos());
+        drop(db);
+        let db = Db::open(node, name, paths.meta.clone(), trust).unwrap();
+        assert_eq!(db.pos(), in_doubt, "{trust:?} {removes_wal}");
+        assert!(
+            fs::read(&paths.main)
+                .unwrap()
+                .into_iter()
+                .eq(writer.pages.into_values().flatten())
+        );
+    }
+}
+
+#[test]
+fn a_cut_off_that_comes_after_writes_were_revoked_leaves_the_files_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Writer::new(dir.path(), PLAIN).db;
+    db.write_access().settle_as_replica().unwrap();
+    let done = db
+        .write_access()
+        .cut_off(|_| unreachable!(), || unreachable!());
+    assert!(!done.unwrap());
+}
+
+#[test]
+fn writes_are_not_revoked_between_the_close_of_a_journal_and_its_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Writer::new(dir.path(), PLAIN).db;
+    assert!(db.programs().admit_journal_writer());
+    fs::write(&db.paths().journal, [0xd9; 512]).unwrap();
+    db.programs().journal_writer_left();
+    assert!(db.programs().bar_journal(true).is_none());
+    fs::remove_file(&db.paths().journal).unwrap();
+    let _bar = db.programs().bar_journal(true).unwrap();
+    assert!(!db.programs().admit_journal_writer());
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the rename is a program's")]
+fn a_comparison_just_before_a_rename_does_not_turn_the_new_file_into_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = NodeContext::new(
+        dir.path().join("files"),
+        dir.path().join("metas"),
+        dir.path().join("mnt"),
+    );
+    node.role.standing.set(crate::Standing::Primary);
+    fs::create_dir_all(&node.dirs.files).unwrap();
+    // Both files have the same first page.
+    let make = |name: &str, value: u8| {
+        let path = node.dirs.files.join(name);
+        let sql = format!("PRAGMA journal_mode=wal; CREATE TABLE t AS SELECT {value} AS v");
+        let sqlite = rusqlite::Connection::open(&path).unwrap();
+        sqlite.execute_batch(&sql).unwrap();
+        drop(sqlite);
+        let file = fs::File::open(&path).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        path
+    };
+    let (path, other) = (make("a.db", 7), make("other", 8));
+    let (name, meta) = ("a.db".parse().unwrap(), node.dirs.metas.join("0"));
+    let db = Db::open(node.into(), name, meta, Trust::CleanEnd).unwrap();
+    let compare = || db.primary().capture_untraced(Some(&|| true)).unwrap();
+    compare();
+    let before = db.pos();
+
+    db.primary().begin_replacing().unwrap();
+    compare();
+    fs::rename(other, path).unwrap();
+    compare();
+    assert!(db.primary().end_replacing());
+    compare();
+
+    assert_eq!(db.damaged_count(), 0);
+    assert_eq!(db.pos().txid, before.txid.next());
+    assert!(db.primary().is_captured());
+}

@@ -1,0 +1,101 @@
+//! Reads the wal-index that programs on the primary use. It decides which frames are committed.
+//!
+//! A commit frame alone does not decide. A program can be killed after it wrote the frame and
+//! before it updated the wal-index. The next writer then overwrites the frame (`walFrames` in
+//! wal.c).
+//!
+//! | how the kernel serves `-shm` | where its bytes are | how litefs reads them |
+//! |---|---|---|
+//! | by passthrough | in the backing file | from that file |
+//! | from its cache | in the mount's page cache | by a descriptor in the mount ([`Current`]) |
+//!
+//! litefs has that descriptor opened before the first write to the WAL. It is closed with the last
+//! program.
+//!
+//! INV-DB-7: while programs use a wal-index, only commits that it shows are captured from the WAL.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+
+use fuse::Current;
+use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
+
+use crate::Programs;
+use litefs_base::files::{read_full, with_suffix};
+
+/// A writer updates the two copies of the header one after the other.
+const HEADER_TRY_COUNT: u32 = 100;
+
+/// The header of the wal-index that programs use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LiveHeader {
+    /// There is no such wal-index. The next program builds one from the frames.
+    Absent,
+    /// A program is writing the header, or died while it did.
+    Invalid,
+    Valid(WalIndexHeader),
+}
+
+impl Programs {
+    /// Counts a program that opens the wal-index.
+    pub fn index_opened(&self) {
+        self.index_users.fetch_add(1, Ordering::AcqRel);
+        self.is_index_unreadable.store(false, Ordering::Release);
+        if !self.files.node.has_passthrough() {
+            // This may be a new wal-index, which the next write to the WAL must attach.
+            self.files.node.invalidate(|inv| {
+                let wal = inv.file(&with_suffix(&self.files.paths.relative, "-wal"));
+                wal.iter().for_each(|wal| inv.ask_before_write(wal));
+            });
+        }
+    }
+
+    /// Counts a program that closes the wal-index.
+    pub fn index_closed(&self) {
+        let users = &self.index_users;
+        let _ = users.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
+    }
+
+    /// Returns whether a program has the wal-index open.
+    #[must_use]
+    pub fn is_index_open(&self) -> bool {
+        self.index_users.load(Ordering::Acquire) > 0
+    }
+
+    /// Returns whether programs use a wal-index that litefs can read.
+    pub(crate) fn trusts_index(&self) -> bool {
+        self.is_index_open() && (self.files.node.has_passthrough() || self.live_index().is_some())
+    }
+
+    /// Opens the wal-index that programs use, if there is one and litefs can read it.
+    pub(crate) fn live_index(&self) -> Option<Current> {
+        let index = self
+            .is_index_open()
+            .then(|| Current::open(&self.files.paths.shm));
+        (index?.ok()).filter(|index| self.files.node.has_passthrough() || index.is_cached())
+    }
+
+    /// Reads the header of the wal-index that programs use.
+    pub(crate) fn live_header(&self) -> LiveHeader {
+        match self.live_index().map(|index| read_header(&index)) {
+            None => LiveHeader::Absent,
+            Some(None) => LiveHeader::Invalid,
+            Some(Some(header)) => LiveHeader::Valid(header),
+        }
+    }
+}
+
+/// Reads the header of a wal-index, if it has a valid one.
+pub(crate) fn read_header(shm: &File) -> Option<WalIndexHeader> {
+    let mut bytes = [0; 2 * HEADER_LEN];
+    for _ in 0..HEADER_TRY_COUNT {
+        if read_full(shm, &mut bytes, 0).ok()? < bytes.len() {
+            return None;
+        }
+        if let Ok(header) = WalIndexHeader::decode_copies(&bytes) {
+            return Some(header);
+        }
+        std::hint::spin_loop();
+    }
+    None
+}

@@ -1,0 +1,91 @@
+//! The state of the programs that use a database. FUSE request handlers update this state without
+//! taking the database's lock.
+//!
+//! | module | job |
+//! |---|---|
+//! | `live_index` | reads their wal-index, which says which frames are committed |
+//! | `journal_writers` | counts those that may write the journal |
+//! | `removed_wal` | notices those that write a WAL without a name |
+//! | `syncs` | remembers what their syncs have shown of their transactions |
+
+pub(super) mod journal_writers;
+pub(super) mod live_index;
+pub(super) mod removed_wal;
+pub(super) mod syncs;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+
+use self::journal_writers::JournalWriters;
+use self::removed_wal::Removed;
+use self::syncs::Syncs;
+use crate::{DbFiles, Marker, Status};
+
+/// The programs that use one database.
+#[derive(Debug)]
+pub struct Programs {
+    files: DbFiles,
+    status: Arc<Status>,
+    index_users: AtomicU32,
+    pub(super) wal_users: AtomicU32,
+    /// The wal-index that programs use could not be opened in the mount.
+    pub(super) is_index_unreadable: AtomicBool,
+    /// A program may change the database file without updating SQLite's change counter (see
+    /// `primary::uncounted`).
+    pub(super) has_uncounted_writer: AtomicBool,
+    /// A program's request is about to replace or empty the files (INV-FILE-3).
+    pub(super) is_replacing: AtomicBool,
+    /// [`Marker::Traced`] exists. SQLite's write lock guards it.
+    pub(super) is_traced: AtomicBool,
+    /// The writes of the journal that was opened last come to litefs, and so do its commits.
+    pub(super) is_journal_served: AtomicBool,
+    /// Lock order: after the database's lock. The journal's header is read under it.
+    pub(super) syncs: Mutex<Syncs>,
+    /// Lock order: take this lock before the locks in `Status`. Never hold it together with the
+    /// database's lock.
+    journal_writers: Mutex<JournalWriters>,
+    /// The WAL whose name was removed last.
+    pub(super) removed: Mutex<Option<Removed>>,
+}
+
+impl Programs {
+    pub(super) fn new(files: &DbFiles, status: Arc<Status>) -> Programs {
+        Programs {
+            files: files.clone(),
+            status,
+            index_users: AtomicU32::new(0),
+            wal_users: AtomicU32::new(0),
+            is_index_unreadable: AtomicBool::new(false),
+            has_uncounted_writer: AtomicBool::new(false),
+            is_replacing: AtomicBool::new(false),
+            is_traced: files.is_marked(Marker::Traced).into(),
+            is_journal_served: AtomicBool::new(false),
+            syncs: Mutex::default(),
+            journal_writers: Mutex::default(),
+            removed: Mutex::default(),
+        }
+    }
+
+    /// Counts a program that opens the WAL for writing, as each connection of SQLite does.
+    pub fn wal_opened(&self) {
+        self.wal_users.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Counts such a program that closes the WAL.
+    pub fn wal_closed(&self) {
+        let _ = self
+            .wal_users
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
+    }
+
+    pub(super) fn is_wal_open(&self) -> bool {
+        self.wal_users.load(std::sync::atomic::Ordering::Acquire) > 0
+    }
+
+    /// Notes that a program may change the database file and leave its change counter alone.
+    pub fn expect_uncounted_writes(&self) {
+        self.has_uncounted_writer.store(true, Ordering::Release);
+    }
+}

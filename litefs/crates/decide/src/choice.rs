@@ -1,0 +1,283 @@
+//! Decides which node's copy of each database a new primary starts from, without I/O.
+//!
+//! A node has *accepted* an epoch once it has on disk everything that the epoch's primary began
+//! with.
+//!
+//! Invariants:
+//! - INV-TAKEOVER-1: a node that accepted the newest epoch wins over one that did not, whatever
+//!   their TXIDs. Only such nodes hold the commits that a quorum acknowledged in that epoch.
+//! - INV-TAKEOVER-2: among those nodes the most advanced copy wins: first by the epoch of its last
+//!   transaction, then by TXID. A snapshot carries the epoch that sent it, which began with at
+//!   least that state. A compacted range that ends the sender's history carries the epoch that the
+//!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
+//!   has it.
+//!   A borrower's commits that no primary has accepted count only between equal copies.
+//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ltx::{Pos, Txid};
+
+use crate::epoch_table::Descent;
+use crate::mutation::mutated;
+use litefs_base::DbName;
+
+/// Where a database is on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    pub pos: Pos,
+    /// Epoch of its last transaction, or a later one which had it when it began.
+    pub epoch: u64,
+    /// The epoch in which its last transaction was committed, if the node knows it.
+    pub made_in: Option<u64>,
+    /// The transactions after this one are a borrower's, and no primary has accepted them.
+    pub disowned_after: Option<Txid>,
+    /// Whether responses wait for its last transaction. Only the winner's own report has it.
+    pub is_awaited: bool,
+    /// When its last transaction was committed. Only a winner of release 0.3 reads it.
+    pub committed_ms: Option<i64>,
+}
+
+impl Standing {
+    pub fn new(pos: Pos, epoch: u64) -> Standing {
+        Standing {
+            pos,
+            epoch,
+            made_in: None,
+            disowned_after: None,
+            is_awaited: false,
+            committed_ms: None,
+        }
+    }
+
+    /// Returns whether this copy may stand for a winning one (INV-LOST-5).
+    fn is_same_as(&self, winner: &Standing) -> bool {
+        self.pos == winner.pos
+            && match Descent::between(self.made_in, winner.made_in) {
+                Descent::Shared => true,
+                Descent::Parted => false,
+                // The winner would confirm its own commit, which may be a lost one.
+                Descent::Unknown => !self.is_awaited || self.epoch == winner.epoch,
+            }
+    }
+
+    fn rank(&self) -> (u64, Txid, Txid, u64) {
+        let epoch = if mutated!(TxidOnly) { 0 } else { self.epoch };
+        let accepted = self.disowned_after.unwrap_or(self.pos.txid);
+        // For two histories of equal length any order will do, if all nodes use the same.
+        let checksum = self.pos.post_apply_checksum.get();
+        (epoch, accepted, self.pos.txid, checksum)
+    }
+}
+
+/// A node's answer to a fence.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    pub node: u64,
+    pub accepted_epoch: u64,
+    pub databases: BTreeMap<DbName, Standing>,
+    /// The node has more databases, which it cannot read. Their acknowledged commits may be only on
+    /// a node that has not answered yet.
+    pub is_damaged: bool,
+}
+
+/// A database to be fetched before writes are opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    pub db: DbName,
+    pub(crate) from: u64,
+    pub pos: Pos,
+}
+
+/// One try of a winner to have a quorum take nothing older than its epoch (INV-ELECT-1).
+#[derive(Debug)]
+pub(crate) struct Round {
+    own: Report,
+    granted: BTreeSet<u64>,
+    reports: Vec<Report>,
+}
+
+impl Round {
+    /// Begins with the winner's own report.
+    pub(crate) fn new(own: Report) -> Round {
+        Round {
+            granted: BTreeSet::from([own.node]),
+            own,
+            reports: Vec::new(),
+        }
+    }
+
+    /// Adds another node's report.
+    pub(crate) fn heard(&mut self, report: Report) {
+        if self.granted.insert(report.node) {
+            self.reports.push(report);
+        }
+    }
+
+    /// Returns whether a node that answered has a database that it cannot read.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.reports.iter().chain([&self.own]).any(|r| r.is_damaged)
+    }
+
+    /// Returns all reports, the winner's own too.
+    pub(crate) fn reports(&self) -> Vec<&Report> {
+        self.reports.iter().chain([&self.own]).collect()
+    }
+
+    /// Returns the nodes that refuse older epochs.
+    pub(crate) fn granted(&self) -> &BTreeSet<u64> {
+        &self.granted
+    }
+
+    /// Returns what the winner has to fetch before it opens writes.
+    pub(crate) fn plan(&self) -> Vec<Wanted> {
+        plan(&self.own, &self.reports)
+    }
+}
+
+/// Returns the databases that `own` has to fetch, each with its source.
+fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
+    let all = || others.iter().chain([own]);
+    let newest = all().map(|r| r.accepted_epoch).max().unwrap_or(0);
+    let mut best: BTreeMap<&DbName, (Standing, u64)> = BTreeMap::new();
+    let has_say = |r: &&Report| r.accepted_epoch == newest || mutated!(TxidOnly);
+    for report in all().filter(has_say) {
+        for (db, standing) in &report.databases {
+            let entry = best.entry(db).or_insert((*standing, report.node));
+            // Among equals, prefer ours, which needs no fetch, and then one with a known epoch.
+            let order = |it: &Standing, node| (it.rank(), node == own.node, it.made_in.is_some());
+            let is_better = order(standing, report.node) > order(&entry.0, entry.1);
+            if is_better && !mutated!(FirstReport) {
+                *entry = (*standing, report.node);
+            }
+        }
+    }
+    best.into_iter()
+        .filter(|(db, (standing, from))| {
+            *from != own.node && !(own.databases.get(*db)).is_some_and(|s| s.is_same_as(standing))
+        })
+        .map(|(db, (standing, from))| Wanted {
+            db: db.clone(),
+            from,
+            pos: standing.pos,
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ltx::Checksum;
+
+    fn standing(epoch: u64, txid: u64) -> Standing {
+        let pos = Pos {
+            txid: Txid(txid),
+            post_apply_checksum: Checksum::new(epoch << 32 | txid),
+        };
+        Standing::new(pos, epoch)
+    }
+
+    fn report(node: u64, accepted_epoch: u64, databases: &[(&str, u64, u64)]) -> Report {
+        let of = |(name, epoch, txid): &(&str, u64, u64)| {
+            (name.parse().unwrap(), standing(*epoch, *txid))
+        };
+        Report {
+            node,
+            accepted_epoch,
+            databases: databases.iter().map(of).collect(),
+            is_damaged: false,
+        }
+    }
+
+    #[test]
+    fn one_damaged_report_marks_the_round_as_damaged() {
+        let mut round = Round::new(report(1, 3, &[]));
+        assert!(!round.is_damaged());
+        round.heard(Report {
+            is_damaged: true,
+            ..report(2, 3, &[])
+        });
+        assert!(round.is_damaged());
+    }
+
+    fn fetched(own: &Report, others: &[Report]) -> Vec<(String, u64, u64)> {
+        plan(own, others)
+            .iter()
+            .map(|w| (w.db.to_string(), w.from, w.pos.txid.0))
+            .collect()
+    }
+
+    #[test]
+    fn the_most_advanced_copy_wins_for_each_database() {
+        let own = report(1, 3, &[("a", 3, 10), ("b", 3, 7)]);
+        let other = report(2, 3, &[("a", 3, 9), ("b", 3, 8), ("c", 3, 1)]);
+        assert_eq!(
+            fetched(&own, &[other]),
+            [("b".into(), 2, 8), ("c".into(), 2, 1)]
+        );
+    }
+
+    #[test]
+    fn a_later_epoch_is_right_over_a_longer_history() {
+        let own = report(1, 3, &[("a", 3, 100)]);
+        assert_eq!(
+            fetched(&own, &[report(2, 3, &[("a", 4, 95)])]),
+            [("a".into(), 2, 95)],
+            "followed a later epoch"
+        );
+        assert_eq!(
+            fetched(&own, &[report(2, 5, &[("a", 3, 90)])]),
+            [("a".into(), 2, 90)],
+            "accepted one in which nothing was written yet"
+        );
+    }
+
+    #[test]
+    fn a_node_that_did_not_accept_the_newest_epoch_is_ignored() {
+        let own = report(1, 5, &[("a", 5, 10)]);
+        let stale = report(2, 4, &[("a", 4, 900), ("own", 4, 3)]);
+        assert_eq!(fetched(&own, &[stale]), []);
+    }
+
+    #[test]
+    fn another_commit_at_the_same_position_is_fetched() {
+        let at = |node, epoch, made_in, is_awaited| {
+            let mut report = report(node, epoch, &[("a", 3, 10)]);
+            for it in report.databases.values_mut() {
+                (it.epoch, it.made_in, it.is_awaited) = (epoch, made_in, is_awaited);
+            }
+            report
+        };
+        for (theirs, is_awaited, count) in [
+            (Some(4), false, 1),
+            (Some(3), true, 0),
+            (None, false, 0),
+            (None, true, 1),
+        ] {
+            let fetched = fetched(&at(1, 3, Some(3), is_awaited), &[at(2, 4, theirs, false)]);
+            assert_eq!(fetched.len(), count, "{theirs:?} {is_awaited}");
+        }
+        let others = [at(2, 4, None, false), at(3, 4, Some(4), false)];
+        let own = at(1, 3, Some(3), false);
+        assert_eq!(fetched(&own, &others), [("a".into(), 3, 10)]);
+    }
+
+    #[test]
+    fn commits_that_no_primary_has_accepted_win_only_between_equal_copies() {
+        let mut own = report(1, 3, &[("a", 3, 13)]);
+        (own.databases.values_mut()).for_each(|it| it.disowned_after = Some(Txid(10)));
+        assert_eq!(fetched(&own, &[report(2, 3, &[("a", 3, 10)])]), []);
+        let other = report(2, 3, &[("a", 3, 11)]);
+        assert_eq!(fetched(&own, &[other]), [("a".into(), 2, 11)]);
+    }
+
+    #[test]
+    fn nothing_is_fetched_that_is_here() {
+        let own = report(2, 5, &[("a", 5, 10)]);
+        let same = report(1, 5, &[("a", 5, 10)]);
+        assert_eq!(fetched(&own, std::slice::from_ref(&same)), []);
+        // This node accepted an older epoch, but has the same copy.
+        let own = report(2, 4, &[("a", 5, 10), ("mine", 4, 1)]);
+        assert_eq!(fetched(&own, &[same]), []);
+    }
+}

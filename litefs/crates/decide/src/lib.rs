@@ -1,0 +1,33 @@
+//! A node's decisions about elections, takeovers and quorum commits. They use no I/O, clock or
+//! lock.
+//!
+//! The node and the simulation (`decide::sim`) run this same code, the simulation under all its
+//! faults.
+//!
+//! This crate knows only `base`.
+
+#![allow(missing_docs, reason = "only other parts of litefs use this crate")]
+
+pub mod acks;
+pub mod arrivals;
+pub mod backlog;
+pub mod beginning;
+pub mod choice;
+pub mod confirmation;
+pub mod copies;
+pub mod doubts;
+pub mod epoch_table;
+pub mod epochs;
+pub mod fence;
+pub mod history;
+pub mod lineage;
+pub mod members;
+mod mutation;
+pub mod placement;
+pub mod seats;
+#[cfg(test)]
+mod sim;
+pub mod successor;
+pub mod takeover;
+pub mod timing;
+pub mod witness;

@@ -1,0 +1,44 @@
+//! A simulation of takeovers, replication and quorum commits. It runs in one thread, and one seed
+//! decides everything.
+//!
+//! ```text
+//! chaos, plots ─▶ world ─▶ takeover, role, stream, client ─▶ decide, as shipped
+//!                   │         └─▶ store, syncs: logs with a synced part
+//!                   └─▶ invariants, after each step
+//! ```
+//! The shipped code in [`decide`](super::decide) makes the decisions, and orders the steps of a
+//! takeover and of a fence. Streams, commits, handoffs, files and HTTP are modelled as steps.
+//! Between any two steps a node can stop, lose its network, or die.
+//!
+//! [`raft`] models what `consensus` promises. The simulation of that crate runs openraft itself,
+//! and checks the promises. It cannot run here, because its executor exists only in that crate's
+//! tests.
+//!
+//! [`distance`] puts the machines of some seeds into regions.
+//!
+//! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
+//! [`descent`] adds epoch tables to those, and histories whose positions are equal.
+//!
+//! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
+
+pub(crate) mod chaos;
+pub(crate) mod client;
+mod descent;
+mod distance;
+mod fence;
+mod gates;
+mod illness;
+pub(crate) mod invariants;
+pub(crate) mod members;
+pub(crate) mod mutants;
+pub(crate) mod plots;
+mod programs;
+mod proxy;
+pub(crate) mod raft;
+pub(crate) mod role;
+pub(crate) mod store;
+pub(crate) mod stream;
+mod syncs;
+pub(crate) mod takeover;
+mod tests;
+pub(crate) mod world;

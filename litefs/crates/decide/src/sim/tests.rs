@@ -1,0 +1,340 @@
+//! The tests run many seeds, with all rules kept and with mutants.
+//!
+//! `LITEFS_SIM_SEED=n` replays one seed and prints its story. `LITEFS_SIM_SEEDS=n` sets the number
+//! of seeds, and `LITEFS_SIM_FIRST=n` the first one.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::chaos::{self, Failure, Report};
+use super::distance::FIRST_FAR_SEED;
+use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
+use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
+use super::mutants::{ALL, Mutant, set};
+use super::raft::Durability;
+use super::world::{Counts, MS};
+
+fn env(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Runs seeds on all processors until one fails.
+fn run_seeds(first: u64, count: u64, mutants: &[Mutant]) -> Result<Vec<Report>, Failure> {
+    let next = AtomicU64::new(first);
+    let worst = AtomicU64::new(u64::MAX);
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let work = || {
+        set(mutants);
+        let mut done = Vec::new();
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= first + count || seed > worst.load(Ordering::Relaxed) {
+                return Ok(done);
+            }
+            match chaos::run(seed, false) {
+                Ok(report) => done.push(report),
+                Err(_) => {
+                    worst.fetch_min(seed, Ordering::Relaxed);
+                    // Again, for its story.
+                    return chaos::run(seed, true).map(|report| vec![report]);
+                }
+            }
+        }
+    };
+    let results: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        threads
+            .into_iter()
+            .map(|t| t.join().expect("no panic"))
+            .collect()
+    });
+    let mut reports = Vec::new();
+    let mut failures = Vec::new();
+    for result in results {
+        match result {
+            Ok(more) => reports.extend(more),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    match failures.into_iter().min_by_key(|failure| failure.seed) {
+        Some(failure) => Err(failure),
+        None => Ok(reports),
+    }
+}
+
+fn explain(failure: &Failure) -> String {
+    let Failure { seed, what, story } = failure;
+    format!(
+        "{story}\nseed {seed}: {what}\n\
+         replay: LITEFS_SIM_SEED={seed} cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture"
+    )
+}
+
+#[test]
+fn the_invariants_hold_for_further_seeds() {
+    invariants_hold(500, 500);
+}
+
+#[test]
+fn whatever_happens_the_invariants_hold() {
+    let counts = invariants_hold(0, 500);
+    for reached in [
+        "a candidate fences, and loses",
+        "a stream outlasts a lapse of the lease",
+        "a winner waits for no stragglers",
+        "changes of the lease",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn across_regions_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_FAR_SEED, 60);
+    for reached in ["commits of a quorum", "packets that are sent again"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn while_a_platform_replaces_machines_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_PLATFORM_SEED, 150);
+    for reached in ["machines destroyed", "changes of the voters"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn while_a_platform_restores_volumes_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_VOLUME_SEED, 150);
+    for reached in [
+        "volumes restored",
+        "logs that rot",
+        "a copy waits",
+        "an ill primary gives its role away",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn with_gated_no_released_commit_is_lost() {
+    let counts = invariants_hold(FIRST_GATED_SEED, 12);
+    for reached in [
+        "responses released on a primary",
+        "responses released on a replica",
+        "responses refused for their history number",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+    for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
+        invariants_hold(FIRST_GATED_SEED + first, 2);
+    }
+}
+
+#[test]
+fn equal_positions_confirm_no_lost_commit() {
+    let counts = invariants_hold(FIRST_COUNTER_SEED, 6);
+    for reached in ["twins", "commits whose descent cannot be shown"] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+}
+
+#[test]
+fn commits_that_are_known_by_their_position_are_found() {
+    for mutant in [Mutant::KnownByPosition, Mutant::UnknownDescentCounts] {
+        let found = run_seeds(FIRST_COUNTER_SEED, 6, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
+}
+
+#[test]
+fn a_new_cluster_survives_its_first_node_unless_that_confirms_alone() {
+    for durability in [Durability::Quorum, Durability::Gated] {
+        let run = |seed| chaos::birth::lose_the_first_node(seed, durability);
+        set(&[]);
+        assert_eq!((0..20).try_for_each(run), Ok(()), "{durability:?}");
+        set(&[Mutant::OpensAlone]);
+        assert!((0..20).try_for_each(run).is_err(), "{durability:?}");
+    }
+}
+
+#[test]
+fn votes_that_move_without_a_barrier_are_found() {
+    assert!(run_seeds(FIRST_PLATFORM_SEED, 300, &[Mutant::NoBarrier]).is_err());
+}
+
+#[test]
+fn broken_rules_for_ill_and_restored_disks_are_found() {
+    for mutant in [
+        Mutant::IllPrimaryStays,
+        Mutant::UndrainedAsDrained,
+        Mutant::RestoredVoterCounts,
+    ] {
+        let found = run_seeds(FIRST_VOLUME_SEED, 300, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
+}
+
+#[test]
+fn across_regions_a_broken_takeover_is_found() {
+    for mutant in [Mutant::FenceSkipped, Mutant::OpensBeforeFetch] {
+        let found = run_seeds(FIRST_FAR_SEED, 60, &[mutant]);
+        assert!(found.is_err(), "{mutant:?} is not found");
+    }
+}
+
+/// Runs seeds, and prints and returns what they reached.
+fn invariants_hold(first: u64, count: u64) -> Counts {
+    let count = env("LITEFS_SIM_SEEDS").unwrap_or(count);
+    let first = first + env("LITEFS_SIM_FIRST").unwrap_or(0);
+    let reports = match run_seeds(first, count, &[]) {
+        Ok(reports) => reports,
+        Err(failure) => panic!("{}", explain(&failure)),
+    };
+    let mut counts = Counts::new();
+    for (what, n) in reports.iter().flat_map(|report| &report.counts) {
+        *counts.entry(what).or_default() += n;
+    }
+    println!("{count} seeds:");
+    for (what, n) in &counts {
+        println!("{n:>9} {what}");
+    }
+    counts
+}
+
+#[test]
+fn with_syncs_of_200_ms_another_node_opens_writes_within_3_s() {
+    let mut times: Vec<_> = (0..50)
+        .map(|seed| chaos::failover(seed, 200 * MS) / MS)
+        .collect();
+    times.sort_unstable();
+    println!("median {} ms, worst {} ms", times[25], times[49]);
+    assert!(times[49] < 3_000, "{times:?}");
+}
+
+#[test]
+fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
+    assert!((0..5).all(chaos::heals_after_a_late_commit));
+    set(&[Mutant::LateCommitsUntold]);
+    assert!(!(0..5).all(chaos::heals_after_a_late_commit));
+}
+
+#[test]
+fn a_seed_replays() {
+    if let Some(seed) = env("LITEFS_SIM_SEED") {
+        match chaos::run(seed, true) {
+            Ok(report) => println!("seed {seed}: {report:?}"),
+            Err(failure) => panic!("{}", explain(&failure)),
+        }
+        return;
+    }
+    for seed in (0..20).chain([FIRST_FAR_SEED]) {
+        let (a, b) = (chaos::run(seed, false), chaos::run(seed, false));
+        assert_eq!(a.expect("holds"), b.expect("holds"), "seed {seed}");
+    }
+}
+
+/// Prints the first seed whose run fails with `mutants` enabled. The search tries the seeds from
+/// `first` up to `within`, and then those below `first`.
+fn found(mutants: &[Mutant], first: u64, within: u64) {
+    match run_seeds(first, within - first, mutants).and_then(|_| run_seeds(0, first, mutants)) {
+        Ok(_) => panic!("{mutants:?} is not found by {within} seeds"),
+        Err(failure) => println!(
+            "{:<38} seed {:>5} of {within}: {}",
+            format!("{mutants:?}"),
+            failure.seed,
+            failure.what.lines().next().unwrap_or_default()
+        ),
+    }
+}
+
+/// `LITEFS_SIM_MUTANTS=A,B` says which rules are off at once.
+#[test]
+fn faults_that_are_asked_for_are_found() {
+    let Ok(names) = std::env::var("LITEFS_SIM_MUTANTS") else {
+        return;
+    };
+    let named = |name: &str| ALL.into_iter().find(|m| format!("{m:?}") == name);
+    let all: Vec<Mutant> = names
+        .split(',')
+        .map(|name| named(name).expect("the name of a fault"))
+        .collect();
+    let within = env("LITEFS_SIM_SEEDS").unwrap_or(2000);
+    match env("LITEFS_SIM_FIRST") {
+        Some(FIRST_GATED_SEED) => found_with_gated(all[0], within),
+        _ => found(&all, 0, within),
+    }
+}
+
+/// Asserts that a mutant loses a released commit within so many gated seeds.
+fn found_with_gated(mutant: Mutant, within: u64) {
+    let Err(failure) = run_seeds(FIRST_GATED_SEED, within, &[mutant]) else {
+        panic!("{mutant:?} is not found by {within} gated seeds");
+    };
+    let (seed, what) = (failure.seed, &failure.what);
+    println!("{mutant:?}, seed {seed}: {what}");
+    assert!(what.contains("released"), "{}", explain(&failure));
+}
+
+macro_rules! gated_mutant_is_found {
+    ($($name:ident: $mutant:ident within $within:literal,)*) => {
+        $(
+            #[test]
+            fn $name() {
+                found_with_gated(Mutant::$mutant, $within);
+            }
+        )*
+    };
+}
+
+gated_mutant_is_found! {
+    with_gated_a_majority_without_the_primary_is_found: PrimaryNotNeeded within 30,
+    with_gated_a_mark_without_a_capture_is_found: MarkWithoutCapture within 30,
+}
+
+macro_rules! mutant_is_found {
+    ($($name:ident: $($mutant:ident)and+ within $within:literal $(from $first:literal)?,)*) => {
+        $(
+            #[test]
+            fn $name() {
+                found(&[$(Mutant::$mutant),+], 0 $(+ $first)?, $within);
+            }
+        )*
+    };
+}
+
+mutant_is_found! {
+    a_takeover_without_a_fence_is_found: FenceSkipped within 50,
+    a_fence_of_a_minority_is_found: MinorityFenced within 50,
+    writes_opened_before_the_fetch_are_found: OpensBeforeFetch within 50,
+    the_first_report_instead_of_the_best_is_found: FirstReport within 100,
+    an_acknowledgement_before_the_sync_is_found: AckBeforeSync within 100,
+    a_primary_that_counts_itself_unsynced_is_found: OwnLogNotSynced within 100,
+    acceptance_told_once_is_found: ToldOnce within 100,
+    what_was_there_before_a_connection_and_is_not_acknowledged_is_found: RestartNotAcked within 100,
+    acknowledgements_of_an_older_epoch_are_found: OldEpochAcks within 100,
+    a_bound_that_is_ignored_is_found: BoundIgnored within 100,
+    a_lower_epoch_that_is_taken_is_found: LowerEpochTaken within 200,
+    diverged_transactions_that_are_not_kept_are_found: BranchDropped within 200,
+    acknowledgements_before_acceptance_are_found: UnacceptedCounts within 500,
+    an_empty_disk_with_the_old_id_is_found: EmptyDiskKeepsId within 300,
+    a_copy_that_keeps_its_epoch_is_found: CopyKeepsEpoch within 200,
+    a_compacted_range_that_keeps_its_epoch_is_found: CompactedKeepsEpoch within 300,
+    voters_changed_without_a_barrier_are_found: NoBarrier within 500 from 280,
+    a_position_in_another_history_that_counts_is_found: AckByTxid within 500,
+    a_commit_after_the_fence_is_found: CommitAfterFence within 2000 from 1100,
+    a_forgotten_acceptance_is_found: AcceptedForgotten within 300,
+    a_database_reopened_after_the_fence_is_found: ReopenedAfterFence within 300,
+    a_copy_that_is_not_acknowledged_is_found: CopyNotAcked within 1000,
+    a_role_given_up_for_nothing_is_found: GivenUpForNothing within 300,
+    an_epoch_that_outlives_its_lease_is_found: LeaseIgnored within 200,
+    a_choice_by_txid_only_is_found: TxidOnly within 300,
+    a_bound_that_begins_anew_is_found: BacklogBeginsEmpty within 100,
+    a_fetch_that_waits_forever_is_found: WaitsForever within 300,
+    a_new_epoch_that_is_resumed_without_a_fence_is_found: ResumesAnyEpoch within 500,
+    a_refused_connection_that_ends_a_promise_is_found: HintEndsPromise within 100,
+    a_program_that_is_never_cut_off_is_found: HolderStays within 400,
+    reports_of_a_lost_election_that_count_are_found: EarlyReportsKept within 300,
+    a_handoff_without_a_drain_is_found: DrainSkipped within 100,
+    a_restart_that_forgets_a_long_promise_is_found: RestartForgetsLength within 100,
+}

@@ -1,0 +1,162 @@
+//! Every check of `litefs doctor`: its name, its severity, and why it matters.
+//!
+//! Users write the names into `doctor.ignore`, so a name never changes.
+
+use super::Severity::{Danger, Warning};
+use super::{Finding, Severity};
+
+/// One kind of finding.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Check {
+    id: &'static str,
+    severity: Severity,
+    reason: &'static str,
+}
+
+impl Check {
+    pub(super) fn is_of(self, finding: &Finding) -> bool {
+        finding.id == self.id
+    }
+
+    pub(super) fn found(self, problem: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding {
+            id: self.id.to_owned(),
+            severity: self.severity,
+            nodes: Vec::new(),
+            problem: problem.into(),
+            reason: self.reason.to_owned(),
+            fix: fix.into(),
+        }
+    }
+}
+
+macro_rules! checks {
+    ($($name:ident $id:literal $severity:ident $reason:literal;)*) => {
+        $(pub(super) const $name: Check = Check { id: $id, severity: $severity, reason: $reason };)*
+        #[cfg(test)]
+        const ALL: &[Check] = &[$($name),*];
+    };
+}
+
+checks! {
+    NO_SECRET "no-secret" Danger
+        "Everybody who reaches the node's port can read and replace all databases.";
+    PLAINTEXT_ALLOWED "plaintext-allowed" Danger
+        "The node has a secret, but still serves everybody who comes without it.";
+    UNREACHABLE_ADDRESS "unreachable-address" Danger
+        "The other nodes cannot reach this one, so it never joins them.";
+    PROXY_LOOP "proxy-loop" Danger
+        "Requests come back to litefs, and never reach the program.";
+    DATABASE_OUTSIDE "database-outside-mount" Danger
+        "Only databases in the mount are replicated. Each node would have its own.";
+    REPLICA_WRITES "writes-fail-on-replicas" Danger
+        "Only the primary writes. On the other nodes a write waits for the busy timeout, and fails.";
+    MIGRATION_ON_REPLICAS "migration-on-replicas" Danger
+        "A migration fails on a replica, and the program after it does not start.";
+    STATE_IN_MEMORY "state-in-memory" Danger
+        "Each node has its own copy of the documents. Users on different nodes do not see each \
+         other, and edits on replicas are lost.";
+    OTHER_USER "other-user" Danger
+        "Only the user of litefs may enter the mount. The program gets \"permission denied\".";
+    SKIP_SYNC "skip-sync" Warning
+        "The program may start on an old or missing database, and serve that.";
+    STAYS_UP "stays-up-after-error" Warning
+        "The platform does not restart a node that has failed, because its process still runs.";
+    DEBUG_LOG "debug-log" Warning
+        "A line for each request slows the program down, and fills the log.";
+    SHORT_LEASE "short-lease" Warning
+        "A short stall ends the lease. Writes then stop, and the primary changes for no reason.";
+    TWO_VOTERS "two-voters" Danger
+        "A majority of two is two, so writes stop whenever either node is down.";
+    DEFAULT_ASYNC "default-async" Warning
+        "A failover can lose commits that clients have been told of.";
+
+    NO_FUSE "no-fuse" Danger
+        "litefs cannot mount its directory, and does not start.";
+    NO_PASSTHROUGH "no-passthrough" Warning
+        "Commits that sync run at about two thirds of their speed with passthrough. A kill for \
+         lack of memory can lose commits that were not synced.";
+    VOLATILE_DATA "volatile-data-dir" Danger
+        "The node comes back empty. If all nodes restart together, every database is gone.";
+    NETWORK_DATA "network-data-dir" Danger
+        "litefs needs the locks, syncs and change notifications of a local file system.";
+    SLOW_SYNCS "slow-syncs" Warning
+        "Each `gated` response and `quorum` commit waits for a sync, and a failover for several.";
+    LOW_DISK "low-disk" Warning
+        "A migration, a VACUUM or a snapshot needs room for a second copy of the database. \
+         Without it, commits fail or a replica stays behind.";
+    LOW_MEMORY "low-memory" Warning
+        "The kernel kills litefs or the program when both are busy.";
+    FEW_FILES "few-open-files" Warning
+        "Each database and each client takes descriptors. Opens fail when they are used up.";
+    READABLE_SECRET "readable-secret" Danger
+        "Every user of the machine can act as a node of the cluster.";
+
+    ROLLBACK_JOURNAL "rollback-journal" Warning
+        "In the mount, WAL mode commits several times faster. Its readers on replicas never hold \
+         replication up.";
+    WRONG_PROXY_DB "wrong-proxy-db" Danger
+        "The proxy waits for the wrong database, so clients do not see their own writes.";
+    SILENT_PROGRAM "program-not-listening" Danger
+        "This node's program serves no request.";
+    WRITING_READS "gets-that-write" Warning
+        "On a replica such a request waits for the busy timeout, and then runs a second time.";
+    REPLICA_SOCKETS "websockets-on-replicas" Danger
+        "A handler on a replica cannot write, and does not share its memory with other nodes. The \
+         app looks healthy, and loses edits.";
+    DIVERGED "diverged-transactions" Danger
+        "Programs were told that these commits took place, and the cluster does not have them.";
+    NOT_CHECKED "not-checked" Warning
+        "Its disk is slow or hangs, or its machine is busy. It may have further findings.";
+
+    NO_PRIMARY "no-primary" Danger
+        "No node takes writes.";
+    SILENT_NODE "silent-node" Danger
+        "The cluster survives fewer failures than it was built for.";
+    ILL_NODE "ill-node" Danger
+        "An ill node cannot become the primary.";
+    HELD_OUTPUT "held-output" Danger
+        "Clients of this node wait, and then get 502 or 503.";
+    OTHER_CLUSTER "other-cluster" Danger
+        "Two clusters with the same peers take writes apart from each other.";
+    NOT_REPLICATED "not-replicated" Danger
+        "Only one node has these files. They are gone after a failover, or with its machine.";
+    DAMAGED_PAGES "damaged-pages" Danger
+        "Queries that read these pages fail on this node.";
+    NOT_WAITING "commits-do-not-wait" Danger
+        "A failover can lose these commits, whatever the durability says.";
+    UNUSED_DURABILITY "durability-not-in-force" Warning
+        "The key counts only for a new cluster, so a failover can still lose the last commits.";
+    MIXED_VERSIONS "mixed-versions" Warning
+        "Mixed versions are for the time of an upgrade. Older nodes lack fixes and checks.";
+    FAR_QUORUM "far-quorum" Warning
+        "A `quorum` commit holds the database's write lock for a round trip to a majority.";
+    ASYNC_LOSS "async-loss" Warning
+        "With `async`, a commit returns before any other node has it.";
+    LAGGING "lagging-replica" Warning
+        "Its readers see old data, or wait for the primary.";
+    NO_BACKUP "no-backup" Danger
+        "Replicas are no backup: a DELETE without WHERE is on all of them at once.";
+    BACKUP_FAILS "backup-fails" Danger
+        "Commits that the backup lacks are lost with the disks.";
+    BACKUP_IN_DATA "backup-in-data-dir" Danger
+        "The backup is lost together with the databases, and fills their disk.";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_check_once() {
+        let page = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/operate/doctor.md"
+        );
+        let page = std::fs::read_to_string(page).unwrap();
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+        let names = rows.filter_map(|row| row.split('`').next());
+        let listed: Vec<&str> = names.filter(|name| !name.starts_with("litefs ")).collect();
+        assert_eq!(listed, Vec::from_iter(ALL.iter().map(|check| check.id)));
+    }
+}

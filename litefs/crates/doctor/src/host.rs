@@ -1,0 +1,147 @@
+//! Measures the machine that this process runs on. Leaves nothing on its disk.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Resource, geteuid, getrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC};
+use super::settings::Surroundings;
+use litefs_config::{Passthrough, Resolved, SecretSource};
+
+/// A disk is slow only if so many syncs in a row are, or all that fit into this time.
+const SYNC_TRIES: usize = 5;
+const SYNC_PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT: Duration = Duration::from_millis(500);
+
+/// Measures everything but the syncs. `has_passthrough` is what a running node has found.
+pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
+    let dir = existing(&config.data.dir);
+    let file_system = file_system_of(dir);
+    let has_passthrough = has_passthrough.unwrap_or_else(|| {
+        config.fuse.passthrough == Passthrough::Auto && fuse::probe_passthrough(dir).is_ok()
+    });
+    let secret_mode = match config.security.as_ref().map(|security| &security.secret) {
+        Some(SecretSource::File(path)) => path.metadata().ok().map(|file| file.mode()),
+        _ => None,
+    };
+    Machine {
+        mount_obstacle: mount_obstacle(),
+        no_passthrough: (!has_passthrough).then(|| why_no_passthrough(config, file_system)),
+        file_system,
+        sync_time: None,
+        free_len: litefs_base::files::free_len(dir),
+        memory_len: litefs_base::memory::budget::limit(),
+        file_limit: getrlimit(Resource::Nofile).maximum,
+        secret_mode,
+    }
+}
+
+/// Returns the directory, or the nearest one above it that exists.
+fn existing(dir: &Path) -> &Path {
+    dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir)
+}
+
+/// Says what keeps this user from mounting, and what to do about it.
+pub fn mount_obstacle() -> Option<(String, &'static str)> {
+    if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
+        let fix = "Give a container `--device /dev/fuse --cap-add SYS_ADMIN`. On a host, run \
+                   `modprobe fuse`, and let this user write the device.";
+        return Some((format!("/dev/fuse cannot be opened: {error}"), fix));
+    }
+    if may_administer() {
+        return None;
+    }
+    if geteuid().is_root() {
+        let fix = "Give the container `--cap-add SYS_ADMIN`.";
+        return Some(("root lacks CAP_SYS_ADMIN".to_owned(), fix));
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_helper = |dir: std::path::PathBuf| {
+        dir.join("fusermount3").exists() || dir.join("fusermount").exists()
+    };
+    (!std::env::split_paths(&path).any(has_helper)).then(|| {
+        let problem = "users other than root need fusermount3, which is missing";
+        (problem.to_owned(), "Install the package fuse3.")
+    })
+}
+
+fn may_administer() -> bool {
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN))
+}
+
+/// Goes through the conditions of `fuse_backing_open` (fs/fuse/backing.c of Linux).
+fn why_no_passthrough(config: &Resolved, file_system: FileSystem) -> NoPassthrough {
+    // Only the first user namespace maps all ids (user_namespaces(7)).
+    let ids = fs::read_to_string("/proc/self/uid_map");
+    let is_first_namespace = ids.is_ok_and(|ids| ids.contains("4294967295"));
+    match () {
+        () if config.fuse.passthrough == Passthrough::Off => NoPassthrough::SwitchedOff,
+        () if !may_administer() || !is_first_namespace => NoPassthrough::Unprivileged,
+        () if file_system == FileSystem::Overlay => NoPassthrough::Stacked,
+        () => NoPassthrough::Kernel(rustix::system::uname().release().to_string_lossy().into()),
+    }
+}
+
+/// The numbers are those of statfs(2).
+fn file_system_of(dir: &Path) -> FileSystem {
+    let magic = rustix::fs::statfs(dir).map(|stat| i128::from(stat.f_type) & 0xffff_ffff);
+    match magic.unwrap_or_default() {
+        0x0102_1994 | 0x8584_58f6 => FileSystem::Memory,
+        0x794c_7630 => FileSystem::Overlay,
+        0x6969 => FileSystem::Remote("NFS"),
+        0xff53_4d42 | 0xfe53_4d42 => FileSystem::Remote("SMB"),
+        0x0102_1997 => FileSystem::Remote("9p"),
+        0x00c3_6400 => FileSystem::Remote("CephFS"),
+        0x6573_5546 => FileSystem::Remote("FUSE or virtiofs"),
+        _ => FileSystem::Local,
+    }
+}
+
+/// Returns the shortest of a few syncs in the data directory, so that one stall does not count.
+pub fn sync_time(config: &Resolved) -> Option<Duration> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let file = rustix::fs::open(existing(&config.data.dir), flags, Mode::WUSR).ok()?;
+    let file = File::from(file);
+    let sync = || -> io::Result<Duration> {
+        file.write_all_at(&[1; 4096], 0)?;
+        let began = Instant::now();
+        file.sync_data().map(|()| began.elapsed())
+    };
+    let (mut shortest, began) = (Duration::MAX, Instant::now());
+    for _ in 0..SYNC_TRIES {
+        shortest = shortest.min(sync().ok()?);
+        if shortest < SLOW_SYNC || began.elapsed() > SYNC_PATIENCE {
+            break;
+        }
+    }
+    Some(shortest)
+}
+
+/// Returns what programs of this process would find.
+pub fn surroundings() -> Surroundings {
+    let joined = std::env::vars_os().map(|(k, v)| format!("{}={}", k.display(), v.display()));
+    Surroundings {
+        variables: joined.collect(),
+        target_of: |path| path.read_link().unwrap_or_else(|_| path.to_owned()),
+    }
+}
+
+/// Returns whether a process of this name runs where this one can see it.
+pub fn is_running(program: &str) -> bool {
+    let mut processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let name = |process: fs::DirEntry| fs::read_to_string(process.path().join("comm"));
+    processes.any(|process| name(process).is_ok_and(|name| name.trim_end() == program))
+}
+
+/// Returns whether a program takes connections at `HOST:PORT`.
+pub fn listens(address: &str) -> bool {
+    let mut addresses = address.to_socket_addrs().into_iter().flatten();
+    addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT).is_ok())
+}

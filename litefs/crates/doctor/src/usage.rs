@@ -1,0 +1,127 @@
+//! Finds the traps that show only once programs use a node.
+
+use super::{Finding, checks, some_of};
+use litefs_base::DbName;
+use litefs_config::{Proxy, Resolved};
+
+/// What a running node has seen of its databases and its program.
+#[derive(Debug, Default)]
+pub struct Usage {
+    pub databases: Vec<DbName>,
+    /// On the primary: those of the recently written databases that have a rollback journal.
+    pub in_rollback_mode: Vec<DbName>,
+    /// The databases with diverged transactions on this node.
+    pub diverged: Vec<DbName>,
+    /// The program should listen at `proxy.target` by now, and does not.
+    pub is_program_silent: bool,
+    /// A path whose reads failed on this replica, and succeeded on the primary.
+    pub writing_path: Option<String>,
+    /// A path at which this replica's program has accepted a WebSocket.
+    pub socket_path: Option<String>,
+}
+
+pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
+    let rollback = usage.in_rollback_mode.first().map(|first| {
+        let path = config.fuse.dir.join(first.as_str());
+        let path = shlex::try_quote(&path.to_string_lossy()).map(String::from);
+        checks::ROLLBACK_JOURNAL.found(
+            format!("not in WAL mode: {}", names(&usage.in_rollback_mode)),
+            format!(
+                "Run `litefs run --promote -- sqlite3 {} 'PRAGMA journal_mode = WAL'`, and set \
+                 that mode in the program.",
+                path.unwrap_or_default()
+            ),
+        )
+    });
+    let diverged = (!usage.diverged.is_empty()).then(|| {
+        checks::DIVERGED.found(
+            format!("a failover has left commits of {} behind", names(&usage.diverged)),
+            "On that node, run `litefs lost list`. Export what you need, and then discard the entry.",
+        )
+    });
+    let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
+    let found = [rollback, diverged].into_iter().chain(of_proxy);
+    found.flatten().collect()
+}
+
+/// Returns the finding of a node whose checks did not end in time.
+pub fn not_checked() -> Finding {
+    checks::NOT_CHECKED.found(
+        "the node's checks did not end in time",
+        "Run `litefs doctor` again. If this stays, run `litefs doctor --config FILE` on that node.",
+    )
+}
+
+fn names(databases: &[DbName]) -> String {
+    some_of(databases.iter().map(DbName::as_str))
+}
+
+fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
+    let names_one = usage.databases.iter().any(|db| proxy.databases.matches(db));
+    let wrong_db = usage.databases.first().filter(|_| !names_one).map(|first| {
+        checks::WRONG_PROXY_DB.found(
+            format!(
+                "proxy.db names none of the databases: {}",
+                names(&usage.databases)
+            ),
+            format!("Write `db: {:?}` under proxy.", first.as_str()),
+        )
+    });
+    let silent = usage.is_program_silent.then(|| {
+        checks::SILENT_PROGRAM.found(
+            format!("nothing listens at proxy.target, {}", proxy.target),
+            "If the program is still starting, wait. Otherwise correct proxy.target, or see the \
+             program's errors in the node's log.",
+        )
+    });
+    let forward = |path| format!("Add `always-forward: [{:?}]` under proxy.", pattern(path));
+    let writing = usage.writing_path.as_deref().map(|path| {
+        checks::WRITING_READS.found(
+            format!(
+                "a GET of {} failed on a replica, and worked on the primary",
+                pattern(path)
+            ),
+            forward(path) + " If any page may write, add `write-forwarding: sqlite`.",
+        )
+    });
+    let sockets =
+        usage.socket_path.as_deref().map(|path| {
+            checks::REPLICA_SOCKETS.found(
+            format!("the program on a replica serves WebSockets at {}", pattern(path)),
+            forward(path)
+                + " If the program keeps documents in memory, add `if-primary: true` to its entry \
+                   in exec. If these sockets only listen, ignore this check.",
+        )
+        });
+    [wrong_db, silent, writing, sockets]
+}
+
+/// Returns a pattern for a path. It drops all but the first segment, which may hold a key.
+fn pattern(path: &str) -> String {
+    const MAX_SEGMENT_LEN: usize = 24;
+    let path = path.trim_start_matches('/');
+    let (first, rest) = path.split_once('/').map_or((path, ""), |(a, _)| (a, "/*"));
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match first.len() <= MAX_SEGMENT_LEN && first.chars().all(is_plain) {
+        true => format!("/{first}{rest}"),
+        false => "/*".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_shows_no_more_of_a_clients_path_than_a_plain_first_segment() {
+        for (path, expected) in [
+            ("/", "/"),
+            ("/cable", "/cable"),
+            ("/reset/secret-token", "/reset/*"),
+            ("/0123456789abcdef0123456789abcdef", "/*"),
+            ("/a`b\"", "/*"),
+        ] {
+            assert_eq!(pattern(path), expected);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A healthy cluster, which tests of the verdict and of its text make ill.
+
+use litefs_api::cluster::Peer;
+use litefs_api::status::{DbCopy, DbDiverged, DbRow, LeaseType, NodeRole, NodeRow, Status};
+
+/// 1970-01-01T01:00:00Z.
+pub const NOW_MS: i64 = 3_600_000;
+
+pub(crate) fn row(no: u64, role: NodeRole) -> NodeRow {
+    NodeRow {
+        node: Peer {
+            id: format!("{no:016X}"),
+            hostname: format!("n{no}"),
+            url: format!("http://n{no}:20202"),
+            ..Peer::default()
+        },
+        role,
+        votes: role != NodeRole::Follower,
+        candidate: true,
+        version: Some("1".to_owned()),
+        ..NodeRow::default()
+    }
+}
+
+pub fn kept(database: &str, tx_count: Option<u64>, since_ms: i64) -> DbDiverged {
+    DbDiverged {
+        database: database.to_owned(),
+        entry_count: 1,
+        tx_count,
+        is_exact: false,
+        since_ms: Some(since_ms),
+    }
+}
+
+/// Returns the voters n1 to n3 with one database. n1 is the primary, and was asked.
+pub fn healthy() -> Status {
+    let copy = |no: u64| DbCopy {
+        node: format!("{no:016X}"),
+        hostname: format!("n{no}"),
+        pos: Some("0000000000000007/8000000000000000".to_owned()),
+        behind: Some(0),
+        lag_ms: Some(0),
+        differs: false,
+    };
+    let roles = [NodeRole::Primary, NodeRole::Voter, NodeRole::Voter];
+    Status {
+        database_counts: None,
+        verdict: None,
+        time_ms: Some(NOW_MS),
+        primary_heard_ms_ago: None,
+        lease: LeaseType::Raft,
+        cluster_id: Some("LFSC1".to_owned()),
+        epoch: 3,
+        durability: Some("quorum".to_owned()),
+        preferred_region: String::new(),
+        is_changing: false,
+        unheld: Vec::new(),
+        incidents_ms: Vec::new(),
+        silent_peers: Vec::new(),
+        failure_tolerance: Some(1),
+        departed: Vec::new(),
+        rivals: Vec::new(),
+        findings: None,
+        backup: None,
+        asked: format!("{:016X}", 1),
+        primary: Some(format!("{:016X}", 1)),
+        nodes: (1..).zip(roles).map(|(no, role)| row(no, role)).collect(),
+        databases: vec![DbRow {
+            name: "a.db".to_owned(),
+            durability: Some("async".to_owned()),
+            copies: (1..=3).map(copy).collect(),
+        }],
+    }
+}
+
+/// Makes a voter unreachable.
+pub fn silence(status: &mut Status, index: usize, heard_ms_ago: Option<u64>) {
+    let row = &mut status.nodes[index];
+    if row.role == NodeRole::Primary {
+        status.primary = None;
+    }
+    (row.role, row.heard_ms_ago) = (NodeRole::Unreachable, heard_ms_ago);
+    row.error = Some("connection refused".to_owned());
+    status.failure_tolerance = status.failure_tolerance.map(|margin| margin - 1);
+}

@@ -1,0 +1,156 @@
+use super::sample::{NOW_MS, healthy, kept, row, silence};
+use super::*;
+use litefs_api::backup::BackupStatus;
+use litefs_api::status::DbDiverged;
+use litefs_api::status::LeaseLength;
+use litefs_base::illness::{Cause, HeldOutput, Hold, Illness};
+
+type Change = fn(&mut Status);
+
+fn after(change: Change) -> Verdict {
+    let mut status = healthy();
+    change(&mut status);
+    verdict(&status)
+}
+
+fn fill_disk(row: &mut NodeRow) {
+    let (cause, why) = (Cause::DiskFull, "the disk is full".to_owned());
+    (row.illness, row.ill_for_ms) = (Some(Illness { cause, why }), Some(4000));
+}
+
+fn hold(row: &mut NodeRow, cause: Hold) {
+    row.held_output = Some(HeldOutput::new(cause, vec!["a.db".to_owned()]));
+}
+
+/// Makes n3 a witness, and n2 silent.
+fn lose_second_copy(status: &mut Status, durability: &str) {
+    (status.nodes[2].is_witness, status.durability) = (true, Some(durability.to_owned()));
+    silence(status, 1, None);
+}
+
+fn fail_backup(status: &mut Status) {
+    let health = ::backup::writer::Health {
+        problem: Some("the bucket is gone".to_owned()),
+        ..Default::default()
+    };
+    status.backup = Some(BackupStatus {
+        url: "s3://b".to_owned(),
+        is_encrypted: false,
+        problem_for_ms: Some(3000),
+        health,
+    });
+}
+
+/// Leaves n1 as the only voter, beside a follower.
+fn one_voter(status: &mut Status, is_candidate: bool) {
+    status.nodes.truncate(1);
+    status.nodes.push(row(2, NodeRole::Follower));
+    status.nodes[1].candidate = is_candidate;
+}
+
+#[test]
+fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
+    use State::{Degraded, Down, Healthy};
+    #[rustfmt::skip]
+    let cases: &[(Change, State, &str, &str)] = &[
+        (|_| {}, Healthy, "", ""),
+        (|s| silence(s, 2, None), Degraded, "silent-voters", "n3; writes stop if one more fails"),
+        (|s| silence(s, 0, None), Down, "no-primary silent-voters", "an election takes"),
+        (|s| (0..2).for_each(|i| silence(s, i, None)), Down, "no-majority", "reaches 1 of the 3"),
+        (|s| fill_disk(&mut s.nodes[1]), Degraded, "ill-node", "is ill: the disk is full: remove"),
+        (|s| { silence(s, 2, None); fill_disk(&mut s.nodes[0]) }, Down, "ill-node silent-voters", "n1"),
+        (|s| hold(&mut s.nodes[0], Hold::Unconfirmed), Down, "held-output", "(a.db): start the voters"),
+        (|s| hold(&mut s.nodes[1], Hold::Uncaptured), Degraded, "held-output", "cannot be captured"),
+        (|s| lose_second_copy(s, "gated"), Down, "no-second-copy silent-voters", "all responses fail"),
+        (|s| lose_second_copy(s, "async"), Degraded, "silent-voters", "if one more fails"),
+        (
+            |s| { one_voter(s, true); s.durability = Some("gated".into()) },
+            Degraded,
+            "quorum-of-one without-vote",
+            "a `gated` commit",
+        ),
+        (|s| s.nodes[1].diverged = Some(vec![]), Healthy, "", ""),
+        (
+            |s| s.nodes[1].diverged = Some(vec![DbDiverged { is_exact: true, ..kept("a.db", Some(5), 1) }]),
+            Degraded,
+            "diverged",
+            "has lost: 5 of a.db",
+        ),
+        (
+            |s| s.nodes[1].diverged = Some(vec![kept("a.db", Some(2), 1), kept("b.db", None, 1)]),
+            Degraded,
+            "diverged",
+            "up to 2 of a.db, an unknown number of b.db. Run `litefs lost list --url http://n2:20202`",
+        ),
+        (|s| s.nodes[0].damaged = [("a.db".into(), 2)].into(), Degraded, "damaged-pages", "a.db has 2 damaged page(s) on n1"),
+        (|s| lag(s, 4999), Healthy, "", ""),
+        (|s| lag(s, 5000), Degraded, "lagging", "n2 is up to 5 s behind"),
+        (|s| s.nodes[1].local = vec!["b.db".into()], Degraded, "not-replicated", "of n2: b.db."),
+        (fail_backup, Degraded, "backup", "the backup has a problem: the bucket is gone"),
+        (|s| s.rivals = vec!["a rival".into()], Degraded, "other-cluster", "a rival"),
+        (|s| s.nodes.truncate(2), Degraded, "two-voters", "has two voters"),
+        (|s| one_voter(s, false), Healthy, "", ""),
+        (|s| one_voter(s, true), Degraded, "quorum-of-one without-vote", "only on its disk"),
+        (
+            |s| { one_voter(s, false); s.silent_peers = vec!["http://sin:20202".into()] },
+            Degraded,
+            "quorum-of-one without-vote",
+            "only on its disk",
+        ),
+        (
+            |s| s.nodes[0].lease_length = Some(LeaseLength { ms: 600, needed_ms: Some(1200) }),
+            Degraded,
+            "short-lease",
+            "lease.ttl is 600ms",
+        ),
+        (|s| s.unheld = vec!["a.db".into()], Degraded, "not-waiting", "commits of a.db do not wait"),
+        (
+            |s| s.nodes.push(NodeRow { votes: false, ..row(4, NodeRole::Unreachable) }),
+            Healthy,
+            "silent-followers",
+            "do not answer: n4.",
+        ),
+        (|s| s.nodes[1].protection = Some(Protection::Open), Healthy, "diverged-unknown open-port", "n2"),
+    ];
+    for (index, (change, state, kinds, text)) in cases.iter().enumerate() {
+        let found = after(*change);
+        let found_kinds = Vec::from_iter(found.problems.iter().map(|it| it.kind.as_str()));
+        let first = found.problems.first().map_or("", |it| &it.text);
+        assert_eq!(found.state, *state, "case {index}: {found:?}");
+        assert_eq!(found_kinds.join(" "), *kinds, "case {index}");
+        assert!(first.contains(text), "case {index}: {first}");
+    }
+}
+
+fn lag(status: &mut Status, ms: u64) {
+    let copy = &mut status.databases[0].copies[1];
+    (copy.behind, copy.lag_ms) = (Some(1), Some(ms));
+}
+
+#[test]
+fn a_problem_has_a_time_only_if_a_node_knows_it() {
+    #[rustfmt::skip]
+    let cases: &[(Change, Option<i64>)] = &[
+        (|s| silence(s, 2, Some(9000)), Some(NOW_MS - 9000)),
+        (|s| silence(s, 2, None), None),
+        (|s| { silence(s, 1, Some(1)); silence(s, 2, Some(9)) }, Some(NOW_MS - 9)),
+        (|s| { silence(s, 1, Some(1)); silence(s, 2, None) }, None),
+        (|s| { silence(s, 2, Some(9000)); s.time_ms = None }, None),
+        (|s| silence(s, 0, None), None),
+        (|s| { silence(s, 0, None); s.primary_heard_ms_ago = Some(700) }, Some(NOW_MS - 700)),
+        (|s| fill_disk(&mut s.nodes[1]), Some(NOW_MS - 4000)),
+        (|s| s.nodes[1].diverged = Some(vec![kept("a", None, 8), kept("b", None, 5)]), Some(5)),
+        (|s| lag(s, 9000), None),
+        (fail_backup, Some(NOW_MS - 3000)),
+    ];
+    for (index, (change, since_ms)) in cases.iter().enumerate() {
+        let found = after(*change);
+        assert_eq!(found.problems[0].since_ms, *since_ms, "case {index}");
+    }
+}
+
+#[test]
+fn a_state_of_a_later_release_counts_as_degraded() {
+    let later: State = serde_json::from_str("\"on_fire\"").unwrap();
+    assert_eq!(later, State::Degraded);
+}

@@ -1,0 +1,347 @@
+//! Hooks around changes to the files of a writable database. No change may destroy an uncaptured
+//! transaction.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fuse::{Caller, Errno, Flow, Op};
+use sqlite_format::journal;
+
+use super::names::Role;
+use super::{BY_SQLITE, LiteVolume, refuse, report};
+use crate::watcher::may_become_database;
+use litefs_base::chain;
+use litefs_db::Db;
+
+/// Length to which SQLite cuts a wal-index that it is the first to open.
+const FRESH_SHM_LEN: u64 = 3;
+
+impl LiteVolume {
+    /// Captures the commits that an operation could destroy or complete, before it runs.
+    pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        match op {
+            Op::Create { path } => {
+                if matches!(Role::of(path), Role::Journal(_)) {
+                    self.survivors.journal_used(path, caller.pid);
+                }
+                if let Role::Wal(main) | Role::Journal(main) = Role::of(path)
+                    && !self.is_own(caller)
+                    && self.has_main(&main)
+                    && let Some(db) = self.become_database(&main)?
+                {
+                    db.primary()
+                        .capture_before_journal()
+                        .map_err(|e| refuse(&db, "capture before a journal", &e))?;
+                }
+            }
+            Op::Truncate { path, size } => return self.before_truncate(path, *size),
+            Op::Unlink { path } => {
+                self.refuse_survivor(path, caller)?;
+                self.before_unlink(path, caller).inspect_err(|_| {
+                    // The journal stays, and the program will try to remove it again.
+                    if matches!(Role::of(path), Role::Journal(_)) {
+                        self.survivors.journal_used(path, caller.pid);
+                    }
+                })?;
+            }
+            Op::Write {
+                path,
+                file,
+                offset,
+                data,
+            } if matches!(Role::of(path), Role::Wal(_)) => {
+                if let Role::Wal(main) = Role::of(path) {
+                    self.before_wal_write(&main, file, *offset, data)?;
+                }
+            }
+            Op::Fsync { path, .. } => {
+                if let Role::Wal(main) = Role::of(path) {
+                    match self.owner(&main).filter(|db| db.is_borrowed()) {
+                        Some(db) => self.before_wal_sync(&db)?,
+                        None => {
+                            self.capture_before_checkpoint(&main);
+                            self.watcher.wal_sync_begins(&main);
+                        }
+                    }
+                }
+            }
+            Op::Write {
+                path,
+                offset: 0,
+                data,
+                ..
+            } if data.len() >= journal::JOURNAL_HEADER_LEN => {
+                if journal::is_zeroed_header(&data[..journal::JOURNAL_HEADER_LEN])
+                    && let Some(db) = self.owner_by(path, "-journal")
+                {
+                    self.commit_journal(&db)?;
+                }
+            }
+            Op::Rename { from, to, .. } => self.before_rename(from, to)?,
+            Op::Link { from, .. } => {
+                // An empty file that SQLite has open is about to be a database.
+                let is_database = |db: Arc<Db>| {
+                    db.published().page_count > 0
+                        || db.replica().reader_count() > 0 && may_become_database(&db.paths().main)
+                };
+                if self.store.at(from).is_some_and(is_database) {
+                    return Err(Errno::EPERM);
+                }
+            }
+            _ => {}
+        }
+        Ok(Flow::Proceed)
+    }
+
+    /// Prepares the capture of writes that go to the kernel's cache.
+    pub(super) fn follow_cached_writes(&self, path: &Path, is_first: bool) {
+        let note = self.node.mount.cache_note.as_ref();
+        if let Some(note) = note.filter(|_| is_first && self.is_primary_at(path))
+            && let Err(error) = note.set(true)
+        {
+            tracing::error!(%error, "cannot write the file `cache` in data.dir");
+        }
+        match Role::of(path) {
+            // The marks on the backing files would only fire at the writeback.
+            Role::Main if is_first => self.watcher.file_opened(path, true),
+            Role::Wal(main) => {
+                if is_first {
+                    self.watcher.wal_opened(&main, true);
+                }
+                if let Some(db) = self.owner(&main) {
+                    db.primary().attach_index();
+                    if is_first {
+                        db.primary().wait_for_capture();
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn before_truncate(&self, path: &Path, size: u64) -> Result<Flow, Errno> {
+        let role = Role::of(path);
+        let Some(db) = self.owner(role.main(path)) else {
+            return Ok(Flow::Proceed);
+        };
+        let primary = db.primary();
+        let mut is_done = false;
+        match role {
+            Role::Main => {
+                // The checkpoint hook.
+                let captured = match size {
+                    0 => primary.capture_wal(),
+                    _ => (primary.capture_synced()).and_then(|()| primary.capture_at_checkpoint()),
+                };
+                captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
+            }
+            Role::Wal(_) => {
+                let captured = match size {
+                    0 => primary.capture_last_of_wal(),
+                    _ => primary.capture_for_good(),
+                };
+                captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
+                if size == 0 {
+                    let emptied = primary.empty_wal_visibly();
+                    is_done = emptied.map_err(|e| refuse(&db, "empty the wal", &e))?;
+                }
+            }
+            Role::Journal(_) if size == 0 => self.commit_journal(&db)?,
+            Role::Shm(main) if size == FRESH_SHM_LEN => {
+                is_done = self.write_fresh_index(path, &main).unwrap_or(false);
+            }
+            _ => {}
+        }
+        Ok(if is_done { Flow::Done } else { Flow::Proceed })
+    }
+
+    fn before_unlink(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        let role = Role::of(path);
+        let Some(db) = self.owner(role.main(path)) else {
+            return Ok(());
+        };
+        match role {
+            Role::Main => {
+                let captured = db.primary().capture_wal();
+                captured.map_err(|e| refuse(&db, "capture before removal", &e))?;
+            }
+            Role::Wal(_) => {
+                let captured = db.primary().capture_last_of_wal();
+                captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
+                db.programs().wal_loses_name();
+            }
+            Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db)?,
+            Role::Journal(_) if db.programs().admit_journal_writer() => {
+                let committed = self.commit_journal(&db);
+                db.programs().journal_writer_left();
+                committed?;
+            }
+            // litefs is rolling the transaction back, so its commit must fail.
+            Role::Journal(_) => return Err(Errno::EACCES),
+            Role::Shm(_) => {}
+        }
+        Ok(())
+    }
+
+    fn before_rename(&self, from: &Path, to: &Path) -> Result<(), Errno> {
+        let mut touched = self.renamed_by(from, to);
+        if let Role::Wal(main) | Role::Journal(main) = Role::of(from) {
+            touched.extend(self.owner(&main));
+        }
+        for db in touched {
+            db.primary()
+                .capture_wal()
+                .map_err(|e| refuse(&db, "capture before rename", &e))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the databases whose file or WAL an operation replaces, or whose file it empties.
+    fn replaced_by(&self, op: &Op<'_>) -> Vec<Arc<Db>> {
+        match *op {
+            Op::Truncate { path, size: 0 } => self.store.at(path).into_iter().collect(),
+            Op::Rename { from, to, exchange } => {
+                let mut dbs = self.store.below(to);
+                if exchange {
+                    dbs.extend(self.store.below(from));
+                }
+                dbs.extend([from, to].iter().filter_map(|p| self.owner_by(p, "-wal")));
+                dbs
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Notes the databases that an operation replaces (INV-FILE-3).
+    pub(super) fn begin_replacing(&self, op: &Op<'_>) -> Result<(), Errno> {
+        for db in self.replaced_by(op) {
+            if let Err(error) = db.primary().begin_replacing() {
+                self.end_replacing(op);
+                return Err(refuse(&db, "note before it is replaced", &error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Has those databases compared, after the operation has succeeded or failed.
+    pub(super) fn end_replacing(&self, op: &Op<'_>) {
+        for db in self.replaced_by(op) {
+            if db.primary().end_replacing() {
+                self.watcher.look_at(&db.paths().relative);
+            }
+        }
+    }
+
+    /// Registers an ordinary or empty file as a database, because SQLite is creating its journal or
+    /// WAL.
+    pub(super) fn become_database(&self, main: &Path) -> Result<Option<Arc<Db>>, Errno> {
+        let Some(name) = main.to_str().and_then(|s| s.parse().ok()) else {
+            return Ok(None);
+        };
+        if self.store.at(main).is_none() && !may_become_database(&self.node.dirs.files.join(main)) {
+            // Another program happens to use SQLite's suffixes.
+            return Ok(None);
+        }
+        self.refuse_hard_linked(main)?;
+        self.store.get_or_create(&name).map(Some).map_err(|error| {
+            tracing::error!(db = %name, error = chain(&error), "cannot keep a log for the database, so its writes are refused");
+            Errno::from_i32(error.errno())
+        })
+    }
+
+    fn after_sync(&self, path: &Path, mark: u8) {
+        let role = Role::of(path);
+        if let Role::Wal(main) = role {
+            // SQLite shows the commit in shared memory after this returns. That causes no inotify
+            // event.
+            return self.watcher.wal_grew(main);
+        }
+        // Another program may sync a file in the middle of a transaction.
+        let Some(db) = (self.owner(role.main(path))).filter(|_| mark & BY_SQLITE != 0) else {
+            return;
+        };
+        let noted = match role {
+            Role::Main => db.primary().file_synced(),
+            Role::Journal(_) => db.primary().journal_synced(),
+            _ => Ok(()),
+        };
+        report(&db, "follow a sync", noted);
+    }
+
+    pub(super) fn after_on_primary(&self, op: &Op<'_>) {
+        match op {
+            Op::Truncate { path, .. } => {
+                if let Some(db) = self.owner_by(path, "-wal") {
+                    db.primary().wal_replaced();
+                    if db.primary().is_replaced() {
+                        self.watcher.look_at(&db.paths().relative);
+                    }
+                }
+            }
+            Op::Create { path } => match Role::of(path) {
+                Role::Wal(main) => {
+                    // litefs creates the WAL of a read-only database itself, under `inner`
+                    // (INV-ROLE-2).
+                    if let Some(db) = self.owner(&main).filter(|db| db.is_writable()) {
+                        db.primary().wal_replaced();
+                    }
+                    self.watcher.wal_opened(&main, true);
+                }
+                Role::Main => self.watcher.file_opened(path, true),
+                _ => {}
+            },
+            Op::Fsync { path, mark } => self.after_sync(path, *mark),
+            Op::Unlink { path } => match Role::of(path) {
+                Role::Main => {
+                    self.recheck_hard_links(path);
+                    if let Some(db) = self.store.at(path) {
+                        report(&db, "record the removal", db.primary().dropped_for_good());
+                    }
+                }
+                Role::Journal(main) => {
+                    if let Some(db) = self.owner(&main) {
+                        report(
+                            &db,
+                            "sync the end of a journal",
+                            db.primary().journal_removed(),
+                        );
+                    }
+                }
+                Role::Wal(main) => {
+                    if let Some(db) = self.owner(&main) {
+                        db.primary().wal_replaced();
+                        // The database may go on in another mode.
+                        self.watcher.file_opened(&main, false);
+                        if db.primary().is_replaced() {
+                            self.watcher.look_at(&main);
+                        }
+                    }
+                }
+                _ => {}
+            },
+            Op::Rename { from, to, exchange } => {
+                for db in self.store.below(from) {
+                    if !exchange {
+                        report(&db, "record the renaming", db.primary().dropped_for_good());
+                    }
+                    self.watcher.look_at(&db.paths().relative);
+                }
+                for path in [from, to] {
+                    if let Role::Wal(main) = Role::of(path)
+                        && let Some(db) = self.owner(&main)
+                    {
+                        db.primary().wal_replaced();
+                        self.watcher.wal_opened(&main, true);
+                        self.watcher.look_at(&main);
+                    }
+                }
+                // Check these even if the new file is not a database.
+                for db in self.store.below(to) {
+                    self.watcher.look_at(&db.paths().relative);
+                }
+                self.watcher.look_below(to);
+            }
+            _ => {}
+        }
+    }
+}

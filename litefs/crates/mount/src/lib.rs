@@ -1,0 +1,680 @@
+//! Implements [`fuse::Volume`] for a store of databases.
+//!
+//! A primary delays a program only where a transaction could be lost. That is at a checkpoint, at
+//! the truncation or removal of a WAL, and at the commit point of a journal. litefs sees a
+//! checkpoint because SQLite truncates the database file before it lets the WAL be reset.
+//!
+//! On a replica, programs open databases for reading only. A candidate or a node that forwards
+//! writes also lets them open for writing. litefs then prevents writes by holding SQLite's locks.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | closes, virtual files, and refusals on a replica |
+//! | `watcher` | notices a COMMIT in WAL mode, and calls `db::primary` |
+//! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
+//! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
+//! | `changes` | the hooks before and after each change to a file |
+//! | `new_database` | the first open of an empty file or a wal-index |
+//! | `bound_files` | finds programs that have a database as a mount of its own |
+//! | `names` | tells databases, their companions and virtual files apart |
+//!
+//! This crate knows `db`, `store` and `cut-off`, but no connection.
+
+mod bound_files;
+mod changes;
+mod commits;
+mod first_opens;
+mod names;
+mod new_database;
+mod open;
+mod rules;
+pub mod watcher;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
+
+use fuse::{
+    Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, VirtualFile,
+};
+
+use crate::watcher::Watcher;
+use litefs_base::chain;
+use litefs_base::lag::Lag;
+use litefs_base::mounts::MountRecord;
+use litefs_cut_off::last_writers::LastWriters;
+use litefs_cut_off::survivors::Survivors;
+use litefs_db::{Db, DbError, NodeContext, is_same_file};
+use litefs_store::Store;
+use names::{Role, VIRTUAL, is_real_file, strip_suffix};
+
+/// Handle of a program on a database that it may write.
+const MARK_PLAIN: u8 = 0;
+/// Handle of one of litefs's own threads.
+const MARK_OWN: u8 = 1;
+/// Handle of a reader of a replica's database, which is counted.
+const MARK_READER: u8 = 2;
+/// A program's handle of a wal-index.
+const MARK_INDEX: u8 = 3;
+/// A program's handle of a halt lock.
+const MARK_LOCK: u8 = 4;
+/// A program's writable handle of a journal.
+const MARK_JOURNAL: u8 = 5;
+/// A bit beside any of these marks: SQLite has opened the handle, for writing.
+const BY_SQLITE: u8 = 0x80;
+/// SQLite's lock for writers, in a wal-index (`sqlite_format::locks`).
+const WRITE: LockRange = LockRange {
+    start: 120,
+    end: 120,
+};
+
+/// The files of a node, as the mount shows them.
+#[derive(Debug)]
+pub struct LiteVolume {
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    watcher: Arc<Watcher>,
+    lag: Arc<Lag>,
+    survivors: Arc<Survivors>,
+    /// The file that lists the frozen files.
+    fenced: PathBuf,
+    list_virtual: bool,
+    first_opens: first_opens::FirstOpens,
+    bound_files: bound_files::BoundFiles,
+}
+
+impl LiteVolume {
+    /// Makes the volume of a store.
+    #[must_use]
+    pub fn new(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        watcher: Arc<Watcher>,
+        lag: Arc<Lag>,
+        survivors: Arc<Survivors>,
+        fenced: PathBuf,
+        list_virtual: bool,
+    ) -> LiteVolume {
+        LiteVolume {
+            node,
+            store,
+            watcher,
+            lag,
+            survivors,
+            fenced,
+            list_virtual,
+            first_opens: first_opens::FirstOpens::default(),
+            bound_files: bound_files::BoundFiles::default(),
+        }
+    }
+
+    fn is_own(&self, caller: Caller) -> bool {
+        self.node.mount.own_threads.lock().contains(&caller.pid)
+    }
+
+    /// Returns the database that a companion belongs to, if there is one.
+    fn owner(&self, main: &Path) -> Option<Arc<Db>> {
+        self.store.at(main)
+    }
+
+    /// Removes `suffix` (such as `-wal`) from `path`, and returns the database at the resulting
+    /// path.
+    fn owner_by(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
+        self.store.at(&strip_suffix(path, suffix)?)
+    }
+
+    /// Returns whether `main` is the path of a replicated database that has at least one page.
+    fn has_pages(&self, main: &Path) -> bool {
+        (self.store.at(main)).is_some_and(|db| db.published().page_count > 0)
+    }
+
+    /// Returns the databases that a rename moves or replaces.
+    fn renamed_by(&self, from: &Path, to: &Path) -> Vec<Arc<Db>> {
+        [self.store.below(from), self.store.below(to)].concat()
+    }
+
+    /// Returns the database whose pages are in a file, if programs may not write it. Only programs
+    /// without POSIX locks get as far as a write or a sync of such a file
+    /// (`db::replica::foreign_writes`).
+    fn replica_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = match Role::of(path) {
+            Role::Main => self.store.at(path),
+            Role::Wal(main) => self.owner(&main),
+            Role::Shm(_) | Role::Journal(_) => None,
+        };
+        db.filter(|db| !db.is_writable() && db.published().page_count > 0)
+    }
+
+    /// Returns whether a companion's name belongs to a file that is, or could become, a database.
+    fn has_main(&self, main: &Path) -> bool {
+        self.has_pages(main)
+            || std::fs::symlink_metadata(self.node.dirs.files.join(main)).is_ok_and(|m| m.is_file())
+    }
+
+    /// Returns whether programs may write the file at a path, which may be a companion.
+    fn is_primary_at(&self, path: &Path) -> bool {
+        match self.store.at(Role::of(path).main(path)) {
+            Some(db) if db.published().page_count > 0 => db.is_writable(),
+            // A program may be about to fill the empty file.
+            Some(db) if db.is_writable() => self.node.is_primary(),
+            _ => self.node.takes_writes(),
+        }
+    }
+
+    /// Records that one of a database's files is being opened or changed (INV-ROLE-9).
+    fn touch(&self, path: &Path, caller: Caller) {
+        let db = self.store.at(Role::of(path).main(path));
+        db.inspect(|db| touch(db, caller));
+    }
+
+    /// Calls [`touch`](Self::touch) for each path that `op` changes without an open file, as an
+    /// unlink or a rename does.
+    fn touch_for(&self, op: &Op<'_>, caller: Caller) {
+        match op {
+            Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
+                self.touch(path, caller);
+            }
+            Op::Rename { from, to, .. } | Op::Link { from, to } => {
+                self.touch(from, caller);
+                self.touch(to, caller);
+                // Either name may be a directory of databases.
+                (self.renamed_by(from, to).iter()).for_each(|db| touch(db, caller));
+            }
+            _ => {}
+        }
+    }
+
+    /// Has the next mark look at a path that may become a database.
+    fn note_written(&self, path: &Path) {
+        if matches!(Role::of(path), Role::Main) && !self.has_pages(path) {
+            self.watcher.note_written(path);
+        }
+    }
+
+    fn is_primary_for(&self, op: &Op<'_>) -> bool {
+        match op {
+            Op::Create { path }
+            | Op::Unlink { path }
+            | Op::Truncate { path, .. }
+            | Op::Write { path, .. }
+            | Op::Fsync { path, .. } => self.is_primary_at(path),
+            Op::Rename { from, to, .. } => {
+                let all = self.renamed_by(from, to);
+                let is_ours = |db: Arc<Db>| db.is_writable() || db.published().page_count == 0;
+                self.is_primary_at(from) && self.is_primary_at(to) && all.into_iter().all(is_ours)
+            }
+            Op::Link { from, to } => self.is_primary_at(from) && self.is_primary_at(to),
+        }
+    }
+
+    /// Returns the database whose WAL a program may write through a handle.
+    fn wal_user_of(&self, path: &Path, writable: bool, mark: u8) -> Option<Arc<Db>> {
+        match writable && mark != MARK_OWN {
+            true => self.owner_by(path, "-wal"),
+            false => None,
+        }
+    }
+
+    /// Returns the database whose `-pos` file is at a path. A primary captures first, so that a
+    /// program sees the position of its own commit.
+    fn position_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = self.owner_of_virtual(path, "-pos")?;
+        if let Err(error) = db.primary().capture_now() {
+            // The watcher tries again.
+            tracing::warn!(db = %db.name(), error = chain(&error), "cannot capture");
+        }
+        (db.published().page_count > 0).then_some(db)
+    }
+
+    /// Returns the database whose halt lock is at a path.
+    fn halt_lock_at(&self, path: &Path) -> Option<Arc<Db>> {
+        let db = self.owner_of_virtual(path, "-lock")?;
+        (db.published().page_count > 0).then_some(db)
+    }
+
+    /// Returns the database that owns the virtual file with this suffix.
+    ///
+    /// A real file keeps its name, if it is older than the database or came from the primary. So
+    /// `shop-pos` may be a database beside `shop`, which then has no position file.
+    fn owner_of_virtual(&self, path: &Path, suffix: &str) -> Option<Arc<Db>> {
+        let db = self.owner_by(path, suffix)?;
+        (!is_real_file(&self.node.dirs.files.join(path))).then_some(db)
+    }
+
+    /// Refuses a removal by a program that uses a former mount. When it closes its old files, it
+    /// would remove the current ones.
+    fn refuse_survivor(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        let (Role::Wal(main) | Role::Shm(main) | Role::Journal(main)) = Role::of(path) else {
+            return Ok(());
+        };
+        if self.owner(&main).is_none() {
+            return Ok(());
+        }
+        let Some(survivor) = self.survivors.may_not_remove(path, caller.pid) else {
+            return Ok(());
+        };
+        tracing::error!(
+            file = %path.display(), %survivor,
+            "refused to remove: the program has this open through the mount of a daemon that ended; restart the program"
+        );
+        Err(Errno::EIO)
+    }
+}
+
+impl fuse::Volume for LiteVolume {
+    fn virtual_file(&self, path: &Path) -> Option<VirtualFile> {
+        let text = |data: String, ms: i64| {
+            let mtime = UNIX_EPOCH + Duration::from_millis(ms.try_into().unwrap_or(0));
+            Some(VirtualFile {
+                data: data.into_bytes(),
+                mtime,
+                is_lock: false,
+            })
+        };
+        if self.halt_lock_at(path).is_some() {
+            return Some(VirtualFile {
+                data: Vec::new(),
+                mtime: UNIX_EPOCH,
+                is_lock: true,
+            });
+        }
+        match path.to_str()? {
+            ".primary" => {
+                let host = self
+                    .lag
+                    .primary_hostname()
+                    .filter(|_| !self.node.is_known_as_primary())?;
+                text(format!("{host}\n"), self.lag.primary_ms())
+            }
+            ".lag" => text(
+                format!("{:+010}\n", self.lag.ms(self.node.is_primary())),
+                self.lag.primary_ms(),
+            ),
+            _ => {
+                let published = self.position_at(path)?.published();
+                text(format!("{}\n", published.pos), published.timestamp_ms)
+            }
+        }
+    }
+
+    fn needs_regular_file(&self, path: &Path) -> bool {
+        match Role::of(path) {
+            Role::Wal(main) | Role::Shm(main) | Role::Journal(main) => self.owner(&main).is_some(),
+            Role::Main => false,
+        }
+    }
+
+    fn may_follow(&self, link: &Path) -> Result<(), Errno> {
+        match self.store.is_in_the_way(link) {
+            true => Err(Errno::EIO),
+            false => Ok(()),
+        }
+    }
+
+    /// Start scripts remove what a killed program may have left. These two are litefs's own files.
+    fn outlives_removal(&self, path: &Path) -> bool {
+        let (Role::Wal(main) | Role::Shm(main)) = Role::of(path) else {
+            return false;
+        };
+        self.replica_at(&main)
+            .is_some_and(|db| db.replica().serves_readers())
+            || self
+                .owner(&main)
+                .is_some_and(|db| db.primary().has_commits_behind_file())
+    }
+
+    fn is_virtual_name(&self, path: &Path) -> bool {
+        path == Path::new(".primary")
+            || path == Path::new(".lag")
+            || self.halt_lock_at(path).is_some()
+            || self.position_at(path).is_some()
+    }
+
+    fn may_appear(&self, path: &Path) -> bool {
+        VIRTUAL
+            .iter()
+            .any(|suffix| strip_suffix(path, suffix).is_some())
+    }
+
+    /// Keeps SQLite from opening a virtual file as a database. SQLite first opens for writing with
+    /// `O_NOFOLLOW`, and no client of a halt lock uses that flag.
+    fn may_open_virtual(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
+        let is_lock = self.halt_lock_at(request.path).is_some();
+        let is_misled = request.writable && (!is_lock || request.flags & libc::O_NOFOLLOW != 0);
+        if !is_misled || self.is_own(request.caller) {
+            return Ok(());
+        }
+        tracing::error!(
+            file = %request.path.display(),
+            "refused to write: this name is reserved for another database (NAME-pos is its \
+             position, NAME-lock its halt lock); give the new file another name"
+        );
+        Err(Errno::EACCES)
+    }
+
+    fn open_lock(&self, request: &OpenRequest<'_>) -> Result<u8, Errno> {
+        let Some(db) = self.halt_lock_at(request.path) else {
+            return Ok(0);
+        };
+        if !request.writable || self.is_own(request.caller) {
+            return Ok(0);
+        }
+        // The hook is missing while the node starts.
+        let loans = self.store.loans.get().ok_or(Errno::EAGAIN)?;
+        loans.lock_opened(&db);
+        Ok(MARK_LOCK)
+    }
+
+    fn virtual_names(&self, dir: &Path) -> Vec<OsString> {
+        let mut names = Vec::new();
+        if !self.list_virtual {
+            // Virtual files would disturb programs that copy, archive or remove a directory.
+            return names;
+        }
+        if dir.as_os_str().is_empty() {
+            names.push(".lag".into());
+            if self.virtual_file(Path::new(".primary")).is_some() {
+                names.push(".primary".into());
+            }
+        }
+        for db in self.store.all() {
+            let relative = &db.paths().relative;
+            if relative.parent() == Some(dir)
+                && db.published().page_count > 0
+                && let Some(name) = relative.file_name()
+            {
+                let mut name = name.to_owned();
+                name.push("-pos");
+                if !is_real_file(&self.node.dirs.files.join(dir).join(&name)) {
+                    names.push(name);
+                }
+            }
+        }
+        names
+    }
+
+    fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
+        if self.begins_database(request) || self.damaged_at(request).is_some() {
+            return true;
+        }
+        // An open may block even if readers are served now. litefs may release an idle database
+        // before `open` runs. Serving it again uses the mount, which could deadlock a session
+        // thread.
+        if self.halt_lock_at(request.path).is_some() {
+            return !self.is_own(request.caller);
+        }
+        (!request.writable || self.node.keeps_writers())
+            && matches!(Role::of(request.path), Role::Main)
+            && self
+                .store
+                .at(request.path)
+                .is_some_and(|db| db.has_pages_now() != Some(false) && !db.is_writable())
+            && !self.is_own(request.caller)
+    }
+
+    fn creation_mode(&self, request: &OpenRequest<'_>, mode: u32) -> u32 {
+        self.narrow_mode(request, mode)
+    }
+
+    fn permissions_changed(&self, path: &Path) {
+        self.publish_permissions(path);
+    }
+
+    fn opens_once_made(&self, request: &OpenRequest<'_>) -> bool {
+        self.begins_database(request)
+    }
+
+    fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
+        let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
+        wants_to_write
+            && request.pid != std::process::id()
+            && (self.owner_by(path, "-shm")).is_some_and(|db| !db.is_writable())
+    }
+
+    fn before_lock(&self, path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get()) {
+            loans.wanted(&db);
+        }
+        // The lock itself decides whether the program may write. litefs holds it while writes are
+        // revoked.
+        Ok(())
+    }
+
+    fn failed(&self, op: &Op<'_>) -> Option<Errno> {
+        self.end_replacing(op);
+        let db = self.committing_db(op)?;
+        let before = db.primary().written()?;
+        db.primary().leave_in_doubt(before);
+        tracing::error!(
+            db = %db.name(),
+            "other nodes have this commit, but it cannot be written here: the program gets an I/O \
+             error, and litefs writes the commit into the file as soon as it can"
+        );
+        Some(Errno::EIO)
+    }
+
+    fn may_wait(&self, path: &Path) -> bool {
+        let (Role::Wal(main) | Role::Journal(main)) = Role::of(path) else {
+            let several = self.databases_of(path);
+            return several.iter().any(|db| db.commits_wait());
+        };
+        self.owner(&main).is_some_and(|db| db.commits_wait())
+    }
+
+    fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        self.touch(request.path, request.caller);
+        if request.writable {
+            self.note_written(request.path);
+        }
+        if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
+            && let Some(db) = self.owner(&main)
+        {
+            db.replica().end_orphans();
+        }
+        let mut answer = self.open_in_role(request)?;
+        if answer.mark != MARK_OWN
+            && let Some(db) = self.store.at(request.path)
+            && self.bound_files.has(request.caller.pid, request.path)
+        {
+            db.replica()
+                .opened_as_bound_file(answer.mark == MARK_READER);
+        }
+        if let Some(db) = self.wal_user_of(request.path, request.writable, answer.mark) {
+            db.programs().wal_opened();
+        }
+        if request.writable && open::is_sqlite(request) {
+            answer.mark |= BY_SQLITE;
+        }
+        Ok(answer)
+    }
+
+    fn released(&self, path: &Path, writable: bool, mark: u8) {
+        let mark = mark & !BY_SQLITE;
+        if let Some(db) = self.wal_user_of(path, writable, mark) {
+            db.programs().wal_closed();
+        }
+        if mark == MARK_READER {
+            if let Some(db) = self.store.at(path) {
+                db.replica().closed_by_reader();
+            }
+            if writable && self.is_primary_at(path) {
+                self.watcher.look_at(path);
+            }
+        } else if mark == MARK_LOCK {
+            if let (Some(db), Some(loans)) = (self.halt_lock_at(path), self.store.loans.get()) {
+                loans.lock_closed(&db);
+            }
+        } else if mark == MARK_JOURNAL {
+            if let Some(db) = self.owner_by(path, "-journal") {
+                db.programs().journal_writer_left();
+            }
+        } else if mark == MARK_INDEX {
+            if let Some(db) = self.owner_by(path, "-shm") {
+                db.programs().index_closed();
+            }
+        } else if mark == MARK_PLAIN && writable && self.is_primary_at(path) {
+            match Role::of(path) {
+                Role::Main => self.watcher.look_at(path),
+                // The WAL may have been copied by a call that causes no inotify event.
+                Role::Wal(main)
+                    if self.store.at(&main).is_some_and(|db| {
+                        !db.programs().is_index_open() && db.files().has_wal()
+                    }) =>
+                {
+                    self.watcher.wal_grew(main);
+                }
+                _ => {}
+            }
+        } else if mark == MARK_PLAIN && writable && matches!(Role::of(path), Role::Main) {
+            self.store.note_local(path);
+        }
+    }
+
+    fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        self.touch_for(op, caller);
+        if let Op::Unlink { path } = op {
+            self.commit_super_journal(path)?;
+        }
+        if self.is_primary_for(op) {
+            self.refuse_if_borrowed(op)?;
+            let flow = self.before_on_primary(op, caller)?;
+            return self.begin_replacing(op).map(|()| flow);
+        }
+        if self.is_own(caller) {
+            return Ok(Flow::Proceed);
+        }
+        let is_database = |path: &Path| match Role::of(path) {
+            Role::Main => self.has_pages(path),
+            Role::Wal(main) | Role::Journal(main) => self.has_main(&main),
+            Role::Shm(main) => self.has_pages(&main),
+        };
+        let refused = match op {
+            Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => {
+                is_database(path)
+            }
+            Op::Rename { from, to, .. } => {
+                is_database(from)
+                    || is_database(to)
+                    || self
+                        .store
+                        .below(from)
+                        .iter()
+                        .any(|d| d.published().page_count > 0)
+            }
+            Op::Link { from, to } => is_database(from) || is_database(to),
+            Op::Write { path, file, .. } => self.may_write_cached(path, file).is_err(),
+            Op::Fsync { path, .. } => self.replica_at(path).is_some_and(|db| {
+                matches!(Role::of(path), Role::Wal(_)) || db.replica().was_written_by_program()
+            }),
+        };
+        match op {
+            // SQLite says that the database is read-only, not that it cannot be opened.
+            Op::Create { path } if refused && matches!(Role::of(path), Role::Journal(_)) => {
+                Err(Errno::EACCES)
+            }
+            _ if refused => Err(Errno::EROFS),
+            _ => Ok(Flow::Proceed),
+        }
+    }
+
+    fn after(&self, op: &Op<'_>, caller: Caller) {
+        self.touch_for(op, caller);
+        match op {
+            Op::Create { path } | Op::Truncate { path, .. } => self.note_written(path),
+            Op::Rename { from, to, .. } | Op::Link { from, to } => {
+                // An exchange gives both names another file.
+                self.note_written(from);
+                self.note_written(to);
+            }
+            _ => {}
+        }
+        self.end_replacing(op);
+        if let Op::Rename { to, .. } = op
+            && self.may_appear(to)
+        {
+            // The kernel would keep the new name as long as the old one, and so hide a virtual
+            // file. It holds the directory until this request ends, hence the thread.
+            let (node, to) = (self.node.clone(), to.to_path_buf());
+            let _ = std::thread::Builder::new().spawn(move || node.invalidate_name(&to));
+        }
+        if let Some(db) = self.committing_db(op) {
+            db.primary().was_written();
+        }
+        if self.is_primary_for(op) {
+            self.after_on_primary(op);
+        } else if let Op::Rename { to, .. } = op {
+            match self.node.dirs.files.join(to).is_dir() {
+                true => self.store.look_for_local(to),
+                false => self.store.note_local(to),
+            }
+        }
+    }
+
+    fn mounted(&self, invalidator: fuse::Invalidator, passthrough: bool) {
+        self.node
+            .mount
+            .passthrough
+            .store(passthrough, Ordering::Release);
+        *self.node.mount.invalidator.lock() = Some(invalidator.clone());
+        // Start the guard before the first request. If the daemon is killed while one request waits
+        // for another, all programs in the mount would hang.
+        let own = MountRecord::of(&self.node.dirs.mount, String::new(), 0);
+        if let Some(own) = &own {
+            self.bound_files.mounted(own);
+        }
+        let connection = own.as_ref().and_then(MountRecord::connection);
+        let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
+        let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);
+        let writers = LastWriters::of(&self.node, &self.fenced, connection);
+        let end = writers.map(|writers| move || writers.end());
+        let last_step = end.as_ref().map(|end| end as &dyn Fn());
+        match fuse::Guard::start(&invalidator, connection, bare, held, last_step) {
+            Ok(guard) => *self.node.mount.guard.lock() = Some(guard),
+            Err(error) => tracing::warn!(
+                %error,
+                "the mount has no guard process: if this process is killed, the last commits may \
+                 be lost, and programs in the mount may hang until you run `fusermount3 -uz`"
+            ),
+        }
+    }
+
+    fn may_write_cached(&self, path: &Path, file: &File) -> Result<(), Errno> {
+        let is_replicated =
+            self.replica_at(path).is_some() && is_same_file(file, &self.node.dirs.files.join(path));
+        match is_replicated {
+            true => Err(Errno::EROFS),
+            false => Ok(()),
+        }
+    }
+
+    fn expects_writes(&self, request: &OpenRequest<'_>) -> bool {
+        !self.is_own(request.caller) && self.is_primary_at(request.path)
+    }
+
+    fn before_cached_write(&self, path: &Path, is_first: bool) {
+        self.follow_cached_writes(path, is_first);
+    }
+}
+
+/// Records that a thread uses a database. Marks cover it from a program's first request on.
+fn touch(db: &Db, caller: Caller) {
+    db.status().touch();
+    // An import writes through the mount, as a thread of this process (proc_pid_task(5)).
+    (db.gate()).note_use(|| !Path::new(&format!("/proc/self/task/{}", caller.pid)).exists());
+}
+
+/// Logs why something is refused, and returns the errno for it.
+fn refuse(db: &Db, what: &str, error: &DbError) -> Errno {
+    tracing::error!(db = %db.name(), what, error = chain(error), "refused a program's request; nothing is lost");
+    Errno::from_i32(error.errno())
+}
+
+fn report(db: &Db, what: &str, result: Result<(), DbError>) {
+    if let Err(error) = result {
+        tracing::error!(db = %db.name(), what, error = chain(&error), "failed");
+    }
+}

@@ -1,0 +1,268 @@
+//! Runs the check of a WAL, a file or a directory, and decides when the next one is due.
+
+use std::fs::OpenOptions;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
+
+use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher, may_become_database};
+use litefs_base::chain;
+use litefs_base::complaint::is_news;
+use litefs_base::files::is_database;
+use litefs_db::{COARSE_TICK, Db, DbError, Scanned};
+use litefs_store::Store;
+
+/// How often a database is checked while it is written.
+const WAL_POLL: Duration = Duration::from_millis(1);
+/// Each multiple of this many captured bytes delays the next check by one [`WAL_POLL`], up to
+/// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
+const BYTES_PER_POLL: u64 = 32 << 10;
+const WAL_POLL_MAX: Duration = Duration::from_millis(10);
+/// How often a database is checked while hooks capture its commits.
+const HOOKED_POLL: Duration = Duration::from_millis(50);
+/// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
+/// takes SHARED, and a writer without a busy timeout gets SQLITE_BUSY.
+const HOLD_AFTER: Duration = Duration::from_secs(10);
+/// How long to wait at first for a commit whose frames are in the WAL.
+const UNPUBLISHED_WAIT: Duration = Duration::from_micros(200);
+/// After a check that found nothing, a WAL rests this many times as long as the check computed.
+/// Without a wal-index each check reads all frames of the open transaction.
+const REST_FACTOR: u32 = 8;
+
+impl Watcher {
+    pub(super) fn look_at_wal(&self, store: &Store, main: &Path) {
+        let Some(db) = store.at(main) else {
+            self.look_at(main);
+            return;
+        };
+        let look = Look::Wal(main.to_owned());
+        if db.primary().skip_wal_check() {
+            self.queue.lock().busy.remove(&look);
+            return self.ask(look, HOOKED_POLL);
+        }
+        // The marks of responses capture this database in batches (`cluster::gating`). Each
+        // further range would cost every voter a sync.
+        if db.gate().is_on() && self.grown(&db, &look) > 0 {
+            return self.poll_wal_after(&db, look, WAL_POLL_MAX);
+        }
+        let begin = computed();
+        match self.capture_new(&db, &look) {
+            Err(error) => {
+                complain(&db, &error);
+                self.ask(look, BUSY_WAIT.1);
+            }
+            Ok(_) if db.is_in_trouble() => {
+                self.look_at(main);
+                self.ask(look, BUSY_WAIT.1);
+            }
+            Ok(bytes @ 1..) => {
+                let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
+                self.poll_wal_after(
+                    &db,
+                    look,
+                    WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)),
+                );
+            }
+            Ok(0) => {
+                let rest = computed().saturating_sub(begin) * REST_FACTOR;
+                if rest > WAL_POLL_MAX {
+                    let end = Instant::now() + rest.min(BUSY_WAIT.1);
+                    self.queue.lock().resting.insert(look.clone(), end);
+                }
+                self.rest_at_wal(&db, look);
+            }
+        }
+    }
+
+    /// Schedules the next check of a WAL whose log has grown.
+    fn poll_wal_after(&self, db: &Db, look: Look, pause: Duration) {
+        if let Err(error) = db.upkeep().forget_history() {
+            tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
+        }
+        self.queue.lock().busy.remove(&look);
+        self.ask(look, pause);
+    }
+
+    /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
+    fn capture_new(&self, db: &Db, look: &Look) -> Result<u64, DbError> {
+        db.primary().capture_wal()?;
+        Ok(self.grown(db, look))
+    }
+
+    /// Returns how many bytes the log has grown by since this was last asked.
+    fn grown(&self, db: &Db, look: &Look) -> u64 {
+        let bytes = db.history().captured_bytes();
+        let seen = self.queue.lock().seen.insert(look.clone(), bytes);
+        bytes - seen.unwrap_or_default().min(bytes)
+    }
+
+    /// Stops polling an idle WAL, and waits for the next write.
+    ///
+    /// A commit causes no event when it appears in the wal-index. So checks continue, at growing
+    /// intervals, while the WAL has uncaptured frames.
+    fn rest_at_wal(&self, db: &Db, look: Look) {
+        let is_armed_now = self.arm(&look, false);
+        // A write may have come between the check and the new mark.
+        if is_armed_now && self.capture_new(db, &look).unwrap_or(1) > 0 {
+            self.ask(look, WAL_POLL);
+            return;
+        }
+        if !db.primary().has_unpublished_frames() {
+            self.queue.lock().busy.remove(&look);
+            return;
+        }
+        let wait = self.next_wait(&look, UNPUBLISHED_WAIT);
+        self.ask(look, wait);
+    }
+
+    /// Doubles the time to wait for something that is under way.
+    fn next_wait(&self, look: &Look, first: Duration) -> Duration {
+        let mut queue = self.queue.lock();
+        let now = Instant::now();
+        let (wait, since) = match queue.busy.get(look) {
+            Some((wait, since)) => ((*wait * 2).min(BUSY_WAIT.1), *since),
+            None => (first, now),
+        };
+        queue.busy.insert(look.clone(), (wait, since));
+        wait
+    }
+
+    /// Restarts the time for which a database counts as busy.
+    fn forget_busy(&self, look: &Look) {
+        if let Some((_, since)) = self.queue.lock().busy.get_mut(look) {
+            *since = Instant::now();
+        }
+    }
+
+    /// Returns whether untraced writes have left no pause for so long that litefs must lock the
+    /// database.
+    fn is_never_idle(&self, look: &Look) -> bool {
+        let queue = self.queue.lock();
+        let busy = queue.busy.get(look);
+        busy.is_some_and(|(_, since)| since.elapsed() > HOLD_AFTER)
+    }
+
+    pub(super) fn look_at_file(&self, store: &Store, path: &Path, look: &Look) {
+        let full = self.node.dirs.files.join(path);
+        if std::fs::symlink_metadata(&full).is_ok_and(|m| !m.is_file()) {
+            return;
+        }
+        if !self.node.takes_writes() && store.at(path).is_none_or(|db| !db.is_writable()) {
+            // A running handoff registers the file, or else this node's next promotion does.
+            store.note_local(path);
+            return;
+        }
+        let Some(db) = store.adopt(path) else {
+            if may_become_database(&full) {
+                self.arm(look, false);
+            }
+            return;
+        };
+        let is_hooked = self.grown(&db, look) > 0;
+        let scanned = self.capture_file(&db, look);
+        // The next check must not mistake this capture for a hook's.
+        self.grown(&db, look);
+        match scanned {
+            Ok(Scanned::Clean) if is_hooked && !db.files().has_wal() => {
+                self.queue.lock().busy.remove(look);
+                self.ask(look.clone(), HOOKED_POLL);
+            }
+            Ok(Scanned::Clean) => {
+                self.queue.lock().busy.remove(look);
+                // A WAL shows every write. Its removal arms the mark on the file again.
+                if !db.files().has_wal() && self.arm(look, false) && !db.primary().is_captured() {
+                    self.ask(look.clone(), FILE_SETTLE);
+                }
+            }
+            Ok(scanned @ (Scanned::Traced | Scanned::Busy | Scanned::StandIn)) => {
+                if is_hooked || scanned != Scanned::Busy {
+                    // Earlier writes are captured, or will be when the transaction ends.
+                    self.forget_busy(look);
+                }
+                let wait = self.next_wait(look, BUSY_WAIT.0);
+                self.ask(look.clone(), wait);
+            }
+            Err(error) => {
+                complain(&db, &error);
+                self.ask(look.clone(), BUSY_WAIT.1);
+            }
+        }
+    }
+
+    fn capture_file(&self, db: &Db, look: &Look) -> Result<Scanned, DbError> {
+        if db.primary().is_captured() {
+            return Ok(Scanned::Clean);
+        }
+        // Try without SQLite's lock first, because it could block a program. A journal makes it
+        // unnecessary.
+        let seen = db.primary().capture_untraced(None)?;
+        if seen != Scanned::Busy {
+            return Ok(seen);
+        }
+        let file = self
+            .node
+            .in_mount(|| OpenOptions::new().read(true).open(&db.paths().mounted));
+        let Ok(file) = file else {
+            return db.primary().capture_untraced(Some(&|| true));
+        };
+        let locks = OfdLocks::new(file.as_fd());
+        let nobody_writes = || {
+            [db_lock::RESERVED, db_lock::PENDING, db_lock::SHARED]
+                .into_iter()
+                .all(|range| matches!(locks.conflict(LockKind::Read, range), Ok(None)))
+        };
+        let seen = db.primary().capture_untraced(Some(&nobody_writes))?;
+        if seen != Scanned::Busy || !self.is_never_idle(look) {
+            return Ok(seen);
+        }
+        // Take PENDING first, as SQLite does, so as not to overtake a writer that waits for
+        // readers.
+        let taken = locks.try_read(db_lock::PENDING).unwrap_or(false) && {
+            let shared = locks.try_read(db_lock::SHARED).unwrap_or(false);
+            let _ = locks.unlock(db_lock::PENDING);
+            shared
+        };
+        // Closing the descriptor releases the locks.
+        if taken {
+            std::thread::sleep(COARSE_TICK); // a stamp counts only once it is this old
+            db.primary().capture_untraced(Some(&|| true))
+        } else {
+            Ok(Scanned::Busy)
+        }
+    }
+
+    pub(super) fn look_at_tree(&self, path: &Path) {
+        let full = self.node.dirs.files.join(path);
+        let Ok(kind) = std::fs::symlink_metadata(&full) else {
+            return;
+        };
+        if kind.is_dir() {
+            let Ok(entries) = std::fs::read_dir(&full) else {
+                return;
+            };
+            for entry in entries.filter_map(Result::ok) {
+                self.look_at_tree(&path.join(entry.file_name()));
+            }
+        } else if kind.is_file() && is_database(&full) {
+            self.written_at(path);
+            self.ask(Look::Wal(path.to_owned()), Duration::ZERO);
+            self.look_at(path);
+        }
+    }
+}
+
+/// Logs a failed capture, unless it only repeats the last one.
+fn complain(db: &Db, error: &DbError) {
+    let error = chain(error);
+    if is_news(format_args!("capture {}", db.name()), &error) {
+        tracing::error!(db = %db.name(), error, "cannot capture, will try again");
+    }
+}
+
+/// Returns the processor time of this thread.
+fn computed() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
+}

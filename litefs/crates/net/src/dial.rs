@@ -1,0 +1,212 @@
+//! The one place that opens connections: to nodes, and to the program behind the proxy.
+
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use hyper::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use rustls::{CertificateError, ClientConfig};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tower_service::Service;
+
+use super::{Stream, Tcp, local};
+use litefs_security::{Security, Session, server_name};
+
+/// How long a node may leave bytes unacknowledged on a connection that is kept.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// The address from which this node dials other nodes, if the kernel is not to choose it. The relays
+/// of `litefs dev` tell the regions apart by it.
+pub static SOURCE: OnceLock<IpAddr> = OnceLock::new();
+
+/// How this process presents itself to the other end.
+#[derive(Debug, Clone, Default)]
+pub enum Dialer {
+    /// Without TLS.
+    #[default]
+    Plain,
+    /// As a node, with its certificate.
+    Node(Arc<Security>),
+    /// As a command without a token: by the node's Unix socket if there is one, else without TLS.
+    Local,
+    /// By TLS with fixed settings, as a command that has a token.
+    Tls(Arc<ClientConfig>),
+}
+
+impl Dialer {
+    /// Returns the dialer of a node.
+    #[must_use]
+    pub fn of_node(security: Option<Arc<Security>>) -> Dialer {
+        security.map_or(Dialer::Plain, Dialer::Node)
+    }
+
+    /// Returns the node's security, if this is the dialer of a node that has a secret.
+    #[must_use]
+    pub fn security(&self) -> Option<&Arc<Security>> {
+        match self {
+            Dialer::Node(security) => Some(security),
+            _ => None,
+        }
+    }
+
+    /// Returns a connector that gives each step `patience`: the connection, and the handshake.
+    #[must_use]
+    pub fn within(&self, patience: Duration) -> Connector {
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.set_local_address(self.security().and(SOURCE.get().copied()));
+        // The addresses of a name share this time.
+        tcp.set_connect_timeout(Some(patience));
+        Connector {
+            dialer: self.clone(),
+            tcp,
+            patience,
+        }
+    }
+}
+
+/// Opens connections, one by one or for a pool of hyper's.
+#[derive(Debug, Clone)]
+pub struct Connector {
+    dialer: Dialer,
+    tcp: HttpConnector,
+    patience: Duration,
+}
+
+impl Connector {
+    /// Has the kernel end connections whose other end has vanished.
+    #[must_use]
+    pub fn with_keepalive(mut self) -> Connector {
+        self.tcp.set_keepalive(Some(SILENCE / 2));
+        self.tcp.set_keepalive_interval(Some(SILENCE / 4));
+        self.tcp.set_keepalive_retries(Some(2));
+        self.tcp.set_tcp_user_timeout(Some(SILENCE));
+        self
+    }
+
+    /// Connects to the host and port of `http://HOST:PORT`.
+    ///
+    /// # Errors
+    /// Nothing answers in time, or the other end has no valid certificate. No request was sent.
+    pub async fn connect(&self, url: &str) -> io::Result<Stream> {
+        self.open(&url.parse().map_err(io::Error::other)?).await
+    }
+
+    async fn open(&self, uri: &Uri) -> io::Result<Stream> {
+        let tcp = self.open_tcp(uri).await?;
+        match &self.dialer {
+            Dialer::Plain => Ok(Stream::Plain(tcp)),
+            Dialer::Local => {
+                let unix = local::connect_beside(&tcp).await;
+                Ok(unix.map_or(Stream::Plain(tcp), Stream::Local))
+            }
+            Dialer::Tls(config) => {
+                let tls = self.shake_hands(config, tcp).await.map_err(explain)?;
+                Ok(Stream::Tls(Box::new(tls.into()), None))
+            }
+            Dialer::Node(security) => {
+                let keys = security.keys();
+                match self.shake_hands(&keys.client, tcp).await {
+                    Ok(tls) => {
+                        let session = Session::new(security, &keys, tls.get_ref().1)?;
+                        Ok(Stream::Tls(Box::new(tls.into()), Some(session)))
+                    }
+                    Err(error) if security.allows_plaintext() && is_without_tls(&error) => {
+                        self.open_tcp(uri).await.map(Stream::Plain)
+                    }
+                    Err(error) => Err(explain(error)),
+                }
+            }
+        }
+    }
+
+    async fn open_tcp(&self, uri: &Uri) -> io::Result<Tcp> {
+        let connecting = self.tcp.clone().call(uri.clone());
+        let connected = in_time(self.patience, connecting).await?;
+        let connected = connected.map(|io| io.into_inner().into());
+        connected.map_err(|error| {
+            match error.source().and_then(|e| e.downcast_ref::<io::Error>()) {
+                Some(cause) if cause.kind() == io::ErrorKind::TimedOut => cause.kind().into(),
+                Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
+                None => io::Error::other(error),
+            }
+        })
+    }
+
+    async fn shake_hands(
+        &self,
+        config: &Arc<ClientConfig>,
+        tcp: Tcp,
+    ) -> io::Result<TlsStream<Tcp>> {
+        let handshake = TlsConnector::from(config.clone()).connect(server_name(), tcp);
+        in_time(self.patience, handshake).await?
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Stream>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move { connector.open(&uri).await.map(TokioIo::new) })
+    }
+}
+
+pub(super) async fn in_time<T>(patience: Duration, step: impl Future<Output = T>) -> io::Result<T> {
+    Ok(tokio::time::timeout(patience, step).await?)
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// A node without a secret answers a handshake with `HTTP/1.1 400`, which is no record of TLS.
+fn is_without_tls(error: &io::Error) -> bool {
+    matches!(tls_error(error), Some(rustls::Error::InvalidMessage(_)))
+}
+
+/// Adds the remedy to a failed handshake.
+fn explain(error: io::Error) -> io::Error {
+    use CertificateError::{ExpiredContext, NotValidYetContext};
+    let why = match tls_error(&error) {
+        _ if is_without_tls(&error) => {
+            "the node there has no secret: give it security.secret-file, see docs/operate/security.md"
+        }
+        Some(rustls::Error::InvalidCertificate(
+            ExpiredContext { .. } | NotValidYetContext { .. },
+        )) => "the clock of the node there is weeks apart from this machine's: set both clocks",
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            "the node there has another secret: compare `litefs secret authority` on both sides; \
+             a client needs that output in its LITEFS_CA_FILE"
+        }
+        _ => return error,
+    };
+    io::Error::new(error.kind(), format!("{why} (TLS: {error})"))
+}
+
+/// Keeps a static program from loading the system's name services, which need the C library that
+/// they were built for. glibc has `files` and `dns` built in since 2.34. Call it before any look-up.
+pub fn use_builtin_resolvers() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    {
+        unsafe extern "C" {
+            /// Overrides a line of nsswitch.conf (nss.h).
+            fn __nss_configure_lookup(db: *const libc::c_char, line: *const libc::c_char) -> i32;
+        }
+        // SAFETY: both texts end with NUL, and live as long as the process.
+        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+    }
+}

@@ -1,0 +1,32 @@
+//! Connections to and from a node's port: one place that dials, one that listens.
+//!
+//! ```text
+//! Pool, send_once ─▶ Dialer ══ TCP, TLS or Unix socket ══▶ Clients ─▶ admit ─▶ api::Server
+//! ```
+//! This module finds out what is at the other end. `api::access` decides what that end may do.
+//!
+//! This crate knows `security`, but no route and no database.
+
+mod admit;
+mod client;
+mod dial;
+mod listen;
+mod lobby;
+mod local;
+mod meter;
+mod rate;
+mod stream;
+pub mod trunk;
+
+pub use admit::{Admitted, Origin, admit, admit_local, as_last, begins_with_http2};
+pub use client::{NODE_IDLE, Pool, pool_builder, read_body, send_once};
+pub use dial::{Connector, Dialer};
+pub use dial::{SOURCE, use_builtin_resolvers};
+pub use listen::{Clients, Slot, listen};
+pub use lobby::{Lobby, Seat};
+pub use local::LocalClients;
+pub use meter::Tcp;
+pub use meter::traffic;
+pub use rate::{Rate, Strangers};
+pub use stream::tcp_info;
+pub use stream::{Stream, tune};

@@ -1,0 +1,518 @@
+//! Implements the node's side of the HTTP API.
+
+use std::fs::{File, OpenOptions};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use ltx::{Pos, Txid};
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+use sqlite_format::header::DbHeader;
+use tokio::sync::{broadcast, watch};
+
+use super::backups::Backups;
+use super::replacement::{keep_private, undo_point};
+use litefs_api::{
+    Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryInfo,
+};
+use litefs_base::{DbName, chain};
+use litefs_cluster::election::Election;
+use litefs_cluster::ports::Ports;
+use litefs_db::files::owner;
+use litefs_db::{Db, OnPosition};
+use litefs_replication::replicas::Replicas;
+use litefs_write_forwarding::LeasedEpoch;
+
+/// How long an import or export waits for a lock of SQLite's.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long new contents may take until they are confirmed, beside a second for so many bytes.
+const CONFIRMATION: Duration = Duration::from_secs(30);
+const CONFIRMED_PER_SECOND: u64 = 1 << 20;
+
+pub(super) struct Api {
+    pub(super) ports: Arc<Ports>,
+    pub(super) hostname: String,
+    /// Whether this node may be elected; with a static lease, whether it is the primary.
+    pub(super) is_candidate: bool,
+    pub(super) mount: PathBuf,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) events: broadcast::Sender<Event>,
+    pub(super) election: Option<Arc<Election>>,
+    pub(super) leased_epoch: LeasedEpoch,
+    pub(super) backups: Arc<Backups>,
+    /// The address of the node that this one follows.
+    pub(super) target: watch::Receiver<Option<String>>,
+}
+
+impl Api {
+    fn is_primary(&self) -> bool {
+        self.ports.node.is_primary() && !self.ports.node.is_founding()
+    }
+
+    /// The epoch in which programs here may write.
+    fn leased_epoch(&self) -> Option<u64> {
+        (self.leased_epoch)(*self.ports.epochs.seen.read())
+    }
+
+    fn find(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
+        self.ports
+            .store
+            .get(name.as_str())
+            .filter(|db| db.published().page_count > 0)
+            .ok_or_else(|| NodeError::NotFound(name.clone()))
+    }
+
+    /// Returns the epoch in which programs here may write, or refuses.
+    pub(super) fn writing_epoch(&self) -> Result<u64, NodeError> {
+        self.leased_epoch().ok_or_else(|| NodeError::NotPrimary {
+            primary: self.ports.lag.primary_hostname(),
+        })
+    }
+
+    /// Registers a database that is about to get new contents. Responses do not wait for these,
+    /// unless a program opens it.
+    pub(super) fn register_unseen(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
+        let db = (self.ports.store.get_or_create(name)).map_err(|e| {
+            NodeError::io(format!("create {name}"), std::io::Error::other(chain(&e)))
+        })?;
+        db.leave_out_of_marks();
+        Ok(db)
+    }
+
+    /// Waits until new contents of `len` bytes are confirmed (INV-GATE-6). `txid` returns their
+    /// transaction, once it is captured.
+    pub(super) fn until_confirmed(
+        &self,
+        db: &Db,
+        epoch: u64,
+        len: u64,
+        txid: impl Fn() -> Option<Txid>,
+    ) -> Result<(), NodeError> {
+        let patience = CONFIRMATION + Duration::from_secs(len / CONFIRMED_PER_SECOND);
+        let (name, began) = (db.name(), Instant::now());
+        loop {
+            let is_confirmed = txid().is_some_and(|txid| db.confirmed() >= txid);
+            // Check this afterwards: in a later epoch the TXID may be another commit's.
+            if self.leased_epoch() != Some(epoch) {
+                return Err(NodeError::conflict(
+                    format!("the primary changed before a majority had the new {name}"),
+                    "check whether the cluster has it, and if not, do it again; writes that \
+                     reached only this node are kept (litefs lost list)",
+                ));
+            }
+            if is_confirmed {
+                return Ok(());
+            }
+            if began.elapsed() > patience {
+                return Err(NodeError::conflict(
+                    format!("the primary has the new {name}, but no majority after {patience:?}"),
+                    "a failover can still undo it: see `litefs status` for the voters that lack it",
+                ));
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Copies a database over another in one transaction, and waits until that is confirmed.
+    /// `when_locked` runs once no other writer can commit before that.
+    pub(super) fn replace(
+        &self,
+        name: &DbName,
+        from: &Connection,
+        header: &DbHeader,
+        epoch: u64,
+        when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
+    ) -> Result<Pos, NodeError> {
+        let what = || format!("import {name}");
+        let sqlite = |error| sqlite_error(what(), error);
+        let io = |source| NodeError::io(what(), source);
+        let target = self.mount.join(name.as_str());
+        if let Some(dir) = target.parent() {
+            std::fs::create_dir_all(dir).map_err(io)?;
+        }
+        self.register_unseen(name)?;
+        let existed = target.metadata().is_ok_and(|m| m.len() > 0);
+        if let (false, Some(dir)) = (target.exists(), target.parent()) {
+            // The owner must be the user of the programs, not the daemon.
+            let made = File::create(&target).map_err(io)?;
+            owner::as_directory(&made, dir).map_err(io)?;
+        }
+        let mut to = Connection::open(&target).map_err(sqlite)?;
+        to.busy_handler(Some(wait_for_writer)).map_err(sqlite)?;
+        let mut was_wal = false;
+        if existed {
+            let mode: String = to
+                .query_row("PRAGMA journal_mode", [], |row| row.get(0))
+                .map_err(sqlite)?;
+            was_wal = mode == "wal";
+            let size: u32 = to
+                .query_row("PRAGMA page_size", [], |row| row.get(0))
+                .map_err(sqlite)?;
+            if size != header.page_size.get() {
+                // No WAL can change it.
+                to.query_row("PRAGMA journal_mode=delete", [], |_| Ok(()))
+                    .map_err(sqlite)?;
+            }
+        }
+        let copied = Backup::new(from, &mut to)
+            .map_err(sqlite)
+            .and_then(|backup| {
+                // The first step takes the write lock, and keeps it (sqlite.org/c3ref/backup_finish.html).
+                step(&backup, 0).map_err(sqlite)?;
+                when_locked()?;
+                step(&backup, -1).map_err(sqlite)
+            });
+        let is_wal = was_wal || header.is_wal() && copied.is_ok();
+        let mode = is_wal.then(|| to.query_row("PRAGMA journal_mode=wal", [], |_| Ok(())));
+        copied?;
+        mode.transpose().map_err(sqlite)?;
+        drop(to);
+        let db = self.find(name)?;
+        db.primary()
+            .capture_wal()
+            .map_err(|e| NodeError::io(chain(&e), std::io::Error::other("capture")))?;
+        let at = db.published();
+        let len = u64::from(at.page_count) * u64::from(at.page_size);
+        self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
+        Ok(at.pos)
+    }
+
+    /// Writes the body of an import into a file, and checks it.
+    fn receive(
+        &self,
+        name: &DbName,
+        bytes: &mut dyn Read,
+    ) -> Result<(Remove, Connection, DbHeader), NodeError> {
+        check_name(name, &self.ports.node.dirs.files)?;
+        let (path, mut file) = self.tmp()?;
+        let remove = Remove(path.clone());
+        let header = super::upload::receive(name, bytes, &mut file)?;
+        let from = open_alone(name, &path, &header)?;
+        let bad = |why: String| NodeError::BadDatabase {
+            db: name.clone(),
+            why,
+        };
+        let check: String = from
+            .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
+            .map_err(|e| bad(e.to_string()))?;
+        if check != "ok" {
+            return Err(bad(check));
+        }
+        Ok((remove, from, header))
+    }
+
+    pub(super) fn tmp(&self) -> Result<(PathBuf, File), NodeError> {
+        let path = self
+            .ports
+            .data_dir
+            .tmp()
+            .join(format!("{:016x}.db", rand::random::<u64>()));
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(&path);
+        let file = file.map_err(|e| NodeError::io(format!("create {}", path.display()), e))?;
+        Ok((path, file))
+    }
+}
+
+/// Waits for a lock with short looks: programs that write without a pause leave it free for
+/// microseconds only, which SQLite's own timeout, with its growing sleeps, seldom meets. Gives up
+/// after [`BUSY_TIMEOUT`] or a little more.
+fn wait_for_writer(looks: i32) -> bool {
+    const PAUSE: Duration = Duration::from_micros(200);
+    std::thread::sleep(PAUSE);
+    PAUSE.saturating_mul(looks.unsigned_abs()) < BUSY_TIMEOUT
+}
+
+const MAX_PART_LEN: usize = 255 - "-journal".len();
+
+/// Refuses names under which no database would be found.
+pub(super) fn check_name(name: &DbName, files: &Path) -> Result<(), NodeError> {
+    let is_of = |suffix| name.as_str().ends_with(suffix);
+    let why = if ["-wal", "-shm", "-journal"].into_iter().any(is_of) {
+        "files with this suffix belong to another database"
+    } else if is_of("-pos") || [".lag", ".primary"].contains(&name.as_str()) {
+        "this name is reserved for a file that shows the state of replication"
+    } else if name
+        .as_str()
+        .split('/')
+        .any(|part| part.len() > MAX_PART_LEN)
+    {
+        "a part of it is longer than 247 bytes, and SQLite adds 8 for its journal"
+    } else if litefs_db::files::paths::special_file_on(files, name.as_str().as_ref()).is_some() {
+        "a link, a pipe or a device has this name, or a part of it"
+    } else if files.join(name.as_str()).is_dir() {
+        "it is a directory"
+    } else {
+        return Ok(());
+    };
+    let db = name.clone();
+    Err(NodeError::Reserved { db, why })
+}
+
+/// Removes a file when dropped.
+pub(super) struct Remove(pub(super) PathBuf);
+
+impl Drop for Remove {
+    fn drop(&mut self) {
+        for suffix in ["", "-journal", "-wal", "-shm"] {
+            let _ = std::fs::remove_file(litefs_base::files::with_suffix(&self.0, suffix));
+        }
+    }
+}
+
+fn sqlite_error(what: String, source: rusqlite::Error) -> NodeError {
+    match source.sqlite_error_code() {
+        Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
+            NodeError::Locked { what, source }
+        }
+        _ => NodeError::io(what, std::io::Error::other(source)),
+    }
+}
+
+/// Opens a database file that has no WAL beside it. A copy takes the journal mode of its
+/// destination.
+pub(super) fn open_alone(
+    name: &DbName,
+    path: &Path,
+    header: &DbHeader,
+) -> Result<Connection, NodeError> {
+    if header.is_wal() {
+        let file = OpenOptions::new().write(true).open(path);
+        (file.and_then(|file| file.write_all_at(&[1, 1], 18)))
+            .map_err(|source| NodeError::io(format!("import {name}"), source))?;
+    }
+    Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)
+        .map_err(|error| sqlite_error(format!("import {name}"), error))
+}
+
+/// Copies so many pages, or with -1 all that are left.
+fn step(backup: &Backup<'_, '_>, page_count: i32) -> rusqlite::Result<()> {
+    let deadline = std::time::Instant::now() + BUSY_TIMEOUT;
+    loop {
+        match backup.step(page_count)? {
+            StepResult::Done | StepResult::More => return Ok(()),
+            _ if std::time::Instant::now() > deadline => {
+                return Err(rusqlite::Error::SqliteFailure(
+                    rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY),
+                    Some("database is locked".into()),
+                ));
+            }
+            _ => std::thread::sleep(Duration::from_millis(10)),
+        }
+    }
+}
+
+/// Begins a read transaction, and returns the database header that it sees.
+///
+/// Returns no header if writers change it during each try. The export is a sound database then
+/// too, with the counters that SQLite's backup gives it.
+fn begin_reading(from: &Connection, db: &Db) -> rusqlite::Result<Option<Vec<u8>>> {
+    const TRIES: usize = 8;
+    let header = || db.files().header_bytes().ok().flatten();
+    let mut before = header();
+    for _ in 0..TRIES {
+        from.execute_batch("BEGIN")?;
+        from.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
+        let after = header();
+        if after == before {
+            return Ok(after);
+        }
+        from.execute_batch("ROLLBACK")?;
+        before = after;
+    }
+    Ok(None)
+}
+
+/// Undoes what SQLite's backup changes in the header, so that the copy has the checksum of its
+/// position. These fields say nothing about the other pages.
+fn restore_header(copy: &File, header: &[u8]) -> std::io::Result<()> {
+    // Change counter; schema cookie; version-valid-for number and SQLite version.
+    for field in [24..28, 40..44, 92..100] {
+        copy.write_all_at(&header[field.clone()], field.start as u64)?;
+    }
+    Ok(())
+}
+
+impl NodeApi for Api {
+    fn info(&self) -> NodeInfo {
+        let is_primary = self.is_primary();
+        NodeInfo {
+            cluster_id: self.ports.cluster_id(),
+            is_primary,
+            candidate: self.is_candidate,
+            path: self.mount.display().to_string(),
+            primary: self
+                .primary_hostname()
+                .map(|hostname| PrimaryInfo { hostname }),
+            ready: is_primary || *self.ports.ready.borrow(),
+        }
+    }
+
+    fn node_id(&self) -> u64 {
+        self.ports.node.node_id
+    }
+
+    fn primary_hostname(&self) -> Option<String> {
+        if self.is_primary() {
+            Some(self.hostname.clone())
+        } else {
+            self.ports.lag.primary_hostname()
+        }
+    }
+
+    fn databases(&self) -> Vec<(DbName, Pos)> {
+        self.ports.positions()
+    }
+
+    fn written_last(&self, count: usize) -> Vec<DbName> {
+        let mut all = self.ports.store.all();
+        all.sort_by_cached_key(|db| std::cmp::Reverse(db.published().timestamp_ms));
+        all.iter().take(count).map(|db| db.name().clone()).collect()
+    }
+
+    fn export(&self, name: &DbName) -> Result<Export, NodeError> {
+        let db = self.find(name)?;
+        let (path, file) = self.tmp()?;
+        let remove = Remove(path.clone());
+        let what = || format!("export {name}");
+        let sqlite = |error| sqlite_error(what(), error);
+        let from = Connection::open_with_flags(
+            &db.paths().mounted,
+            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+        )
+        .map_err(sqlite)?;
+        from.busy_timeout(BUSY_TIMEOUT).map_err(sqlite)?;
+        let mut to = Connection::open(&path).map_err(sqlite)?;
+        to.pragma_update(None, "synchronous", "off")
+            .map_err(sqlite)?;
+        let header = begin_reading(&from, &db).map_err(sqlite)?;
+        (Backup::new(&from, &mut to).and_then(|backup| step(&backup, -1))).map_err(sqlite)?;
+        drop(to);
+        drop(remove);
+        let len = header
+            .map_or(Ok(()), |header| restore_header(&file, &header))
+            .and_then(|()| file.metadata())
+            .map_err(|source| NodeError::io(what(), source))?
+            .len();
+        self.ports.data_dir.note_export();
+        Ok(Export {
+            len: Some(len),
+            mode: db
+                .files()
+                .permissions(db.published())
+                .map(|permissions| permissions.mode),
+            bytes: Box::new(file),
+        })
+    }
+
+    fn primary_url(&self) -> Option<String> {
+        self.target.borrow().clone().filter(|_| !self.is_primary())
+    }
+
+    fn import(&self, name: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
+        let epoch = self.writing_epoch()?;
+        let (_remove, from, header) = self.receive(name, bytes)?;
+        self.replace(name, &from, &header, epoch, &mut || Ok(()))
+    }
+
+    fn import_restored(
+        &self,
+        name: &DbName,
+        bytes: &mut dyn Read,
+        private: Option<backup::Private>,
+    ) -> Result<(Pos, Option<Txid>), NodeError> {
+        let (epoch, mut undo) = (self.writing_epoch()?, None);
+        let (_remove, from, header) = self.receive(name, bytes)?;
+        keep_private(self, name, private)?;
+        let pos = self.replace(name, &from, &header, epoch, &mut || {
+            // This way in must also work for a cluster whose own backup does not.
+            undo = undo_point(self, name).ok().flatten();
+            Ok(())
+        })?;
+        Ok((pos, undo))
+    }
+
+    fn events(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    fn metrics(&self, text: &mut MetricsText) {
+        let is_witness = self.election.as_ref().is_some_and(|e| e.is_witness());
+        let lag = self.ports.lag.ms(self.is_primary() || is_witness) as f64 / 1000.0;
+        let help = "How far behind the primary this node is.";
+        text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);
+        super::metrics::add(&self.ports.store, text);
+        super::metrics::add_condition(self.ports.condition(), text);
+        super::metrics::add_traces(text);
+        super::diverged::metrics(&self.ports.store, text);
+        self.backups.metrics(text);
+        #[expect(clippy::cast_precision_loss, reason = "a small count")]
+        let connected = self.replicas.connected_count() as f64;
+        text.single(
+            "litefs_http_stream_count",
+            MetricKind::Gauge,
+            "Replicas that follow this node.",
+            connected,
+        );
+        text.count(
+            "litefs_role_changes_total",
+            "Times that this node became the primary or stopped being the primary.",
+            self.ports.role_changes.load(Ordering::Relaxed),
+        );
+        #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
+        let epoch = self.ports.role.borrow().epoch as f64;
+        let help = "Newest epoch that this node has seen.";
+        text.single("litefs_epoch", MetricKind::Gauge, help, epoch);
+        if let Some(election) = &self.election {
+            election.metrics(text);
+        }
+    }
+}
+
+/// Sends an event for every change of the primary.
+pub(super) async fn publish_roles(
+    ports: Arc<Ports>,
+    events: broadcast::Sender<Event>,
+    hostname: String,
+) {
+    let mut roles = ports.role.subscribe();
+    let mut last = roles.borrow_and_update().clone();
+    while roles.changed().await.is_ok() {
+        let now = roles.borrow_and_update().clone();
+        // An event may have no listeners.
+        if now.epoch != last.epoch {
+            let _ = events.send(Event::EpochChange { epoch: now.epoch });
+        }
+        if (now.is_primary, &now.followed) != (last.is_primary, &last.followed) {
+            let _ = events.send(Event::PrimaryChange {
+                is_primary: now.is_primary,
+                hostname: match now.is_primary {
+                    true => Some(hostname.clone()),
+                    false => now.followed.clone(),
+                },
+            });
+        }
+        last = now;
+    }
+}
+
+/// Returns the hook that sends an event for each new position of a database.
+pub(super) fn tx_events(events: broadcast::Sender<Event>) -> OnPosition {
+    Box::new(move |name, at| {
+        // An event may have no listeners.
+        let _ = events.send(Event::Tx {
+            db: name.clone(),
+            pos: at.pos,
+            page_size: at.page_size,
+            commit: at.page_count,
+            timestamp_ms: at.timestamp_ms,
+        });
+    })
+}

@@ -1,0 +1,179 @@
+//! Runs the checks of `litefs doctor` on this node: at its start, and when its status is asked for.
+//!
+//! A check may wait for the disk, so it has a thread of its own. A request waits only a moment for
+//! it, and then takes the last result.
+
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use litefs_api::findings::Checkup;
+use litefs_base::{clock, files};
+use litefs_cluster::ports::Ports;
+use litefs_config::{Resolved, show_durability};
+use litefs_db::Db;
+use litefs_doctor::machine::{self, Load};
+use litefs_doctor::usage::{self, Usage};
+use litefs_doctor::{self as doctor, Finding, host, settings};
+use litefs_proxy::Front;
+
+/// `litefs status` takes a result that is younger than so many times the duration of its check. So
+/// a status that is asked for all the time costs little, however many databases there are.
+const FRESH_FACTOR: u32 = 500;
+const LONGEST_FRESH: Duration = Duration::from_secs(300);
+/// It waits so long for a newer one.
+const GLANCE: Duration = Duration::from_millis(50);
+/// `litefs doctor` waits so long. Another node gives this one two seconds.
+const THOROUGH: Duration = Duration::from_millis(1200);
+/// The journal mode is read of so many databases, those that were written last.
+const SAMPLED_COUNT: usize = 20;
+/// An export counts as a backup for so long.
+const BACKUP_MS: i64 = 2 * 24 * 3600 * 1000;
+
+pub(super) struct Checker {
+    config: Resolved,
+    ports: Arc<Ports>,
+    front: Arc<Front>,
+    /// Held during a check. Has the time of a sync, which only thorough checks measure.
+    running: Arc<tokio::sync::Mutex<Option<Duration>>>,
+    /// The last result, and until when it is fresh. A leaf lock.
+    last: Mutex<Option<(Instant, Checkup)>>,
+}
+
+impl Checker {
+    /// Makes the checker, and logs what the settings and the machine show.
+    pub(super) fn start(config: &Resolved, ports: Arc<Ports>, front: Arc<Front>) -> Arc<Checker> {
+        let checker = Arc::new(Checker {
+            config: config.clone(),
+            ports,
+            front,
+            running: Arc::default(),
+            last: Mutex::default(),
+        });
+        let first = checker.clone();
+        tokio::task::spawn_blocking(move || {
+            let found = first.of_node(None, Load::default());
+            let found = doctor::arrange(found, &first.config.log.ignored_checks);
+            let mut certain = found.clone();
+            certain.retain(|finding| !doctor::cluster::needs_cluster(finding));
+            if !certain.is_empty() {
+                let ids = Vec::from_iter(certain.iter().map(|finding| finding.id.as_str()));
+                let count = doctor::count_in_words(&certain);
+                tracing::warn!(
+                    "`litefs doctor` has {count} for this node: {}",
+                    ids.join(", ")
+                );
+            }
+            let checkup = Checkup {
+                findings: found,
+                ignored: first.config.log.ignored_checks.clone(),
+                ..Checkup::default()
+            };
+            first.last.lock().get_or_insert((Instant::now(), checkup));
+        });
+        checker
+    }
+
+    /// Checks again, and returns the newest result. Without `is_thorough` it writes nothing, and a
+    /// recent result is enough.
+    pub(super) async fn checkup(self: &Arc<Self>, is_thorough: bool) -> Option<Checkup> {
+        let checking = async {
+            let mut sync_time = self.running.clone().lock_owned().await;
+            let fresh_until = self.last.lock().as_ref().map(|(until, _)| *until);
+            if !is_thorough && fresh_until > Some(Instant::now()) {
+                return;
+            }
+            let checker = self.clone();
+            let check = tokio::task::spawn_blocking(move || {
+                if is_thorough {
+                    *sync_time = host::sync_time(&checker.config);
+                }
+                let began = Instant::now();
+                let checkup = checker.check(*sync_time);
+                let fresh = LONGEST_FRESH.min(began.elapsed() * FRESH_FACTOR);
+                *checker.last.lock() = Some((began + fresh, checkup));
+            });
+            // The runtime has logged a panic.
+            let _ = check.await;
+        };
+        let patience = if is_thorough { THOROUGH } else { GLANCE };
+        let is_late = tokio::time::timeout(patience, checking).await.is_err();
+        let mut checkup = self
+            .last
+            .lock()
+            .as_ref()
+            .map(|(_, checkup)| checkup.clone());
+        if is_late && is_thorough {
+            checkup
+                .get_or_insert_default()
+                .findings
+                .push(usage::not_checked());
+        }
+        checkup
+    }
+
+    /// Blocks.
+    fn check(&self, sync_time: Option<Duration>) -> Checkup {
+        let all = self.ports.store.all();
+        let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
+        databases.retain(|(_, at)| at.page_count > 0);
+        databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
+        let lens =
+            (databases.iter()).map(|(_, at)| u64::from(at.page_count) * u64::from(at.page_size));
+        let load = Load {
+            database_count: databases.len() as u64,
+            largest_len: lens.max().unwrap_or(0),
+        };
+        let databases = databases.iter().map(|(db, _)| db);
+        let sampled = databases.clone().take(SAMPLED_COUNT);
+        let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
+        let diverged =
+            (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
+        let seen = self.front.sightings();
+        let usage = Usage {
+            in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
+            databases: databases.map(|db| db.name().clone()).collect(),
+            diverged: diverged.map(|db| db.name().clone()).collect(),
+            is_program_silent: seen
+                .unheard_target
+                .is_some_and(|target| !host::listens(&target)),
+            writing_path: seen.writing_path,
+            socket_path: seen.socket_path,
+        };
+        let mut findings = self.of_node(sync_time, load);
+        findings.extend(usage::check(&self.config, &usage));
+        let ignored = self.config.log.ignored_checks.clone();
+        let exported_ms = self.ports.data_dir.exported_ms();
+        Checkup {
+            findings: doctor::arrange(findings, &ignored),
+            ignored,
+            durability: self.config.durability.map(show_durability),
+            has_backup: Some(
+                exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
+                    || host::is_running("litestream")
+                    // The primary's own status tells whether it makes the backup.
+                    || self.config.data.backup.is_some()
+                        && self.ports.lag.primary_hostname().is_none(),
+            ),
+        }
+    }
+
+    /// Checks the settings and the machine. Blocks.
+    fn of_node(&self, sync_time: Option<Duration>, load: Load) -> Vec<Finding> {
+        let mut measured = host::measure(&self.config, Some(self.ports.node.has_passthrough()));
+        measured.sync_time = sync_time;
+        let mut findings = settings::check(&self.config, &host::surroundings());
+        findings.extend(machine::check(&self.config, &measured, load));
+        findings
+    }
+}
+
+/// Returns whether a database is in a rollback mode. Byte 18 of its header is 1 then, and 2 in WAL
+/// mode (sqlite.org/fileformat.html, section 1.3.3).
+fn has_journal(db: &Db) -> bool {
+    let mut version = [0];
+    let read = files::open_regular(&db.paths().main).and_then(|f| f.read_at(&mut version, 18));
+    read.is_ok() && version == [1] && !db.files().has_wal()
+}

@@ -1,0 +1,166 @@
+//! The feeds of changed rows. One thread runs the feeds of all databases that have listeners.
+//!
+//! ```text
+//! capture, apply ─▶ db::tap ─▶ database ─(rows::Tracker)─▶ api::changes::Backlog ─▶ listeners
+//! ```
+//!
+//! A feed starts with its first listener, and ends a while after its last. The thread ends with the
+//! last feed.
+
+mod cache;
+mod database;
+mod shown;
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use self::database::Feed;
+use litefs_api::NodeError;
+use litefs_api::changes::{Backlog, ChangesApi, Subscription};
+use litefs_base::DbName;
+use litefs_cluster::ports::Ports;
+use litefs_db::TapRoom;
+
+/// How long a feed outlives its last listener, so that a listener that reconnects can resume.
+const LINGER: Duration = Duration::from_secs(30);
+/// How often the thread looks for feeds that have ended.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The feeds of a node.
+pub(super) struct Feeds {
+    ports: Arc<Ports>,
+    /// A leaf lock.
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    backlogs: HashMap<DbName, Arc<Backlog>>,
+    /// The feeds that the thread has yet to start.
+    new: Vec<(DbName, Arc<Backlog>)>,
+    thread: Option<Thread>,
+    is_closed: bool,
+}
+
+impl State {
+    fn end_streams(&mut self) {
+        self.new.clear();
+        (self.backlogs.drain()).for_each(|(_, backlog)| backlog.close());
+    }
+}
+
+impl Feeds {
+    pub(super) fn new(ports: Arc<Ports>) -> Arc<Feeds> {
+        let state = Arc::default();
+        Arc::new(Feeds { ports, state })
+    }
+
+    /// Ends all feeds and the streams of their listeners.
+    pub(super) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.end_streams();
+        state.thread.iter().for_each(Thread::unpark);
+    }
+}
+
+impl ChangesApi for Feeds {
+    fn is_private(&self, name: &DbName) -> bool {
+        let db = self.ports.store.get(name.as_str());
+        db.is_some_and(|db| super::backups::private(&db).is_some())
+    }
+
+    fn subscribe(&self, name: &DbName) -> Result<Subscription, NodeError> {
+        if self.ports.store.get(name.as_str()).is_none() {
+            return Err(NodeError::NotFound(name.clone()));
+        }
+        let refusal = |what: String| NodeError::Conflict {
+            what,
+            remedy: "connect again in a moment".to_owned(),
+        };
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(refusal("this node is stopping".to_owned()));
+        }
+        if let Some(backlog) = state.backlogs.get(name) {
+            return Ok(backlog.subscribe());
+        }
+        if state.thread.is_none() {
+            let (ports, shared) = (self.ports.clone(), self.state.clone());
+            let spawned = (thread::Builder::new().name("feed".to_owned()))
+                .spawn(move || run_guarded(&ports, &shared))
+                .map_err(|error| {
+                    refusal(format!("cannot start the thread of the feed: {error}"))
+                })?;
+            state.thread = Some(spawned.thread().clone());
+        }
+        let backlog = Arc::new(Backlog::default());
+        state.backlogs.insert(name.clone(), backlog.clone());
+        state.new.push((name.clone(), backlog.clone()));
+        state.thread.iter().for_each(Thread::unpark);
+        Ok(backlog.subscribe())
+    }
+}
+
+/// Ends all streams after a panic. Otherwise their listeners would miss changes silently.
+fn run_guarded(ports: &Ports, state: &Mutex<State>) {
+    if catch_unwind(AssertUnwindSafe(|| run(ports, state))).is_err() {
+        let mut state = state.lock();
+        state.end_streams();
+        state.thread = None;
+    }
+}
+
+fn run(ports: &Ports, state: &Mutex<State>) {
+    // A third each for the queues, the backlogs, and the caches of pages.
+    let share_len = ports.node.memory.for_feeds() / 3;
+    let (room, mut feeds) = (TapRoom::new(share_len), Vec::new());
+    while update(&mut feeds, ports, &room, state) {
+        let own_len = share_len / feeds.len().max(1);
+        let waits = feeds.iter_mut().filter_map(|feed| feed.work(own_len));
+        thread::park_timeout(waits.fold(TICK, Duration::min));
+    }
+}
+
+/// Starts and ends feeds. Returns `false` if none is left.
+fn update(feeds: &mut Vec<Feed>, ports: &Ports, room: &Arc<TapRoom>, state: &Mutex<State>) -> bool {
+    let db_of = |name: &DbName| ports.store.get(name.as_str());
+    let mut ended = Vec::new();
+    let new = std::mem::take(&mut state.lock().new);
+    for (name, backlog) in new {
+        match db_of(&name) {
+            Some(db) => feeds.push(Feed::start(db, room.clone(), backlog)),
+            None => ended.push(name),
+        }
+    }
+    let is_gone =
+        |feed: &mut Feed| db_of(feed.db().name()).is_none_or(|db| !Arc::ptr_eq(&db, feed.db()));
+    ended.extend(
+        feeds
+            .extract_if(.., is_gone)
+            .map(|feed| feed.db().name().clone()),
+    );
+
+    // Listeners subscribe under this lock, so none joins a feed that is found unused here.
+    let (mut state, now) = (state.lock(), Instant::now());
+    let is_unused = |feed: &mut Feed| state.is_closed || feed.unused_for(now) > LINGER;
+    let unused: Vec<Feed> = feeds.extract_if(.., is_unused).collect();
+    for name in ended
+        .iter()
+        .chain(unused.iter().map(|feed| feed.db().name()))
+    {
+        state
+            .backlogs
+            .remove(name)
+            .inspect(|backlog| backlog.close());
+    }
+    if feeds.is_empty() && state.new.is_empty() {
+        state.thread = None;
+    }
+    state.thread.is_some()
+}

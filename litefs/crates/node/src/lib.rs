@@ -1,0 +1,167 @@
+//! Starts and stops one node: its store, mount, API and programs.
+//!
+//! ```text
+//! Claimed ─▶ Opened ─▶ Mounted ─▶ Joined ─▶ Serving ─▶ programs
+//! ```
+//! The `phases` stop in the opposite order, also when a later one fails to start. `api`, `status`,
+//! `diverged`, `verify`, `restores` and `proxied` implement the ports of the HTTP API and of the proxy.
+//!
+//! This crate knows all parts but the commands.
+
+mod announcer;
+mod api;
+mod backups;
+mod bare_dir;
+mod checkup;
+mod disk_watch;
+mod diverged;
+mod diverged_index;
+mod drain;
+mod encryption;
+mod feed;
+mod first_sync;
+mod incidents;
+mod logs;
+mod metrics;
+mod output_watch;
+mod phases;
+mod privileges;
+mod programs;
+mod proxied;
+mod replacement;
+mod reports;
+mod restores;
+mod room;
+#[cfg(test)]
+mod routes_tests;
+mod security;
+mod status;
+mod upkeep;
+mod upload;
+mod usage;
+mod verify;
+
+use std::time::Duration;
+
+use anyhow::Context;
+
+use litefs_config::Resolved;
+use litefs_exec::Signals;
+use litefs_traces::Exporter;
+use phases::{Claimed, Joined, Listeners, Mounted, Opened, Serving};
+
+/// Runs a node until it is told to stop or its program ends; returns the exit code.
+///
+/// # Errors
+/// Whatever keeps the node from starting or running; `litefs_cmd::exit::code_of` maps it.
+pub fn run(config: Resolved) -> anyhow::Result<i32> {
+    // SAFETY: no other thread runs until the runtime is built.
+    let secrets = unsafe { security::read(&config) }?;
+    litefs_base::memory::tune_allocator();
+    let has_programs = !config.exec.is_empty();
+    let drop_privileges = move || {
+        if let Err(error) = privileges::drop_unneeded(has_programs) {
+            tracing::warn!(%error, "cannot drop the capabilities that the node does not need");
+        }
+    };
+    drop_privileges();
+    fuse::also_on_main_thread(drop_privileges);
+    litefs_exec::reap_if_first_process().context("start the thread that reaps orphans")?;
+    // Two even with one core: a task that waits for a lock must not stop Raft's heartbeats.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .worker_threads(2)
+        .build()?;
+    litefs_exec::raise_file_limit();
+    let result = runtime.block_on(run_node(config, secrets));
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    result
+}
+
+async fn run_node(
+    config: Resolved,
+    secrets: Option<litefs_security::Files>,
+) -> anyhow::Result<i32> {
+    let mut signals = Signals::install().context("install signal handlers")?;
+    let Some(mut claimed) = Claimed::start(&config, &mut signals).await? else {
+        return Ok(0);
+    };
+    let code = run_claimed(&config, secrets, &mut signals, &mut claimed).await;
+    claimed.stop();
+    code
+}
+
+async fn run_claimed(
+    config: &Resolved,
+    secrets: Option<litefs_security::Files>,
+    signals: &mut Signals,
+    claimed: &mut Claimed,
+) -> anyhow::Result<i32> {
+    let (opened, listeners) = Opened::start(config, secrets, claimed).await?;
+    tokio::select! {
+        biased;
+        filled = opened.fill_from_backup() => filled?,
+        () = signals.until_stop() => return Ok(0),
+    }
+    let mut mounted = Mounted::start(config, claimed, &opened)?;
+    let joining = async {
+        mounted.watch(config, &opened)?;
+        Joined::start(config, &opened, &mounted).await
+    };
+    let (code, is_primary) = match joining.await {
+        Ok(mut joined) => {
+            let code = run_joined(config, signals, claimed, &mut joined, listeners).await;
+            (code, joined.stop().await?)
+        }
+        Err(error) => (Err(error), opened.node.is_primary()),
+    };
+    let stopping = tokio::task::spawn_blocking(move || {
+        mounted.stop(&opened)?;
+        opened.stop(is_primary)
+    });
+    let stopped = stopping.await?;
+    if let (Err(error), Err(_)) = (&code, &stopped) {
+        tracing::error!(error = format!("{error:#}"), "the node has failed");
+    }
+    stopped.and(code)
+}
+
+fn start_traces(config: &Resolved, joined: &Joined) -> anyhow::Result<Option<Exporter>> {
+    let node = &joined.roles.ports.node;
+    let id = litefs_api::cluster::show_id(node.node_id);
+    let resource = [
+        ("service.instance.id", &*id),
+        ("host.name", &node.hostname),
+        ("cloud.region", &config.lease.election.region),
+    ];
+    let start = |otlp| litefs_traces::start(otlp, &resource).context("start traces");
+    config.log.otlp.as_ref().map(start).transpose()
+}
+
+async fn run_joined(
+    config: &Resolved,
+    signals: &mut Signals,
+    claimed: &mut Claimed,
+    joined: &mut Joined,
+    listeners: Listeners,
+) -> anyhow::Result<i32> {
+    let exporter = start_traces(config, joined)?;
+    let serving = Serving::start(config, joined, listeners);
+    let running = async {
+        joined.run(config)?;
+        tokio::spawn(announcer::serve_manager(joined.roles.ports.clone()));
+        let lock = claimed.programs_lock.take();
+        programs::run(config, signals, joined, &serving.front, lock).await
+    };
+    let code = running.await;
+    announcer::stopping();
+    tracing::info!("stopping");
+    serving.stop(config, joined).await;
+    if let Some(exporter) = exporter {
+        exporter.stop().await;
+    }
+    match joined.elected.as_ref().and_then(|e| e.election().barred()) {
+        Some(why) => Err(anyhow::anyhow!(why)),
+        None => code,
+    }
+}

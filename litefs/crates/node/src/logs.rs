@@ -1,0 +1,98 @@
+//! Answers `GET /v1/logs`, for this node or by asking another one.
+//!
+//! A caller names a node by its id. The address comes from the status, never from the caller.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::status::Desk;
+use litefs_api::NodeError;
+use litefs_api::cluster::Answering;
+use litefs_api::logs::{Logs, LogsApi};
+use litefs_api::status::{Detail, NodeRole, StatusApi as _};
+use litefs_base::recent_lines::RECENT;
+use litefs_config::Resolved;
+use litefs_proxy::Front;
+
+pub(super) struct LogReader {
+    desk: Arc<Desk>,
+    front: Arc<Front>,
+    has_programs: bool,
+    /// The addresses of the nodes that responded to the last request, by id. A leaf lock.
+    urls: Mutex<HashMap<String, String>>,
+}
+
+impl LogReader {
+    pub(super) fn new(config: &Resolved, desk: Arc<Desk>, front: Arc<Front>) -> Arc<LogReader> {
+        Arc::new(LogReader {
+            desk,
+            front,
+            has_programs: !config.exec.is_empty(),
+            urls: Mutex::default(),
+        })
+    }
+
+    async fn own(&self, after_no: i64) -> Logs {
+        let health = self.front.health().await;
+        Logs {
+            node: self.desk.me.id.clone(),
+            has_programs: self.has_programs,
+            is_terminal: litefs_exec::output::is_terminal(),
+            health,
+            lines: RECENT.lock().after(after_no),
+        }
+    }
+
+    async fn of_other(&self, id: String, after_no: i64) -> Result<Logs, NodeError> {
+        let known = self.urls.lock().get(&id).cloned();
+        let url = match known {
+            Some(url) => url,
+            None => self.find(&id).await?,
+        };
+        let what = match self.desk.peers.logs(&url, after_no).await {
+            Ok(logs) if logs.node == id => {
+                self.urls.lock().insert(id, url);
+                return Ok(logs);
+            }
+            Ok(logs) => format!("node {} responds at {url} now", logs.node),
+            Err(error) if error.to_string().contains("answered 404") => {
+                format!("the node at {url} is of an older release, which keeps no lines")
+            }
+            Err(error) => format!("{error:#}"),
+        };
+        self.urls.lock().remove(&id);
+        let remedy = "read the log on that machine".to_owned();
+        Err(NodeError::Conflict { what, remedy })
+    }
+
+    async fn find(&self, id: &str) -> Result<String, NodeError> {
+        let status = self.desk.status(Detail::Nodes).await?;
+        let mut members = status.nodes.into_iter();
+        let row = members.find(|row| row.node.id == id && row.role != NodeRole::Stranger);
+        match row.map(|row| row.node.url) {
+            Some(url) if !url.is_empty() => Ok(url),
+            Some(_) => Err(NodeError::Conflict {
+                what: "this node knows no address of that replica".to_owned(),
+                remedy: "open the replica's own dashboard".to_owned(),
+            }),
+            None => Err(NodeError::BadValue {
+                what: format!("the cluster has no node with the id {id:?}"),
+                remedy: "take an id from `litefs status`".to_owned(),
+            }),
+        }
+    }
+}
+
+impl LogsApi for LogReader {
+    fn logs(&self, node: Option<String>, after_no: i64) -> Answering<'_, Logs> {
+        Box::pin(async move {
+            let id = node.map(|id| id.to_ascii_uppercase());
+            match id.filter(|id| *id != self.desk.me.id) {
+                Some(id) => self.of_other(id, after_no).await,
+                None => Ok(self.own(after_no).await),
+            }
+        })
+    }
+}

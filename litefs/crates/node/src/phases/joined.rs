@@ -1,0 +1,223 @@
+//! The fourth phase: the node has a role in its cluster, with the threads and tasks that keep it.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use tokio::sync::{broadcast, watch};
+
+use super::{Mounted, Opened};
+use crate::diverged_index::DivergedIndex;
+use crate::{api, bare_dir, disk_watch, diverged, reports, upkeep};
+use litefs_api::{Event, HttpDial};
+use litefs_cluster::election::Election;
+use litefs_cluster::ports::{Ports, StoreSource};
+use litefs_cluster::primary_programs::PrimaryPrograms;
+use litefs_cluster::roles::Roles;
+use litefs_cluster::standbys::Standbys;
+use litefs_cluster::tasks::{Elected, Guard};
+use litefs_config::{Resolved, Role};
+use litefs_cut_off::lock_holders::Holders;
+use litefs_replication::receive::{ReceiveConfig, Receiver};
+use litefs_replication::replicas::Replicas;
+use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender};
+
+/// How long a node that elects its primary waits at first before it connects to it again.
+const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
+
+/// How long programs have, when the node stops, to end their transactions in databases that it has
+/// on loan.
+const GIVE_BACK: Duration = Duration::from_secs(3);
+
+pub(crate) struct Joined {
+    pub(crate) roles: Arc<Roles>,
+    /// `None` under a static lease.
+    pub(crate) elected: Option<Elected>,
+    pub(super) source: Arc<StoreSource>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) events: broadcast::Sender<Event>,
+    pub(super) diverged: Arc<DivergedIndex>,
+    /// The address of the node that the receiver follows.
+    pub(super) target: watch::Sender<Option<String>>,
+    pub(super) leased_epoch: LeasedEpoch,
+    pub(super) lender: Arc<Lender>,
+    pub(super) borrower: Arc<Borrower>,
+    receiving: Option<tokio::task::JoinHandle<()>>,
+    lease_guard: Option<Guard>,
+    /// The thread ends when the sender is dropped.
+    upkeep: Option<(mpsc::Sender<()>, std::thread::JoinHandle<()>)>,
+}
+
+impl Joined {
+    /// Connects the parts, and opens Raft's files. The role does not change before [`Joined::run`].
+    pub(crate) async fn start(
+        config: &Resolved,
+        opened: &Opened,
+        mounted: &Mounted,
+    ) -> anyhow::Result<Joined> {
+        let Opened {
+            node,
+            store,
+            data_dir,
+            dialer,
+            survivors,
+            last_run,
+        } = opened;
+        let ports = Ports::new(
+            node.clone(),
+            store.clone(),
+            data_dir.clone(),
+            mounted.lag.clone(),
+            dialer.clone(),
+            config.lease.databases.clone(),
+            *last_run,
+        )?;
+        crate::incidents::observe_start(&ports);
+        let (events, _) = broadcast::channel(1024);
+        let replicas = Replicas::new(node.history.clone());
+        let diverged = Arc::<DivergedIndex>::default();
+        let teller = diverged::teller(events.clone(), diverged.clone());
+        let _ = node.hooks.on_diverged.set(teller);
+        diverged.load(node.dirs.metas.clone());
+        tokio::spawn(api::publish_roles(
+            ports.clone(),
+            events.clone(),
+            node.hostname.clone(),
+        ));
+        let _ = node.hooks.on_position.set(api::tx_events(events.clone()));
+        let target = watch::Sender::new(None);
+        let roles = Roles::new(
+            ports.clone(),
+            mounted.watcher.clone(),
+            PrimaryPrograms::new(&config.exec),
+            Holders::new(survivors.clone(), data_dir.clone()),
+        );
+        let elected = match config.lease.role.is_elected() {
+            true => {
+                let (roles, replicas, target) = (roles.clone(), replicas.clone(), target.clone());
+                Some(Elected::start(config, data_dir, roles, replicas, target).await?)
+            }
+            false => None,
+        };
+        let leased_epoch: LeasedEpoch = match elected.as_ref().map(Elected::election) {
+            Some(election) => Arc::new(move |seen| election.open_epoch(seen)),
+            None => Arc::new(move |_| ports.primary_epoch()),
+        };
+        let lender = Lender::new(roles.clone(), leased_epoch.clone());
+        let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
+        if node.role.forwards_writes {
+            borrower.keep_connected();
+        }
+        let _ = roles.loans.set(borrower.clone());
+        let _ = store.loans.set(borrower.clone());
+        Ok(Joined {
+            source: StoreSource::new(roles.ports.clone()),
+            roles,
+            elected,
+            replicas,
+            events,
+            diverged,
+            target,
+            leased_epoch,
+            lender,
+            borrower,
+            receiving: None,
+            lease_guard: None,
+            upkeep: None,
+        })
+    }
+
+    pub(super) fn election(&self) -> Option<Arc<Election>> {
+        self.elected.as_ref().map(Elected::election)
+    }
+
+    /// Starts to follow, to act on elections, and to maintain the databases. The API must be
+    /// served.
+    pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
+        let (ports, role) = (&self.roles.ports, config.lease.role);
+        if !matches!(role, Role::Primary | Role::Witness) {
+            let standbys = Standbys::new(HttpDial {
+                dialer: ports.dialer.clone(),
+                ..HttpDial::default()
+            });
+            if let Some(election) = self.election() {
+                tokio::spawn(standbys.clone().run(election));
+            }
+            let receiver = Receiver::new(
+                self.roles.sink.clone(),
+                standbys,
+                ReceiveConfig {
+                    hostname: ports.node.hostname.clone(),
+                    reconnect_delay: match role.is_elected() {
+                        true => config.lease.reconnect_delay.min(ELECTED_RECONNECT),
+                        false => config.lease.reconnect_delay,
+                    },
+                    ..ReceiveConfig::default()
+                },
+            );
+            self.receiving = Some(tokio::spawn(receiver.run(self.target.subscribe())));
+            if role == Role::Replica {
+                self.target
+                    .send_replace(Some(config.lease.advertise_url.to_string()));
+            }
+        }
+        let run = |elected: &Elected| elected.run(self.source.clone());
+        self.lease_guard = self.elected.as_ref().map(run).transpose()?;
+        tokio::spawn(disk_watch::run(
+            ports.data_dir.probe(),
+            ports.condition().clone(),
+        ));
+        let target = self.target.subscribe();
+        tokio::spawn(reports::run(ports.clone(), self.election(), target));
+        let (stop, stopped) = mpsc::channel();
+        let (store, pace) = (ports.store.clone(), config.data.retention_monitor_interval);
+        let attendance = upkeep::Attendance {
+            node: ports.node.clone(),
+            data_dir: ports.data_dir.clone(),
+            replicas: self.replicas.clone(),
+            written_ms: i64::MIN,
+        };
+        let below = bare_dir::Below::new(ports.node.clone());
+        let watcher = self.roles.watcher.clone();
+        let thread = std::thread::Builder::new()
+            .name("upkeep".into())
+            .spawn(move || upkeep::run(&store, &watcher, pace, attendance, below, &stopped))?;
+        self.upkeep = Some((stop, thread));
+        Ok(())
+    }
+
+    /// Returns all borrowed databases to the primary.
+    pub(super) async fn return_loans(&self) {
+        let borrower = self.borrower.clone();
+        let given_back = tokio::task::spawn_blocking(move || borrower.stop());
+        if tokio::time::timeout(GIVE_BACK, given_back).await.is_err() {
+            tracing::warn!("programs are still in transactions on borrowed databases");
+        }
+    }
+
+    /// Ends Raft, the stream and the threads. Returns whether the node ends as the primary.
+    pub(crate) async fn stop(self) -> anyhow::Result<bool> {
+        if let Some(guard) = self.lease_guard {
+            guard.stop();
+        }
+        let is_primary = self.roles.ports.node.is_primary();
+        if let Some(elected) = &self.elected {
+            elected.election().cluster.shutdown().await;
+        }
+        if let Some(receiving) = self.receiving {
+            receiving.abort();
+        }
+        self.borrower.stopped.cancel();
+        let upkeep = self.upkeep.map(|(stop, thread)| {
+            drop(stop);
+            thread
+        });
+        let ending = tokio::task::spawn_blocking(move || {
+            self.lender.stop();
+            if upkeep.is_some_and(|thread| thread.join().is_err()) {
+                tracing::error!("the upkeep thread panicked");
+            }
+        });
+        ending.await?;
+        Ok(is_primary)
+    }
+}

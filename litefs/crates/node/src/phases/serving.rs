@@ -1,0 +1,256 @@
+//! The last phase: the node answers on its port, and its proxy can start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Joined;
+use crate::api::Api;
+use crate::backups::{Backups, Seat};
+use crate::checkup::Checker;
+use crate::drain::Drain;
+use crate::feed::Feeds;
+use crate::incidents::Recorder;
+use crate::restores::Restores;
+use crate::{diverged, proxied, status, verify};
+use litefs_api::Server;
+use litefs_api::cluster::Member;
+use litefs_api::table::{Handlers, Reports, table};
+use litefs_cluster::fetch::FetchSource;
+use litefs_cluster::ports::Ports;
+use litefs_config::{Resolved, Role};
+use litefs_net::LocalClients;
+use litefs_replication::replicas::Replicas;
+use litefs_replication::send::{SendConfig, Sender};
+use litefs_replication::session::Limits;
+
+/// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
+/// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// The node's sockets, bound but not served yet.
+pub(crate) struct Listeners {
+    pub(super) port: tokio::net::TcpListener,
+    pub(super) local: Option<LocalClients>,
+}
+
+pub(crate) struct Serving {
+    pub(crate) front: Arc<litefs_proxy::Front>,
+    sender: Arc<Sender>,
+    stop_http: oneshot::Sender<()>,
+    http: tokio::task::JoinHandle<()>,
+    backups: Arc<Backups>,
+    recorder: Arc<Recorder>,
+    feeds: Arc<Feeds>,
+    /// They check the pages, and run the backup.
+    tasks: tokio::task::JoinSet<()>,
+}
+
+fn seat(config: &Resolved, joined: &Joined) -> Seat {
+    Seat {
+        url: config.lease.advertise_url.to_string(),
+        election: joined.election(),
+        leased_epoch: joined.leased_epoch.clone(),
+        events: joined.events.clone(),
+        primary: config.is_candidate().then(|| joined.target.subscribe()),
+    }
+}
+
+fn send_config(ports: &Ports) -> SendConfig {
+    SendConfig {
+        hostname: ports.node.hostname.clone(),
+        limits: Limits::within(ports.node.memory.for_stream()),
+        ..SendConfig::default()
+    }
+}
+
+/// Makes the sender from which the winner of an election fetches what it lacks.
+fn sender_for_winner(joined: &Joined) -> Arc<Sender> {
+    let ports = &joined.roles.ports;
+    let source = Arc::new(FetchSource(joined.source.clone()));
+    let readers = Replicas::new(ports.node.history.clone());
+    Sender::new(source, readers, send_config(ports))
+}
+
+fn desk(
+    config: &Resolved,
+    joined: &Joined,
+    front: &Arc<litefs_proxy::Front>,
+    backups: &Arc<Backups>,
+) -> Arc<status::Desk> {
+    let ports = &joined.roles.ports;
+    let desk = status::Desk::new(
+        config,
+        Checker::start(config, ports.clone(), front.clone()),
+        backups.clone(),
+        ports.clone(),
+        joined.replicas.clone(),
+        joined.election(),
+        joined.diverged.clone(),
+    );
+    Arc::new(desk.following(joined.target.subscribe()))
+}
+
+impl Serving {
+    pub(crate) fn start(config: &Resolved, joined: &Joined, listeners: Listeners) -> Serving {
+        let Joined {
+            roles,
+            elected,
+            replicas,
+            target,
+            lender,
+            ..
+        } = joined;
+        let ports = &roles.ports;
+        let (dialer, hostname) = (&ports.dialer, &ports.node.hostname);
+        let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config(ports));
+        let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
+        let backups = Backups::new(ports.clone());
+        let api = Arc::new(Api {
+            backups: backups.clone(),
+            ports: ports.clone(),
+            hostname: hostname.clone(),
+            is_candidate: config.is_candidate(),
+            mount: config.fuse.dir.clone(),
+            replicas: replicas.clone(),
+            events: joined.events.clone(),
+            election: joined.election(),
+            leased_epoch: joined.leased_epoch.clone(),
+            target: target.subscribe(),
+        });
+        let front = front(config, joined);
+        let desk = desk(config, joined, &front, &backups);
+        let recorder = Recorder::start(
+            config,
+            ports,
+            joined.election(),
+            &desk.me,
+            replicas,
+            target,
+            &backups,
+        );
+        let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
+        let server = Server::new(api.clone(), sender.clone(), for_winner)
+            .with_forwarded(front.clone())
+            .with_names(litefs_api::OwnNames::new(config.lease.host_names()))
+            .with_net(dialer.clone(), listeners.local);
+        let verifier = verify::Verifier::new(
+            ports.clone(),
+            replicas.clone(),
+            joined.election(),
+            target.subscribe(),
+        );
+        let feeds = Feeds::new(ports.clone());
+        let advising = desk.clone().advise_on_durability(config);
+        let handlers = Handlers {
+            server: server.clone(),
+            drain: Drain::new(ports, &desk, &front, &joined.borrower),
+            reports: Reports {
+                incidents: recorder.clone(),
+                logs: crate::logs::LogReader::new(config, desk.clone(), front.clone()),
+                changes: feeds.clone(),
+                status: desk,
+            },
+            diverged: Arc::new(diverged::Diverged {
+                ports: ports.clone(),
+                index: joined.diverged.clone(),
+            }),
+            verifier: verifier.clone(),
+            backup: Arc::new(Restores {
+                api,
+                watcher: roles.watcher.clone(),
+            }),
+            loans: lender.clone(),
+            illness: ports.clone(),
+            member: match elected {
+                Some(elected) => Member::Elected(elected.api(), dialer.clone()),
+                None => Member::Static(fixed_primary),
+            },
+            standby: (joined.election()).map(|it| (sender.clone(), it.opened.subscribe())),
+        };
+        let table = table(Some(&handlers), litefs_proxy::routes(Some(&front)));
+        let (stop_http, http_stopped) = oneshot::channel::<()>();
+        let stopped = async { drop(http_stopped.await) };
+        let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
+        let mut tasks = verifier.start();
+        tasks.spawn(backups.clone().follow_role(seat(config, joined)));
+        tasks.spawn(crate::output_watch::run(front.clone(), ports.clone()));
+        tasks.spawn(advising);
+        Serving {
+            front,
+            sender,
+            stop_http,
+            http,
+            backups,
+            recorder,
+            feeds,
+            tasks,
+        }
+    }
+
+    /// Returns loans and hands the role over while other nodes can reach this one, then closes the
+    /// port.
+    pub(crate) async fn stop(self, config: &Resolved, joined: &Joined) {
+        let Serving {
+            front,
+            sender,
+            stop_http,
+            http,
+            backups,
+            recorder,
+            feeds,
+            tasks,
+        } = self;
+        let recording = tokio::spawn(recorder.stop());
+        drop(tasks);
+        let node = &joined.roles.ports.node;
+        joined.return_loans().await;
+        let clients = tokio::spawn(front.stop());
+        backups.close().await;
+        if let Some(elected) = &joined.elected {
+            let was_primary = node.is_primary();
+            elected.election().leave().await;
+            if was_primary && !node.is_primary() && config.proxy.is_some() {
+                tokio::time::sleep(LINGER).await;
+            }
+        }
+        sender.close();
+        feeds.close();
+        let _ = stop_http.send(());
+        // The proxy logs the clients that it cuts off.
+        let _ = clients.await;
+        if let Err(error) = http.await {
+            tracing::warn!(%error, "http server");
+        }
+        // A panic is in the log.
+        let _ = recording.await;
+    }
+}
+
+/// Makes the proxy, and the routes that every node has of it.
+fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
+    let ports = &joined.roles.ports;
+    // The settings may have changed, so that no primary confirms a database here any more.
+    let is_fixed = joined.elected.is_none() && ports.node.is_primary();
+    for db in ports
+        .store
+        .matching(|db| is_fixed || !ports.follows(db.name()))
+    {
+        // A marker that stays is tried again at the next start.
+        let _ = db.gate().switch_off();
+    }
+    let node = proxied::Proxied {
+        region: config.lease.election.region.clone(),
+        marks: litefs_cluster::gating::marks::Marks::new(
+            ports.node.clone(),
+            ports.store.clone(),
+            joined.roles.watcher.clone(),
+        ),
+        programs: joined.roles.programs.clone(),
+        ports: ports.clone(),
+        election: joined.election(),
+        target: joined.target.subscribe(),
+    };
+    litefs_proxy::Front::new(Arc::new(node), config.proxy.as_ref(), &ports.dialer)
+}

@@ -1,0 +1,166 @@
+//! Runs the programs of `exec` once they may start, until it is time to stop.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::first_sync;
+use super::phases::Joined;
+use litefs_base::illness::ProgramEvent;
+use litefs_base::timeouts::EXEC_GRACE;
+use litefs_cluster::roles::Roles;
+use litefs_cluster::tasks::Elected;
+use litefs_config::Resolved;
+use litefs_db::gating::Gates;
+use litefs_exec::{Programs, Signals, Supervisor, asks_to_stop};
+
+/// How long a program has to end before a restart. None of its responses can leave any more.
+const RESTART_GRACE: Duration = Duration::from_secs(1);
+
+/// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
+pub(super) async fn run(
+    config: &Resolved,
+    signals: &mut Signals,
+    joined: &Joined,
+    front: &litefs_proxy::Front,
+    lock: Option<std::fs::File>,
+) -> anyhow::Result<i32> {
+    let programs = programs(config, joined, lock);
+    let promotion = joined.elected.as_ref().and_then(Elected::promote);
+    let asking = promotion
+        .as_ref()
+        .map(tokio::task::JoinHandle::abort_handle);
+    let code = supervise(config, signals, joined, front, programs, promotion).await;
+    if let Some(asking) = asking {
+        asking.abort();
+    }
+    code
+}
+
+/// Connects the programs to the node.
+///
+/// A program that fails before the node has caught up may only lack a primary. Such a failure does
+/// not end the node, make it ill, or release the role that `lease.promote` holds for the setup.
+fn programs(config: &Resolved, joined: &Joined, lock: Option<std::fs::File>) -> Programs {
+    let (elected, ports) = (joined.elected.as_ref(), &joined.roles.ports);
+    let (ready, skips_sync) = (ports.ready.subscribe(), config.skip_sync);
+    let is_excused = move || !skips_sync && !*ready.borrow();
+    let vote_is_needed = elected.map(Elected::vote_is_needed);
+    let release_role = elected.map(Elected::after_setup);
+    let after_setup = move || release_role.iter().for_each(|release| release());
+    let outlives = {
+        let is_excused = is_excused.clone();
+        move || is_excused() || vote_is_needed.as_ref().is_some_and(|is_needed| is_needed())
+    };
+    let (condition, after_failure) = (ports.condition().clone(), after_setup.clone());
+    let report = move |event| match event {
+        ProgramEvent::Failed(_) if is_excused() => condition.note_program(ProgramEvent::Stopped),
+        ProgramEvent::Failed(_) => {
+            after_failure();
+            condition.note_program(event);
+        }
+        _ => condition.note_program(event),
+    };
+    Programs {
+        commands: config.exec.clone(),
+        is_candidate: config.is_candidate(),
+        outlives: Box::new(outlives),
+        after_setup: Box::new(after_setup),
+        report: Box::new(report),
+        lock,
+    }
+}
+
+/// Starts the proxy, waits for the node to catch up, and runs the programs until it is time to
+/// stop.
+async fn supervise(
+    config: &Resolved,
+    signals: &mut Signals,
+    joined: &Joined,
+    front: &litefs_proxy::Front,
+    programs: Programs,
+    promotion: Option<tokio::task::JoinHandle<()>>,
+) -> anyhow::Result<i32> {
+    let (roles, ports) = (&joined.roles, &joined.roles.ports);
+    front.start().await?;
+    tokio::select! {
+        () = first_sync::until_programs_may_start(config, joined) => {}
+        () = signals.until_stop() => return Ok(0),
+    }
+    front.programs_start();
+    super::announcer::ready(ports);
+    if config.exec.is_empty() {
+        signals.until_stop().await;
+        return Ok(0);
+    }
+    let has_caught_up = *ports.ready.borrow();
+    if let Some(promotion) = promotion.filter(|_| has_caught_up && !config.skip_sync) {
+        tokio::select! {
+            ended = promotion => ended?,
+            () = signals.until_stop() => return Ok(0),
+        }
+    }
+    let history = ports.node.gates().history();
+    ports.node.gates().programs_start_in(history);
+    let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
+    let end = tokio::select! {
+        end = run_programs(&supervisor, signals, roles) => end,
+        never = restart_after_losses(&supervisor, ports.node.gates(), history) => match never {},
+        never = roles.programs.follow(&supervisor, ports.role.subscribe()) => match never {},
+    };
+    tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;
+    end
+}
+
+/// Restarts the program whenever the history number changes. The proxy sends it nothing meanwhile.
+async fn restart_after_losses(
+    supervisor: &Arc<Supervisor>,
+    gates: &Gates,
+    mut known: u64,
+) -> Infallible {
+    let mut numbers = gates.watch_history();
+    loop {
+        // The sender lives as long as `gates`.
+        known = (numbers.wait_for(|number| *number != known).await).map_or(known, |number| *number);
+        tracing::warn!(
+            "a failover has lost commits that the program could see, and that no client has seen: \
+             the program restarts, because its memory may hold them"
+        );
+        let supervisor = supervisor.clone();
+        // A panic is in the log.
+        let _ = tokio::task::spawn_blocking(move || supervisor.restart(RESTART_GRACE)).await;
+        gates.programs_start_in(known);
+    }
+}
+
+/// Runs the programs until they have ended, or were told to.
+async fn run_programs(
+    supervisor: &Supervisor,
+    signals: &mut Signals,
+    roles: &Roles,
+) -> anyhow::Result<i32> {
+    let mut role = roles.ports.role.subscribe();
+    loop {
+        tokio::select! {
+            code = supervisor.wait() => return Ok(code?),
+            signal = signals.recv() => {
+                if asks_to_stop(signal) {
+                    roles.programs.before_stop().await;
+                }
+                // `shutdown` sends TERM. A second one makes many programs quit without saving.
+                let is_term = signal == rustix::process::Signal::TERM;
+                if !is_term && !supervisor.signal(signal) && asks_to_stop(signal) {
+                    return Ok(0);
+                }
+                if asks_to_stop(signal) {
+                    return Ok(supervisor.shutdown(EXEC_GRACE).await?);
+                }
+            }
+            // The new role may remove the cause of a program's failure, such as a read-only
+            // database.
+            Ok(()) = role.changed() => supervisor.hurry(),
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Implements the node's side of the HTTP proxy.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use litefs_base::illness::{HeldOutput, Illness};
+use litefs_base::{Changes, DbName, chain};
+use litefs_cluster::election::Election;
+use litefs_cluster::ports::Ports;
+use litefs_cluster::primary_programs::PrimaryPrograms;
+use litefs_proxy::token::Standing;
+use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting};
+
+/// How often a request looks whether a majority has confirmed the lease.
+const POLL: Duration = Duration::from_millis(2);
+
+pub(super) struct Proxied {
+    pub(super) ports: Arc<Ports>,
+    pub(super) region: String,
+    pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
+    pub(super) programs: Arc<PrimaryPrograms>,
+    pub(super) election: Option<Arc<Election>>,
+    /// The address of the node that this one follows.
+    pub(super) target: watch::Receiver<Option<String>>,
+}
+
+impl ProxyNode for Proxied {
+    fn identity(&self) -> Identity {
+        Identity {
+            id: self.ports.node.node_id,
+            hostname: self.ports.node.hostname.clone(),
+            region: self.region.clone(),
+            forwards_writes: self.ports.node.role.forwards_writes,
+        }
+    }
+
+    fn url_of(&self, id: u64) -> Option<String> {
+        let view = self.election.as_ref()?.cluster.view();
+        Some(view.member(id)?.url.clone())
+    }
+
+    fn commit_count(&self) -> u64 {
+        self.ports.node.role.commit_count.load(Ordering::Acquire)
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        self.ports.cluster_id()
+    }
+
+    fn primary(&self) -> Primary {
+        if self.ports.node.takes_writes() && !self.programs.holds_requests() {
+            return Primary::Here;
+        }
+        if !self.ports.node.is_primary()
+            && let Some(url) = self.ports.condition().primary_url()
+        {
+            return Primary::At(url);
+        }
+        // During a handoff, the last known address of a primary may be this node's own.
+        // A node that takes over still follows the former primary, which would refuse the request.
+        let target = self.target.borrow().clone();
+        match target {
+            Some(url) if !self.ports.node.is_primary() && !self.is_taking_over() => {
+                Primary::At(url)
+            }
+            _ => Primary::Unknown,
+        }
+    }
+
+    fn primary_hostname(&self) -> Option<String> {
+        self.ports.lag.primary_hostname()
+    }
+
+    fn voter_urls(&self) -> Vec<String> {
+        self.election.iter().flat_map(|e| e.voter_urls()).collect()
+    }
+
+    fn is_taking_over(&self) -> bool {
+        let is_elected = |election: &Arc<Election>| {
+            // Fenced nodes send their requests to a candidate already.
+            let views = election.cluster.watch();
+            let view = views.borrow();
+            let leader = view.leader.as_ref();
+            view.is_candidate || leader.is_some_and(|(id, _)| *id == view.node_id)
+        };
+        !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
+    }
+
+    fn primary_changed(&self) -> Waiting {
+        let (mut role, mut target) = (self.ports.role.subscribe(), self.target.clone());
+        target.mark_unchanged();
+        Box::pin(async move {
+            let target_changed = async {
+                if target.changed().await.is_err() {
+                    // A node that stops changes no more.
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                _ = role.changed() => {}
+                () = target_changed => {}
+            }
+        })
+    }
+
+    fn leased_epoch(&self) -> Option<u64> {
+        let node = &self.ports.node;
+        if !node.is_primary() {
+            return None;
+        }
+        let epoch = node.role.epoch.load(Ordering::Acquire);
+        match &self.election {
+            Some(election) => election
+                .lease()
+                .filter(|lease| lease.epoch == epoch)
+                .map(|_| epoch),
+            None => Some(epoch),
+        }
+    }
+
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { self.election.as_ref()?.cluster.confirm().await.ok() })
+    }
+
+    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(election) = &self.election else {
+                return true;
+            };
+            while let Some(lease) = election.cluster.checked_lease() {
+                if lease.is_confirmed {
+                    return true;
+                }
+                tokio::time::sleep(POLL).await;
+            }
+            false
+        })
+    }
+
+    fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+        self.programs.begin_request(is_write)
+    }
+
+    fn lag_ms(&self) -> Option<i64> {
+        self.ports.lag.known_ms(self.ports.node.is_primary())
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.ports.node.is_primary() && !self.ports.node.is_founding() || *self.ports.ready.borrow()
+    }
+
+    fn awaits_vote(&self) -> bool {
+        self.election.as_ref().is_some_and(|e| e.awaits_vote())
+    }
+
+    fn illness(&self) -> Option<Illness> {
+        self.ports.condition().acute_illness()
+    }
+
+    fn held_output(&self) -> Option<HeldOutput> {
+        self.ports.condition().held_output()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.ports.condition().is_draining()
+    }
+
+    fn databases(&self) -> Vec<DbName> {
+        let all = self.ports.store.all();
+        all.iter().map(|db| db.name().clone()).collect()
+    }
+
+    fn standing(&self, name: &DbName) -> Option<Standing> {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            // A client may have seen it.
+            let ended = self.ports.store.ended(name)?;
+            return Some(Standing {
+                pos: ended.pos,
+                epoch: ended.epoch,
+                timestamp_ms: ended.when_ms,
+            });
+        };
+        let at = db.published();
+        // A client may know of a primary's unconfirmed commit. Its request waits until `is_seen`.
+        let unconfirmed = at.unconfirmed.filter(|_| self.ports.node.is_primary());
+        let pos = unconfirmed.unwrap_or(at.pos);
+        (pos.txid.0 > 0).then(|| Standing {
+            pos,
+            epoch: at.epoch_at(pos, db.log()),
+            timestamp_ms: at.timestamp_ms,
+        })
+    }
+
+    fn newest_visible(&self, name: &DbName) -> Option<Standing> {
+        let db = self.ports.store.get(name.as_str());
+        let arriving = db.and_then(|db| {
+            let at = db.published();
+            Some(Standing {
+                pos: at.arriving?,
+                epoch: at.epoch_at(at.arriving?, db.log()),
+                timestamp_ms: litefs_base::clock::wall_ms(),
+            })
+        });
+        // The standing of a primary includes its last commit in any case.
+        (arriving.filter(|_| !self.ports.node.is_primary())).or_else(|| self.standing(name))
+    }
+
+    fn may_come(&self, db: &DbName) -> bool {
+        let is_companion = ["-wal", "-shm", "-journal", "-pos"]
+            .iter()
+            .any(|suffix| db.as_str().ends_with(suffix));
+        !is_companion && (self.ports.node.is_primary() || self.ports.follows(db))
+    }
+
+    fn is_captured(&self, name: &DbName) -> bool {
+        let db = self.ports.store.get(name.as_str());
+        db.is_none_or(|db| !db.is_writable() || db.primary().has_no_news())
+    }
+
+    fn capture(&self, name: &DbName) {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            return;
+        };
+        if let Err(error) = db
+            .primary()
+            .capture_returned_commits()
+            .and_then(|()| db.primary().capture_now())
+        {
+            // The watcher tries again.
+            tracing::warn!(db = %name, error = chain(&error), "cannot capture");
+        }
+    }
+
+    fn is_seen(&self, name: &DbName) -> bool {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            return true;
+        };
+        db.is_last_seen()
+    }
+
+    fn is_gating(&self) -> bool {
+        self.ports.node.gates().is_any_on()
+    }
+
+    fn is_gated(&self, name: &DbName) -> bool {
+        self.is_gating()
+            && (self.ports.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
+    }
+
+    fn mark(&self) -> Option<litefs_proxy::Marking> {
+        self.marks.take()
+    }
+
+    fn history(&self) -> u64 {
+        self.ports.node.gates().history()
+    }
+
+    fn uncaptured_at(&self) -> Option<std::time::Instant> {
+        *self.ports.node.role.uncaptured_at.lock()
+    }
+
+    fn uncaptured(&self) -> Option<DbName> {
+        self.uncaptured_at()?;
+        let mut all = self.ports.store.uncaptured().into_iter();
+        Some(all.find(|db| db.gate().is_on())?.name().clone())
+    }
+
+    fn is_program_outdated(&self) -> bool {
+        self.ports.node.gates().are_programs_outdated()
+    }
+
+    fn snapshot_time(&self) -> Duration {
+        // Without a lease there is no majority to wait for.
+        (self.leased_epoch()).map_or(Duration::ZERO, |_| self.marks.snapshot_time())
+    }
+
+    fn gate_len(&self) -> usize {
+        self.ports.node.memory.for_output()
+    }
+
+    fn changes(&self) -> Changes {
+        self.ports.node.hub.subscribe()
+    }
+}

@@ -1,0 +1,774 @@
+//! Builds the answer of `GET /v1/status`: asks all nodes, then calls [`put_together`].
+
+mod summary;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use ltx::{Checksum, Pos};
+use tokio::sync::watch;
+
+use super::backups::Backups;
+use super::checkup::Checker;
+use super::diverged_index::DivergedIndex;
+use litefs_api::cluster::{Answering, Peer, show_id};
+use litefs_api::status::{
+    DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus,
+    ReplicaSeen, Status, StatusApi, two_clusters,
+};
+use litefs_api::summary::{Choice, Pick};
+use litefs_base::illness::Condition;
+use litefs_base::{DbName, clock};
+use litefs_cluster::dns::Resolver;
+use litefs_cluster::election::peers_of;
+use litefs_cluster::election::{Election, peer};
+use litefs_cluster::peers::Peers;
+use litefs_cluster::ports::Ports;
+use litefs_config::{NodeUrl, Resolved, Role, show_durability};
+use litefs_decide::seats::margin;
+use litefs_doctor::verdict::verdict;
+use litefs_doctor::{self as doctor, Finding};
+use litefs_replication::replicas::{ReplicaStatus, Replicas};
+
+/// How long a disconnected replica is listed. A member is always listed.
+const SHOW_DEPARTED: Duration = Duration::from_secs(600);
+const DAY_MS: i64 = 86_400_000;
+
+pub(super) struct Desk {
+    ports: Arc<Ports>,
+    replicas: Arc<Replicas>,
+    election: Option<Arc<Election>>,
+    start: super::usage::Start,
+    pub(super) peers: Peers,
+    /// The address of the primary that this node follows.
+    target: watch::Receiver<Option<String>>,
+    is_candidate: bool,
+    /// This node, as its configuration has it; of a static replica its own address is not known.
+    pub(super) me: Peer,
+    /// Where others may be, by configuration.
+    configured: Vec<NodeUrl>,
+    resolver: Resolver,
+    checker: Arc<Checker>,
+    backups: Arc<Backups>,
+    diverged: Arc<DivergedIndex>,
+}
+
+impl Desk {
+    pub(super) fn new(
+        config: &Resolved,
+        checker: Arc<Checker>,
+        backups: Arc<Backups>,
+        ports: Arc<Ports>,
+        replicas: Arc<Replicas>,
+        election: Option<Arc<Election>>,
+        diverged: Arc<DivergedIndex>,
+    ) -> Desk {
+        let lease = &config.lease;
+        let is_static_replica = lease.role == Role::Replica;
+        let mut configured = lease.election.peers.clone();
+        if is_static_replica {
+            configured.push(lease.advertise_url.clone());
+        }
+        let me = Peer {
+            id: show_id(ports.node.node_id),
+            hostname: ports.node.hostname.clone(),
+            url: match is_static_replica {
+                true => String::new(),
+                false => lease.advertise_url.to_string(),
+            },
+            region: lease.election.region.clone(),
+            priority: lease.election.priority,
+        };
+        Desk {
+            // Voters keep their connections open.
+            peers: (election.as_ref())
+                .map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone()),
+            ports,
+            replicas,
+            election,
+            start: super::usage::Start::now(),
+            is_candidate: config.is_candidate(),
+            me,
+            configured,
+            resolver: Resolver::default(),
+            checker,
+            backups,
+            diverged,
+            target: watch::channel(None).1,
+        }
+    }
+
+    /// Tells it where the primary is, which chooses the databases of a summary.
+    pub(super) fn following(self, target: watch::Receiver<Option<String>>) -> Desk {
+        Desk { target, ..self }
+    }
+
+    /// Does not block.
+    fn own_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
+        let node = &self.ports.node;
+        let is_primary = node.is_known_as_primary();
+        let view = self.election.as_ref().map(|e| e.cluster.view());
+        let lag = self.ports.lag.known_ms(is_primary);
+        let is_whole = detail.has_databases() && pick.is_none();
+        let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
+        let databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
+        let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
+        let databases = databases.iter().map(|db| (db.name(), db.published()));
+        let state = view.as_ref().map(|v| &v.state);
+        NodeStatus {
+            lease: match self.election {
+                Some(_) => LeaseType::Raft,
+                None => LeaseType::Static,
+            },
+            cluster_id: self.ports.cluster_id(),
+            node: self.me.clone(),
+            version: litefs_base::version::text().to_owned(),
+            protection: litefs_api::status::Protection::of(&self.ports.dialer),
+            is_primary,
+            candidate: self.is_candidate,
+            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness()),
+            lease_length: self.election.as_ref().map(|election| LeaseLength {
+                ms: millis(election.cluster.timing().lease),
+                needed_ms: election.cluster.needed_ttl().map(millis),
+            }),
+            epoch: match &view {
+                Some(view) => view.epoch.max(self.ports.newest_epoch()),
+                None if is_primary => node.role.epoch.load(Ordering::Acquire),
+                None => self.ports.epochs.followed.load(Ordering::Acquire),
+            },
+            illness: self.ports.condition().illness(),
+            held_output: self.ports.condition().held_output(),
+            is_draining: self.ports.condition().is_draining()
+                || self.election.iter().any(|e| e.is_leaving()),
+            lag_ms: lag.map(i64::unsigned_abs),
+            durability: state.map(|s| show_durability(s.durability)),
+            database_durability: state
+                .iter()
+                .flat_map(|s| &s.databases)
+                .map(|(db, value)| (db.clone(), show_durability(*value)))
+                .collect(),
+            is_async_chosen: state.is_some_and(|s| s.is_async_chosen),
+            history: Some(self.ports.node.gates().history()),
+            preferred_region: state
+                .map(|s| s.preferred_region.clone())
+                .unwrap_or_default(),
+            voters: view
+                .as_ref()
+                .map(|v| peers_of(&v.voters))
+                .unwrap_or_default(),
+            learners: view
+                .as_ref()
+                .map(|v| peers_of(&v.learners))
+                .unwrap_or_default(),
+            is_changing: view.as_ref().is_some_and(|v| v.voter_sets.len() > 1),
+            databases: databases
+                .filter(|(_, at)| at.pos.txid.0 > 0)
+                .map(|(name, at)| DbStanding {
+                    name: name.to_string(),
+                    pos: at.pos.to_string(),
+                    committed_ms: at.timestamp_ms,
+                })
+                .collect(),
+            unheld: match is_primary {
+                true => self.ports.unheld(),
+                false => Vec::new(),
+            },
+            local: (self.ports.store.local().iter())
+                .map(|path| path.display().to_string())
+                .collect(),
+            unreplicated: self.ports.store.unreplicated(),
+            damaged: (self.ports.store.all().iter())
+                .filter(|db| db.damaged_count() > 0)
+                .map(|db| (db.name().to_string(), db.damaged_count()))
+                .collect(),
+            replaced: (self.ports.store.all().iter())
+                .filter(|db| db.primary().is_replaced_by_other())
+                .map(|db| db.name().to_string())
+                .collect(),
+            replicas: self.replicas_seen(names),
+            rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
+            checkup: None,
+            usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports)),
+            backup: self.backups.status(),
+            ill_for_ms: self.ports.condition().ill_for().map(millis),
+            free_bytes: self.ports.condition().free_len(),
+            diverged: (detail.has_databases())
+                .then(|| self.diverged.summary())
+                .flatten(),
+            primary_heard_ms_ago: self.ports.lag.heard_ms_ago(is_primary),
+            members_heard_ms_ago: self.members_heard_ms_ago(),
+            database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
+            counters: (detail == Detail::Summary).then(|| self.counters()),
+        }
+    }
+}
+
+impl StatusApi for Desk {
+    fn node_status(&self, detail: Detail) -> Answering<'_, NodeStatus> {
+        Box::pin(async move { Ok(self.checked_status(detail, None).await) })
+    }
+
+    fn status(&self, detail: Detail) -> Answering<'_, Status> {
+        Box::pin(async move { Ok(self.gather(detail, None).await) })
+    }
+
+    fn summary(&self, text: String) -> Answering<'_, Status> {
+        Box::pin(async move { Ok(self.summarize(&text).await) })
+    }
+
+    fn choice(&self, text: &str) -> Choice {
+        self.choose(text)
+    }
+
+    fn picked_status(&self, pick: Pick) -> Answering<'_, NodeStatus> {
+        Box::pin(async move { Ok(self.checked_status(Detail::Summary, Some(&pick)).await) })
+    }
+}
+
+impl Desk {
+    /// Tells a web program in the log which line it lacks, once the cluster's durability is known.
+    pub(super) fn advise_on_durability(
+        self: Arc<Self>,
+        config: &Resolved,
+    ) -> impl Future<Output = ()> + use<> {
+        let is_wanted = |finding: &Finding| !config.log.ignored_checks.contains(&finding.id);
+        let advice = doctor::settings::default_async(config).filter(is_wanted);
+        async move {
+            let Some(advice) = advice else { return };
+            let (mut role, mut ready) = (self.ports.role.subscribe(), self.ports.ready.subscribe());
+            tokio::select! {
+                _ = role.wait_for(|_| self.ports.node.is_primary()) => {}
+                _ = ready.wait_for(|is_ready| *is_ready) => {}
+            }
+            let own = self.own_status(Detail::Nodes, None);
+            // A node that is no member does not know the cluster's settings by itself.
+            let primary = self.target.borrow().clone().filter(|_| !own.is_primary);
+            let known = match primary {
+                Some(url) => self.peers.status(&url, Detail::Nodes).await.ok(),
+                None => Some(own),
+            };
+            if known.is_some_and(|known| doctor::cluster::has_default_durability(&known)) {
+                tracing::warn!("{}. {} {}", advice.problem, advice.reason, advice.fix);
+            }
+        }
+    }
+
+    /// Returns this node's status with its findings.
+    async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
+        let checkup = match detail {
+            Detail::Nodes | Detail::Usage | Detail::Databases => None,
+            _ => self.checker.checkup(detail == Detail::Checked).await,
+        };
+        NodeStatus {
+            checkup,
+            ..self.own_status(detail, pick)
+        }
+    }
+
+    /// Asks all nodes, for the picked databases or for all.
+    async fn gather(&self, detail: Detail, pick: Option<&Pick>) -> Status {
+        let own = self.checked_status(detail, pick).await;
+        // Nodes tell ages as of now. A silent node delays only the end of the report.
+        let time_ms = clock::wall_ms();
+        // A configured name that does not resolve is skipped here. Cluster members are still
+        // found, because their own URLs are added below.
+        let mut urls = self.resolver.urls(&self.configured).await;
+        urls.extend(
+            own.voters
+                .iter()
+                .chain(&own.learners)
+                .map(|p| p.url.clone()),
+        );
+        urls.extend(self.election.iter().flat_map(|e| e.voter_urls()));
+        let urls: BTreeSet<String> = urls
+            .into_iter()
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .filter(|url| !url.is_empty() && *url != own.node.url.trim_end_matches('/'))
+            .collect();
+        let asked =
+            futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url, detail, pick)));
+        let (answers, trips): (Vec<_>, Vec<_>) = asked.await.into_iter().unzip();
+        let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
+        // The wait for a silent node may have outlasted this node's role.
+        let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
+        let own = if is_stale {
+            NodeStatus {
+                checkup: own.checkup,
+                ..self.own_status(detail, pick)
+            }
+        } else {
+            own
+        };
+        let from_primary =
+            (detail == Detail::Summary).then(|| summary::trips_of_primary(&own, &answers));
+        let mut status = put_together(own, answers);
+        status
+            .findings
+            .take_if(|_| matches!(detail, Detail::Nodes | Detail::Usage | Detail::Databases));
+        for row in &mut status.nodes {
+            row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
+            if let Some(trips) = &from_primary {
+                row.primary_round_trip_ms = trips.get(&row.node.id).copied();
+            }
+        }
+        if let Some(view) = self.election.as_ref().map(|e| e.cluster.view()) {
+            let departed = view
+                .state
+                .departed
+                .iter()
+                .filter(|(id, _)| !view.is_member(*id));
+            status.departed = departed.map(|(id, member)| peer(*id, member)).collect();
+        }
+        status.time_ms = Some(time_ms);
+        status.incidents_ms = self
+            .ports
+            .node
+            .hooks
+            .observations
+            .incidents_ms
+            .lock()
+            .clone();
+        status.incidents_ms.retain(|ms| time_ms - ms < DAY_MS);
+        status.verdict = detail.has_databases().then(|| verdict(&status));
+        status
+    }
+}
+
+/// An address, and the status of the node there or why there is none.
+type Answer = (String, Result<NodeStatus, String>);
+
+impl Desk {
+    fn members_heard_ms_ago(&self) -> BTreeMap<String, u64> {
+        let Some(cluster) = self.election.as_ref().map(|election| &election.cluster) else {
+            return BTreeMap::new();
+        };
+        let view = cluster.view();
+        let ids = view.voters.keys().chain(view.learners.keys());
+        // A new primary has never heard the former one. The records of incidents have.
+        let recorded = self
+            .ports
+            .node
+            .hooks
+            .observations
+            .silent_since_ms
+            .lock()
+            .clone();
+        let ago_ms = |id: u64| match cluster.silence_of(id) {
+            Some(silence) => Some(millis(silence)),
+            None => (clock::wall_ms() - recorded.get(&show_id(id))?)
+                .try_into()
+                .ok(),
+        };
+        ids.filter_map(|id| Some((show_id(*id), ago_ms(*id)?)))
+            .collect()
+    }
+
+    /// The kernel measures a stream only up to the first relay. Raft measures the whole way.
+    fn replicas_seen(&self, only: Option<Vec<DbName>>) -> Vec<ReplicaSeen> {
+        let mut replicas = match only {
+            Some(names) => self.replicas.list_of(&names),
+            None => self.replicas.list(),
+        };
+        for (id, trip) in self.election.iter().flat_map(|e| e.cluster.round_trips()) {
+            let of_member = replicas.iter_mut().filter(|replica| replica.node_id == id);
+            of_member.for_each(|replica| replica.round_trip = Some(trip));
+        }
+        seen(replicas, self.ports.condition(), Instant::now())
+    }
+
+    /// Asks a node for its status. Also returns its id, and the round trip to it.
+    async fn ask(
+        &self,
+        url: String,
+        detail: Detail,
+        pick: Option<&Pick>,
+    ) -> (Answer, Option<(String, Duration)>) {
+        let asked = match pick {
+            Some(pick) => {
+                (self.peers.picked_status(&url, pick).await).map(|it| summary::narrow(it, pick))
+            }
+            None => self.peers.status(&url, detail).await,
+        };
+        let status = match asked {
+            Ok(status) => status,
+            Err(error) => return ((url, Err(format!("{error:#}"))), None),
+        };
+        let known = self.election.iter().flat_map(|e| e.cluster.round_trips());
+        let known = known
+            .into_iter()
+            .find(|(id, _)| show_id(*id) == status.node.id);
+        let trip = match known {
+            Some((_, trip)) => Some(trip),
+            None => self.peers.round_trip(&url).await.ok(),
+        };
+        let trip = trip.map(|trip| (status.node.id.clone(), trip));
+        ((url, Ok(status)), trip)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Vec<ReplicaSeen> {
+    let ago = |r: &ReplicaStatus| now.saturating_duration_since(r.heard_at);
+    let shown = replicas
+        .into_iter()
+        .filter(|r| r.is_connected || ago(r) < SHOW_DEPARTED);
+    shown
+        .map(|r| ReplicaSeen {
+            id: show_id(r.node_id),
+            hostname: r.hostname.clone(),
+            is_connected: r.is_connected,
+            illness: condition.illness_of(r.node_id),
+            is_draining: condition.is_reported_draining(r.node_id),
+            heard_ms_ago: millis(ago(&r)),
+            round_trip_ms: r.round_trip.map(millis),
+            databases: r
+                .dbs
+                .iter()
+                .filter(|(_, at)| at.acked.pos.txid.0 > 0)
+                .map(|(name, at)| DbStanding {
+                    name: name.to_string(),
+                    pos: at.acked.pos.to_string(),
+                    committed_ms: 0,
+                })
+                .collect(),
+        })
+        .collect()
+}
+
+/// Everything about one node that was found out.
+struct Found {
+    row: NodeRow,
+    databases: BTreeMap<String, DbStanding>,
+}
+
+fn by_name(databases: &[DbStanding]) -> BTreeMap<String, DbStanding> {
+    let named = databases.iter().map(|db| (db.name.clone(), db.clone()));
+    named.collect()
+}
+
+/// Combines this node's status with the answers from these addresses.
+fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
+    let is_ours = |s: &NodeStatus| {
+        own.cluster_id.is_none() || s.cluster_id.is_none() || s.cluster_id == own.cluster_id
+    };
+    let heard: Vec<&NodeStatus> = std::iter::once(&own)
+        .chain(answers.iter().filter_map(|(_, a)| a.as_ref().ok()))
+        .filter(|s| is_ours(s))
+        .collect();
+    let primary = heard
+        .iter()
+        .filter(|s| s.is_primary)
+        .max_by_key(|s| s.epoch);
+    // The primary has the best list of members. The node with the highest epoch comes next.
+    let newest = heard
+        .iter()
+        .copied()
+        .max_by_key(|s| (s.is_primary, s.epoch, s.voters.len()));
+    let newest = newest.unwrap_or(&own);
+    let primary_id = primary.map(|p| p.node.id.clone());
+
+    let mut found = members_of(&heard, newest, primary_id.as_ref(), &answers);
+    // A former primary still lists the replicas that have left it for the new one.
+    let listed = (heard.iter()).flat_map(|s| s.replicas.iter().map(move |replica| (replica, *s)));
+    let mut replicas = Vec::from_iter(listed);
+    replicas.sort_by_key(|(replica, _)| (!replica.is_connected, replica.heard_ms_ago));
+    for (replica, lister) in replicas {
+        match found.get_mut(&replica.id) {
+            // Reached by others, if not from here.
+            Some(known) if known.databases.is_empty() && replica.is_connected => {
+                known.databases = by_name(&replica.databases);
+            }
+            Some(_) => {}
+            None => {
+                found.insert(replica.id.clone(), unlisted(replica, lister));
+            }
+        }
+    }
+    let mut rows: Vec<Found> = found.into_values().collect();
+    rows.sort_by_cached_key(|Found { row, .. }| {
+        (row.role, row.node.hostname.clone(), row.node.id.clone())
+    });
+    let databases = databases_of(&rows, newest, primary_id.as_deref());
+    let mut nodes: Vec<NodeRow> = rows.into_iter().map(|f| f.row).collect();
+    for (url, answer) in &answers {
+        // Members have rows of their own; a list of peers that is out of date does no harm.
+        if answer.is_ok() || newest.voters.is_empty() {
+            nodes.extend(outsider(url, answer, &own, &nodes));
+        }
+    }
+    let silent = (answers.iter()).filter(|(url, answer)| answer.is_err() && !has_row(&nodes, url));
+    let answering = (nodes.iter()).filter(|row| row.votes && row.role != NodeRole::Unreachable);
+    let answering = answering.filter(|row| {
+        row.illness
+            .as_ref()
+            .is_none_or(|ill| !ill.cause.is_of_disk())
+    });
+    let voter_count = newest.voters.len();
+    let mut status = Status {
+        verdict: None,
+        time_ms: None,
+        primary_heard_ms_ago: (heard.iter().filter_map(|s| s.primary_heard_ms_ago).min())
+            .filter(|_| primary.is_none()),
+        findings: None,
+        failure_tolerance: (voter_count > 0).then(|| margin(voter_count, answering.count())),
+        departed: Vec::new(),
+        rivals: heard.iter().flat_map(|s| s.rivals.clone()).collect(),
+        incidents_ms: Vec::new(),
+        silent_peers: silent.map(|(url, _)| url.clone()).collect(),
+        lease: own.lease,
+        cluster_id: newest.cluster_id.clone().or_else(|| own.cluster_id.clone()),
+        epoch: heard.iter().map(|s| s.epoch).max().unwrap_or(0),
+        durability: newest.durability.clone(),
+        preferred_region: newest.preferred_region.clone(),
+        is_changing: newest.is_changing,
+        unheld: newest.unheld.clone(),
+        // Without a primary, a node that cannot fill its new cluster says why.
+        backup: match primary {
+            Some(primary) => primary.backup.clone(),
+            None => heard.iter().find_map(|node| node.backup.clone()),
+        },
+        asked: own.node.id.clone(),
+        primary: primary_id,
+        nodes,
+        databases,
+        database_counts: None,
+    };
+    status.findings = Some(doctor::cluster::check(&status, &heard));
+    status
+}
+
+/// Returns the nodes that answered and the members that did not, by id.
+fn members_of(
+    heard: &[&NodeStatus],
+    newest: &NodeStatus,
+    primary_id: Option<&String>,
+    answers: &[Answer],
+) -> BTreeMap<String, Found> {
+    let mut found: BTreeMap<String, Found> = BTreeMap::new();
+    for status in heard {
+        let is_voter = newest.voters.iter().any(|v| v.id == status.node.id);
+        let role = match () {
+            () if Some(&status.node.id) == primary_id => NodeRole::Primary,
+            () if is_voter => NodeRole::Voter,
+            () => NodeRole::Follower,
+        };
+        let entry = Found {
+            row: NodeRow {
+                node: status.node.clone(),
+                role,
+                votes: is_voter,
+                stands_by: newest.learners.iter().any(|l| l.id == status.node.id),
+                is_witness: status.is_witness,
+                candidate: status.candidate,
+                lease_length: status.lease_length,
+                round_trip_ms: None,
+                primary_round_trip_ms: None,
+                version: Some(status.version.clone()),
+                protection: Some(status.protection),
+                lag_ms: status.lag_ms,
+                illness: status.illness.clone(),
+                held_output: status.held_output.clone(),
+                is_draining: status.is_draining,
+                error: None,
+                local: status.local.clone(),
+                replaced: status.replaced.clone(),
+                damaged: status.damaged.clone(),
+                unreplicated: status.unreplicated.clone(),
+                ill_for_ms: status.ill_for_ms,
+                free_bytes: status.free_bytes,
+                usage: status.usage.clone(),
+                diverged: status.diverged.clone(),
+                heard_ms_ago: None,
+                counters: status.counters,
+            },
+            databases: by_name(&status.databases),
+        };
+        found.entry(status.node.id.clone()).or_insert(entry);
+    }
+    let error_of = |url: &str| {
+        let at = answers
+            .iter()
+            .find(|(asked, _)| asked == url.trim_end_matches('/'));
+        match at {
+            Some((_, Err(error))) => error.clone(),
+            Some((_, Ok(other))) => format!("node {} answers there", other.node.id),
+            None => "this node has not heard of it yet".to_owned(),
+        }
+    };
+    for (member, votes) in newest
+        .voters
+        .iter()
+        .map(|m| (m, true))
+        .chain(newest.learners.iter().map(|m| (m, false)))
+    {
+        found.entry(member.id.clone()).or_insert_with(|| Found {
+            row: NodeRow {
+                votes,
+                stands_by: !votes,
+                error: Some(error_of(&member.url)),
+                heard_ms_ago: (newest.members_heard_ms_ago.get(&member.id).copied())
+                    .filter(|_| newest.is_primary),
+                ..bare_row(member.clone(), NodeRole::Unreachable)
+            },
+            databases: BTreeMap::new(),
+        });
+    }
+    found
+}
+
+/// Returns the row of a replica that is not a member, and has no known address.
+fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
+    // Since an earlier epoch of the lister, the replica may have followed another, or been primary.
+    let is_of_this_epoch =
+        |ms: &u64| lister.is_primary && lister.primary_heard_ms_ago.is_none_or(|since| *ms < since);
+    let heard_ms_ago = Some(replica.heard_ms_ago).filter(is_of_this_epoch);
+    let error = match heard_ms_ago {
+        Some(ms) => format!("last heard {} s ago by the primary", ms / 1000),
+        None => "not heard since the primary changed".to_owned(),
+    };
+    let node = Peer {
+        id: replica.id.clone(),
+        hostname: replica.hostname.clone(),
+        ..Peer::default()
+    };
+    let row = match replica.is_connected {
+        true => NodeRow {
+            primary_round_trip_ms: replica.round_trip_ms,
+            ..bare_row(node, NodeRole::Follower)
+        },
+        false => NodeRow {
+            error: Some(error),
+            heard_ms_ago,
+            ..bare_row(node, NodeRole::Unreachable)
+        },
+    };
+    let row = NodeRow {
+        illness: replica.illness.clone(),
+        is_draining: replica.is_draining,
+        ..row
+    };
+    let databases = by_name(&replica.databases);
+    Found { row, databases }
+}
+
+/// Returns the row of a node that has not told its own status.
+fn bare_row(node: Peer, role: NodeRole) -> NodeRow {
+    NodeRow {
+        node,
+        role,
+        ..NodeRow::default()
+    }
+}
+
+fn has_row(nodes: &[NodeRow], url: &str) -> bool {
+    (nodes.iter()).any(|row| row.node.url.trim_end_matches('/') == url)
+}
+
+/// Returns the row of an address that is silent, or belongs to another cluster.
+fn outsider(
+    url: &str,
+    answer: &Result<NodeStatus, String>,
+    own: &NodeStatus,
+    nodes: &[NodeRow],
+) -> Option<NodeRow> {
+    let row = |node: Peer, role, version, error| NodeRow {
+        version,
+        error: Some(error),
+        ..bare_row(node, role)
+    };
+    match answer {
+        Err(_) if has_row(nodes, url) => None,
+        Err(error) => {
+            let node = Peer {
+                url: url.to_owned(),
+                ..Peer::default()
+            };
+            Some(row(node, NodeRole::Unreachable, None, error.clone()))
+        }
+        Ok(other) => match (&other.cluster_id, &own.cluster_id) {
+            (Some(theirs), Some(ours)) if theirs != ours => {
+                let count =
+                    |node: &NodeStatus| node.database_count.unwrap_or(node.databases.len()) as u64;
+                let error = two_clusters(theirs, count(other), count(own));
+                let version = Some(other.version.clone());
+                Some(row(other.node.clone(), NodeRole::Stranger, version, error))
+            }
+            _ => None,
+        },
+    }
+}
+
+fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> Vec<DbRow> {
+    let names: BTreeSet<&String> = rows.iter().flat_map(|f| f.databases.keys()).collect();
+    let of_primary = rows
+        .iter()
+        .find(|f| Some(f.row.node.id.as_str()) == primary);
+    let row = |name: &String| {
+        let reference = of_primary.and_then(|f| f.databases.get(name));
+        let copies = rows
+            .iter()
+            // The databases of a node that never answered are unknown.
+            .filter(|f| f.row.role != NodeRole::Unreachable || !f.databases.is_empty())
+            .filter(|f| !f.row.is_witness)
+            .map(|f| copy(f, name, reference));
+        DbRow {
+            name: name.clone(),
+            durability: newest
+                .database_durability
+                .get(name)
+                .or(newest.durability.as_ref())
+                .cloned(),
+            copies: copies.collect(),
+        }
+    };
+    // A removed database has a position too, for as long as others may ask for it.
+    let is_there = |db: &DbStanding| {
+        let pos = db.pos.parse::<Pos>();
+        pos.is_ok_and(|pos| pos.post_apply_checksum != Checksum::EMPTY)
+    };
+    let is_listed = |name: &&String| match of_primary.and_then(|f| f.databases.get(*name)) {
+        Some(db) => is_there(db),
+        None => rows
+            .iter()
+            .filter_map(|f| f.databases.get(*name))
+            .any(is_there),
+    };
+    names.into_iter().filter(is_listed).map(row).collect()
+}
+
+fn copy(of: &Found, name: &str, reference: Option<&DbStanding>) -> DbCopy {
+    let have = of.databases.get(name);
+    let pos = |db: &DbStanding| db.pos.parse::<Pos>().ok();
+    let (ours, theirs) = (have.and_then(pos), reference.and_then(pos));
+    let is_caught_up = ours.is_some() && ours == theirs;
+    let lag_ms = match (have, reference) {
+        _ if is_caught_up => Some(0),
+        // Both are of the primary's clock.
+        (Some(have), Some(reference)) if have.committed_ms > 0 && reference.committed_ms > 0 => {
+            let since = reference.committed_ms.saturating_sub(have.committed_ms);
+            let since = u64::try_from(since).unwrap_or(0);
+            // A database that was idle for an hour is not an hour behind.
+            Some(of.row.lag_ms.map_or(since, |at_most| since.min(at_most)))
+        }
+        _ => None,
+    };
+    DbCopy {
+        node: of.row.node.id.clone(),
+        hostname: of.row.node.hostname.clone(),
+        pos: have.map(|db| db.pos.clone()),
+        behind: theirs.map(|t| t.txid.0.saturating_sub(ours.map_or(0, |o| o.txid.0))),
+        lag_ms,
+        differs: match (ours, theirs) {
+            (Some(o), Some(t)) => o.txid == t.txid && o != t,
+            _ => false,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

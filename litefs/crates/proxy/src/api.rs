@@ -1,0 +1,294 @@
+//! The proxy's routes on the node's port. They report positions, and let clients that bypass the
+//! proxy wait for a position.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use serde::{Deserialize, Serialize};
+
+use super::Front;
+use super::confirmed;
+use super::freshness::{self, Confirm, PositionsReply};
+use super::nodes::Nodes;
+use super::port::Primary;
+use super::positions::Positions;
+use super::token::{self, Token};
+use litefs_api::NodeError;
+use litefs_api::client::path_with_queries;
+use litefs_api::error::required;
+use litefs_api::routes::{Form, Kind, Need, Route, Table};
+use litefs_base::{DatabaseFilter, DbName};
+use litefs_config::{Consistency, GoDuration};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Clone)]
+struct Desk {
+    positions: Arc<Positions>,
+    nodes: Arc<Nodes>,
+}
+
+/// Declares the routes.
+pub fn routes(front: Option<&Front>) -> Table {
+    let desk = front.map(|front| Desk {
+        positions: front.positions.clone(),
+        nodes: front.nodes.clone(),
+    });
+    let routes = [
+        Route::get("/v1/wait", Need::Observer, Kind::Subscription)
+            .does("waits for a position, or until commits are confirmed")
+            .see("reference/http-api.md#waiting-for-a-position")
+            .optional("db", "the database; needed unless `confirmed` is given")
+            .optional("pos", "the position")
+            .optional("consistency", "a level, in place of `pos`")
+            .optional("timeout", "such as `5s`")
+            .optional(
+                "confirmed",
+                "`true` waits until all that programs here can have seen is confirmed",
+            )
+            .of(Form::Flag)
+            .optional(
+                "history",
+                "with `confirmed`: the history number from before the work began",
+            )
+            .may_fail(
+                409,
+                "The node has lost commits since it had that history number.",
+            )
+            .may_fail(504, "The time is over.")
+            .to(wait),
+        Route::get("/v1/positions", Need::Observer, Kind::Query)
+            .does("on the primary: shows the positions of databases")
+            .optional("db", "only these databases")
+            .optional("or_all", "`true` shows all if `db` does not exist")
+            .of(Form::Flag)
+            .to(positions_route),
+    ];
+    Table::new(desk, routes)
+}
+
+#[derive(Deserialize)]
+struct PositionsQuery {
+    db: Option<String>,
+    /// Asks for all databases if `db` names one that does not exist.
+    #[serde(default)]
+    or_all: bool,
+}
+
+async fn positions_route(
+    State(desk): State<Desk>,
+    Query(query): Query<PositionsQuery>,
+) -> Result<Json<PositionsReply>, NodeError> {
+    let list = query.db.unwrap_or_default();
+    let bad = || NodeError::BadParameter {
+        name: "db",
+        why: format!(
+            "{:?} is not a list of database names",
+            list.chars().take(80).collect::<String>()
+        ),
+    };
+    let filter = freshness::parse_filter(&list).ok_or_else(bad)?;
+    let only = match filter.patterns() {
+        [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
+        _ => None,
+    };
+    let own = freshness::own(&desk.positions, &filter, only.as_ref(), query.or_all).await;
+    let (moment, token) = own.ok_or_else(|| NodeError::NotPrimary {
+        primary: desk.positions.node.primary_hostname(),
+    })?;
+    let positions = token
+        .iter()
+        .map(|(db, seen)| Token::of(db.clone(), *seen).to_text());
+    Ok(Json(PositionsReply {
+        epoch: moment.epoch,
+        moment: Some(moment),
+        positions: positions.collect(),
+    }))
+}
+
+#[derive(Deserialize)]
+struct WaitQuery {
+    db: Option<String>,
+    pos: Option<String>,
+    consistency: Option<String>,
+    timeout: Option<String>,
+    #[serde(default)]
+    confirmed: bool,
+    history: Option<String>,
+}
+
+/// What `GET /v1/wait` says.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Waited {
+    /// The database.
+    pub db: String,
+    /// Where it is here, as in its `-pos` file; nothing if it is not here.
+    pub position: Option<String>,
+    /// The same, for the header `Litefs-Position` and the cookie.
+    pub token: Option<String>,
+}
+
+/// The path of a question.
+#[must_use]
+pub fn wait_path(
+    db: &str,
+    pos: Option<&str>,
+    consistency: Option<&str>,
+    timeout: Duration,
+) -> String {
+    let timeout = format!("{}ms", timeout.as_millis());
+    let mut query = vec![("db", db)];
+    query.extend(pos.map(|pos| ("pos", pos)));
+    query.extend(consistency.map(|level| ("consistency", level)));
+    query.push(("timeout", &timeout));
+    path_with_queries("/v1/wait", &query)
+}
+
+async fn wait(
+    State(desk): State<Desk>,
+    Query(query): Query<WaitQuery>,
+) -> Result<Response, NodeError> {
+    let timeout = match query.timeout.as_deref().filter(|text| !text.is_empty()) {
+        None => DEFAULT_TIMEOUT,
+        Some(text) => {
+            let parsed = text.parse::<GoDuration>();
+            let parsed = parsed.map_err(|e| bad("timeout", e.to_string()))?;
+            parsed.positive().unwrap_or_default().min(MAX_TIMEOUT)
+        }
+    };
+    // An empty number is a mistake, which matters only while a database is gated.
+    let history = (query.history.as_deref().map(str::trim))
+        .filter(|text| !text.is_empty() || desk.positions.node.is_gating());
+    if query.confirmed {
+        if query.pos.is_some() || query.consistency.is_some() {
+            return Err(bad(
+                "confirmed",
+                "it cannot be combined with pos or consistency".into(),
+            ));
+        }
+        let history = history.map(|text| {
+            text.parse().map_err(|_| {
+                bad(
+                    "history",
+                    "it is not a number: pass that of the header Litefs-History".into(),
+                )
+            })
+        });
+        return confirmed::wait(&*desk.positions.node, history.transpose()?, timeout).await;
+    }
+    if history.is_some() {
+        return Err(bad("history", "it needs confirmed=true".into()));
+    }
+    let db: DbName = required(query.db, "db")?.parse()?;
+    let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
+    let positions = &desk.positions;
+    if positions.node.standing(&db).is_none() && !positions.node.may_come(&db) {
+        return Err(NodeError::NotFound(db));
+    }
+    let reached = tokio::time::timeout(timeout, desk.reach(&db, &goal)).await;
+    let standing = positions.node.standing(&db);
+    let waited = Waited {
+        db: db.to_string(),
+        position: standing.map(|at| at.pos.to_string()),
+        token: standing.map(|at| Token::of(db.clone(), at.into()).to_text()),
+    };
+    if reached.is_ok() {
+        return Ok(Json(waited).into_response());
+    }
+    let at = waited.position.as_deref().unwrap_or("not on this node yet");
+    let not_yet = match &goal {
+        Goal::Seen(token) => format!("not at {}", token.to_text()),
+        Goal::Level(level) => format!("not confirmed as {level} by a primary"),
+    };
+    let body = serde_json::json!({
+        "error": format!("after {timeout:?}, {db} is {not_yet}: it is at {at}"),
+        "action": "ask the primary, or wait longer; see `litefs status` for lag",
+        "db": waited.db, "position": waited.position, "token": waited.token,
+    });
+    Ok((StatusCode::GATEWAY_TIMEOUT, Json(body)).into_response())
+}
+
+fn bad(name: &'static str, why: String) -> NodeError {
+    NodeError::BadParameter { name, why }
+}
+
+enum Goal {
+    Seen(Token),
+    Level(Consistency),
+}
+
+fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goal, NodeError> {
+    let given = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(str::to_owned);
+    match (given(pos), given(consistency)) {
+        (Some(_), Some(_)) => Err(bad("consistency", "it cannot be combined with pos".into())),
+        (None, None) => Err(NodeError::MissingParameter("pos")),
+        (Some(text), None) => {
+            let token =
+                Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e.to_string()))?;
+            match token.get(db) {
+                _ if token.rest.is_some() => Ok(Goal::Level(Consistency::Strong)),
+                Some(seen) => Ok(Goal::Seen(Token::of(db.clone(), *seen))),
+                None => Err(bad("pos", format!("it has no position for {db}"))),
+            }
+        }
+        (None, Some(text)) => match text
+            .parse()
+            .map_err(|e: litefs_config::ConsistencyError| bad("consistency", e.to_string()))?
+        {
+            Consistency::Session => Err(bad(
+                "consistency",
+                "session needs the client's position: give it as pos".into(),
+            )),
+            level => Ok(Goal::Level(level)),
+        },
+    }
+}
+
+impl Desk {
+    async fn reach(&self, db: &DbName, goal: &Goal) {
+        let positions = &self.positions;
+        match goal {
+            Goal::Seen(token) => {
+                positions.capture(std::slice::from_ref(db)).await;
+                positions.reach_and_show(token).await;
+            }
+            Goal::Level(Consistency::Eventual | Consistency::Session) => {}
+            Goal::Level(Consistency::Strong | Consistency::Bounded(_)) => {
+                let asked = Instant::now();
+                // The name is one, so it is a pattern.
+                let patterns = db.as_str().parse().into_iter().collect();
+                let filter = DatabaseFilter::new(patterns);
+                let confirm = Arc::new(Confirm::new(
+                    positions.clone(),
+                    self.nodes.clone(),
+                    filter,
+                    Some(db.clone()),
+                ));
+                loop {
+                    let changed = positions.node.primary_changed();
+                    if let Some(evidence) = confirm.ask(asked).await {
+                        return positions.reach_and_show(&evidence.token).await;
+                    }
+                    let pause = match positions.node.primary() {
+                        Primary::Unknown => Duration::from_secs(1),
+                        _ => Duration::from_millis(50),
+                    };
+                    let _ = tokio::time::timeout(pause, changed).await;
+                }
+            }
+        }
+    }
+}
+
+/// Reads what `-pos` of `litefs wait` says.
+///
+/// # Errors
+/// It is no position.
+pub fn check_pos(db: &DbName, text: &str) -> Result<(), token::TokenError> {
+    Token::parse(text.trim(), Some(db)).map(drop)
+}

@@ -1,0 +1,71 @@
+//! `GET /v1/wait?confirmed=true`: the gate for output that does not pass the proxy, such as mail.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
+use serde::{Deserialize, Serialize};
+
+use super::port::ProxyNode;
+use litefs_api::NodeError;
+use litefs_api::client::path_with_queries;
+
+/// The response, once all that programs could see is confirmed.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Confirmed {
+    /// The history number, for the next call.
+    pub history: u64,
+    /// Whether any database is gated. Otherwise there was nothing to wait for.
+    pub is_gated: bool,
+}
+
+/// Returns the path of the request.
+#[must_use]
+pub fn confirmed_path(history: Option<u64>, timeout: Duration) -> String {
+    let timeout = format!("{}ms", timeout.as_millis());
+    let history = history.map(|number| number.to_string());
+    let mut query = vec![("confirmed", "true"), ("timeout", &timeout)];
+    query.extend(history.as_deref().map(|number| ("history", number)));
+    path_with_queries("/v1/wait", &query)
+}
+
+/// Takes a mark and waits for it (INV-GATE-3). Without `history`, only a loss during the call
+/// counts.
+pub(super) async fn wait(
+    node: &dyn ProxyNode,
+    history: Option<u64>,
+    timeout: Duration,
+) -> Result<Response, NodeError> {
+    let history = history.unwrap_or_else(|| node.history());
+    let uncaptured = node.uncaptured();
+    let confirmed = match node.mark().filter(|_| node.history() == history) {
+        Some(marking) => tokio::time::timeout(timeout, marking.flatten()).await,
+        None => Ok(true),
+    };
+    if confirmed == Ok(false) || node.history() != history {
+        return Err(NodeError::Conflict {
+            what: "this node has restarted or has lost commits since the work began".to_owned(),
+            remedy: "do not act on what was read or written: read it again".to_owned(),
+        });
+    }
+    if let Some(db) = uncaptured.or_else(|| node.uncaptured()) {
+        let error = format!("{db} may have commits that no other node gets");
+        return Ok(unconfirmed(&error, "see `litefs status`"));
+    }
+    if confirmed.is_err() {
+        return Ok(unconfirmed(
+            &format!("after {timeout:?}, no majority has confirmed what programs here can see"),
+            "wait again before you act on it; see `litefs status`",
+        ));
+    }
+    let is_gated = node.is_gating();
+    Ok(Json(Confirmed { history, is_gated }).into_response())
+}
+
+fn unconfirmed(error: &str, action: &str) -> Response {
+    let body = serde_json::json!({"error": error, "action": action});
+    (StatusCode::GATEWAY_TIMEOUT, Json(body)).into_response()
+}

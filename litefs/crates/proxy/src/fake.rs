@@ -1,0 +1,155 @@
+//! A node for tests: positions that are set by hand.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ltx::{Checksum, Pos, Txid};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::port::{Identity, Primary, ProxyNode, Waiting};
+use super::token::Standing;
+use litefs_base::{ChangeHub, Changes, DbName};
+
+pub(super) struct FakeNode {
+    dbs: Mutex<BTreeMap<DbName, Standing>>,
+    hub: ChangeHub,
+    primary: watch::Sender<Primary>,
+    hides_last: AtomicBool,
+    /// The next `is_seen` ends this node's role, and with it the last commit.
+    pub(super) is_being_demoted: AtomicBool,
+    /// Marks wait while this is `false`.
+    pub(super) is_confirming: watch::Sender<bool>,
+}
+
+impl FakeNode {
+    pub(super) fn new() -> Arc<FakeNode> {
+        testkit::survive_broken_pipes();
+        Arc::new(FakeNode {
+            is_confirming: watch::Sender::new(true),
+            dbs: Mutex::default(),
+            hub: ChangeHub::new(),
+            primary: watch::Sender::new(Primary::Unknown),
+            hides_last: AtomicBool::new(false),
+            is_being_demoted: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn standing_at(txid: u64, epoch: u64) -> Standing {
+        Standing {
+            pos: Pos {
+                txid: Txid(txid),
+                post_apply_checksum: Checksum::new(txid),
+            },
+            epoch,
+            timestamp_ms: litefs_base::clock::wall_ms(),
+        }
+    }
+
+    pub(super) fn put(&self, db: &str, txid: u64, epoch: u64) {
+        let db: DbName = db.parse().unwrap();
+        self.dbs
+            .lock()
+            .insert(db.clone(), FakeNode::standing_at(txid, epoch));
+        self.hub.publish(&db);
+    }
+
+    pub(super) fn age(&self, db: &str) {
+        let db: DbName = db.parse().unwrap();
+        self.dbs.lock().get_mut(&db).unwrap().timestamp_ms = 0;
+    }
+
+    /// Programs do not see the last commit of any database.
+    pub(super) fn hide_last(&self, hides: bool) {
+        self.hides_last.store(hides, Ordering::Release);
+    }
+
+    pub(super) fn set_primary(&self, primary: Primary) {
+        self.primary.send_replace(primary);
+    }
+}
+
+impl ProxyNode for FakeNode {
+    fn identity(&self) -> Identity {
+        Identity {
+            hostname: "fake".to_owned(),
+            region: "sin".to_owned(),
+            ..Identity::default()
+        }
+    }
+
+    fn url_of(&self, _: u64) -> Option<String> {
+        None
+    }
+
+    fn commit_count(&self) -> u64 {
+        0
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        Some("LFSC0".to_owned())
+    }
+
+    fn primary(&self) -> Primary {
+        self.primary.borrow().clone()
+    }
+
+    fn primary_hostname(&self) -> Option<String> {
+        None
+    }
+
+    fn primary_changed(&self) -> Waiting {
+        let mut primary = self.primary.subscribe();
+        Box::pin(async move {
+            let _ = primary.changed().await;
+        })
+    }
+
+    fn leased_epoch(&self) -> Option<u64> {
+        (self.primary() == Primary::Here).then_some(1)
+    }
+
+    fn lag_ms(&self) -> Option<i64> {
+        Some(0)
+    }
+
+    fn databases(&self) -> Vec<DbName> {
+        self.dbs.lock().keys().cloned().collect()
+    }
+
+    fn standing(&self, db: &DbName) -> Option<Standing> {
+        self.dbs.lock().get(db).copied()
+    }
+
+    fn may_come(&self, _: &DbName) -> bool {
+        true
+    }
+
+    fn mark(&self) -> Option<super::Marking> {
+        let is_held = !*self.is_confirming.borrow();
+        let mut is_confirming = is_held.then(|| self.is_confirming.subscribe())?;
+        let confirming: super::Confirming =
+            Box::pin(async move { is_confirming.wait_for(|it| *it).await.is_ok() });
+        Some(Box::pin(std::future::ready(confirming)))
+    }
+
+    fn is_captured(&self, _: &DbName) -> bool {
+        true
+    }
+
+    fn capture(&self, _: &DbName) {}
+
+    fn is_seen(&self, db: &DbName) -> bool {
+        if self.is_being_demoted.swap(false, Ordering::AcqRel) {
+            let at = self.standing(db).unwrap();
+            self.put(db.as_str(), at.pos.txid.0 - 1, at.epoch);
+            self.set_primary(Primary::Unknown);
+        }
+        !self.hides_last.load(Ordering::Acquire)
+    }
+
+    fn changes(&self) -> Changes {
+        self.hub.subscribe()
+    }
+}

@@ -1,0 +1,419 @@
+//! Asks the primary for its positions, for `strong` and `bounded` reads and shortened tokens.
+//!
+//! The answer gives the positions at some moment after the request was sent. A node that has
+//! reached them is at least as fresh as the request. So only this node's clock is needed, and a
+//! delayed stream cannot make a read look fresh.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use hyper::StatusCode;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use super::links::SendError;
+use super::moment::Moment;
+use super::nodes::Nodes;
+use super::peer::Peer;
+use super::port::{Primary, ProxyNode, replaced};
+use super::positions::Positions;
+use super::token::{self, Token};
+use litefs_api::client::path_with_query;
+use litefs_base::{DatabaseFilter, DbName};
+use litefs_net::read_body;
+
+/// Route of the node's port.
+const PATH: &str = "/v1/positions";
+/// How long the primary may take to answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Questions to a far primary in one round trip, and open questions at most. A read waits for the
+/// next one to be asked.
+const OVERLAP: u32 = 16;
+/// Answers that this node was not at yet, of which so many are kept, for `bounded`.
+const KEPT: usize = 64;
+/// How often a question is asked again whose connection broke.
+const TRIES: u32 = 3;
+const MAX_ANSWER_LEN: usize = 32 << 20;
+/// The primary's clock may gain one part in so many on this node's.
+const DRIFT: u32 = 100;
+
+/// What `GET /v1/positions` says.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PositionsReply {
+    /// Epoch of the primary.
+    pub(super) epoch: u64,
+    /// Where each database is, each as a token.
+    pub(super) positions: Vec<String>,
+    /// When they were listed. Earlier releases do not say it.
+    pub(super) moment: Option<Moment>,
+}
+
+/// Where the primary was, after it was asked.
+#[derive(Debug, Clone)]
+pub(super) struct Evidence {
+    pub(super) asked_at: Instant,
+    pub(super) token: Arc<Token>,
+    moment: Option<Moment>,
+}
+
+/// A question. It has a task of its own: a read that stops waiting would close the connection.
+#[derive(Clone)]
+struct Question {
+    asked_at: Instant,
+    answer: Shared<BoxFuture<'static, Option<Evidence>>>,
+}
+
+/// Asks the primary about some databases. Reads that wait at the same time share a question.
+pub(super) struct Confirm {
+    node: Arc<dyn ProxyNode>,
+    positions: Arc<Positions>,
+    nodes: Arc<Nodes>,
+    path: String,
+    filter: DatabaseFilter,
+    only: Option<DbName>,
+    or_all: bool,
+    /// Held until the next question may be asked. Order: first.
+    last: tokio::sync::Mutex<Option<Question>>,
+    /// Each open question has a permit.
+    open: Arc<Semaphore>,
+    /// Order: before the locks of the databases.
+    proof: Mutex<Proof>,
+}
+
+/// How old this node is at most.
+#[derive(Default)]
+struct Proof {
+    /// When was asked what this node has had all of since.
+    caught_up_at: Option<Instant>,
+    /// What it did not have yet when it was looked at, oldest first.
+    open: Vec<Evidence>,
+    /// This node has every commit from before this moment.
+    reached: Option<Moment>,
+    last: Heard,
+    /// When the question of `last` was asked.
+    last_asked_at: Option<Instant>,
+}
+
+/// The outcome of the last question.
+#[derive(Default)]
+enum Heard {
+    #[default]
+    NotAsked,
+    Silence,
+    Answer {
+        evidence: Evidence,
+        /// The moment of the first answer that had these positions.
+        same_since: Option<Moment>,
+    },
+}
+
+impl Proof {
+    fn add(&mut self, evidence: Evidence) {
+        let same_since = match &self.last {
+            Heard::Answer {
+                evidence: last,
+                same_since,
+            } if last.token == evidence.token => same_since.or(evidence.moment),
+            _ => evidence.moment,
+        };
+        self.last = Heard::Answer {
+            evidence: evidence.clone(),
+            same_since,
+        };
+        if self.open.len() == KEPT {
+            // Every other one: a long bound can do with few, and a short one with the last.
+            let mut keep = false;
+            self.open.retain(|_| {
+                keep = !keep;
+                keep
+            });
+        }
+        self.open.push(evidence);
+    }
+
+    fn settle(&mut self, positions: &Positions) {
+        let reached = self.open.iter().rposition(|e| positions.has(&e.token));
+        if let Some(at) = reached {
+            self.caught_up_at = self.caught_up_at.max(Some(self.open[at].asked_at));
+            self.reached = self.open[at].moment;
+            self.open.drain(..=at);
+        }
+    }
+}
+
+impl Confirm {
+    pub(super) fn new(
+        positions: Arc<Positions>,
+        nodes: Arc<Nodes>,
+        filter: DatabaseFilter,
+        only: Option<DbName>,
+    ) -> Confirm {
+        let mut list = String::new();
+        for pattern in filter.patterns() {
+            if !list.is_empty() {
+                list.push(',');
+            }
+            token::encode(pattern.as_str(), &mut list);
+        }
+        Confirm {
+            node: positions.node.clone(),
+            positions,
+            nodes,
+            path: path_with_query(PATH, "db", &list),
+            filter,
+            only,
+            or_all: false,
+            last: tokio::sync::Mutex::default(),
+            open: Arc::new(Semaphore::new(OVERLAP as usize)),
+            proof: Mutex::default(),
+        }
+    }
+
+    /// Asks about all databases whenever the primary finds the filter misnamed.
+    pub(super) fn or_all(mut self) -> Confirm {
+        self.path.push_str("&or_all=true");
+        self.or_all = true;
+        self
+    }
+
+    /// Returns the answer to a question that was asked since a moment, and asks one if needed.
+    pub(super) async fn ask(self: &Arc<Self>, since: Instant) -> Option<Evidence> {
+        let mut last = self.last.lock().await;
+        let is_of_use =
+            |last: &&Question| last.asked_at >= since && !matches!(last.answer.peek(), Some(None));
+        let answer = match last.as_ref().filter(is_of_use) {
+            Some(question) => question.answer.clone(),
+            None => {
+                if let Some(Question { asked_at, answer }) = last.clone() {
+                    let _ = tokio::time::timeout_at((asked_at + self.pace()).into(), answer).await;
+                }
+                let permit = self.open.clone().acquire_owned().await.ok()?;
+                let asked_at = Instant::now();
+                let asking = self.clone().find_out(asked_at);
+                let task = tokio::spawn(asking.inspect(move |_| drop(permit)));
+                let answer = task.map(|done| done.ok().flatten()).boxed().shared();
+                last.insert(Question { asked_at, answer }).answer.clone()
+            }
+        };
+        drop(last);
+        answer.await
+    }
+
+    /// Returns how long a question waits for the one before it.
+    fn pace(&self) -> Duration {
+        let round_trip = match self.node.primary() {
+            Primary::At(url) => self.nodes.peer(&url).and_then(|peer| peer.round_trip()),
+            Primary::Here | Primary::Unknown => None,
+        };
+        round_trip.map_or(PATIENCE, |round_trip| round_trip / OVERLAP)
+    }
+
+    async fn find_out(self: Arc<Self>, asked_at: Instant) -> Option<Evidence> {
+        let listed = self.list().await;
+        let evidence = listed.map(|(moment, token)| Evidence {
+            moment,
+            asked_at,
+            token: Arc::new(token),
+        });
+        let mut proof = self.proof.lock();
+        // A later question may have been answered first.
+        if proof.last_asked_at <= Some(asked_at) {
+            proof.last_asked_at = Some(asked_at);
+            match &evidence {
+                Some(evidence) => proof.add(evidence.clone()),
+                None => proof.last = Heard::Silence,
+            }
+            proof.settle(&self.positions);
+        }
+        evidence
+    }
+
+    /// Gets the positions from whichever node is the primary, also if that changes meanwhile.
+    async fn list(&self) -> Option<(Option<Moment>, Token)> {
+        loop {
+            let url = match self.node.primary() {
+                Primary::Here => {
+                    let only = self.only.as_ref();
+                    let own = own(&self.positions, &self.filter, only, self.or_all).await;
+                    return own.map(|(moment, token)| (Some(moment), token));
+                }
+                Primary::At(url) => url,
+                Primary::Unknown => return None,
+            };
+            let peer = self.nodes.peer(&url)?;
+            tokio::select! {
+                listed = tokio::time::timeout(PATIENCE, self.fetch(&peer)) => {
+                    return listed.inspect_err(|_| self.nodes.probe(&peer)).ok()?;
+                }
+                () = replaced(&*self.node, &url) => {}
+            }
+        }
+    }
+
+    /// Whether this node is known to be no older than `bound`.
+    pub(super) fn is_within(&self, bound: Duration, now: Instant) -> bool {
+        let mut proof = self.proof.lock();
+        proof.settle(&self.positions);
+        proof
+            .caught_up_at
+            .is_some_and(|at| now.saturating_duration_since(at) <= bound)
+    }
+
+    /// Returns whether this node is known to have every commit from before a moment.
+    pub(super) fn covers(&self, moment: Moment) -> bool {
+        let mut proof = self.proof.lock();
+        if proof.reached < Some(moment) {
+            proof.settle(&self.positions);
+        }
+        proof.reached >= Some(moment)
+    }
+
+    /// Returns a moment by which the primary had these positions, unless the primary is silent.
+    pub(super) fn moment_after(&self, token: &Token) -> Option<Moment> {
+        let Heard::Answer {
+            evidence,
+            same_since,
+        } = &self.proof.lock().last
+        else {
+            return None;
+        };
+        let is_listed = token
+            .iter()
+            .all(|(db, seen)| (evidence.token.get(db)).is_some_and(|there| !seen.is_after(there)));
+        if is_listed {
+            return *same_since;
+        }
+        // The primary read its clock after it was asked, so that clock is at most here by now.
+        let age = evidence.asked_at.elapsed();
+        Some(evidence.moment?.plus(age + age / DRIFT))
+    }
+
+    /// Returns whether the last question got no answer.
+    pub(super) fn is_primary_silent(&self) -> bool {
+        matches!(self.proof.lock().last, Heard::Silence)
+    }
+
+    async fn fetch(&self, peer: &Arc<Peer>) -> Option<(Option<Moment>, Token)> {
+        let path = self.path.parse().ok()?;
+        let mut tries = 0;
+        let answer = loop {
+            match self.nodes.get(peer, &path).await {
+                Ok(answer) => break answer,
+                // The connection was kept by us alone.
+                Err(SendError::Broken(_)) if tries < TRIES => tries += 1,
+                Err(_) => return None,
+            }
+        };
+        if answer.status() != StatusCode::OK {
+            return None;
+        }
+        let body = read_body(answer, MAX_ANSWER_LEN).await.ok()?;
+        let reply: PositionsReply = serde_json::from_slice(&body).ok()?;
+        let mut token = Token::default();
+        for text in &reply.positions {
+            token.merge(Token::parse(text, None).ok()?);
+        }
+        token.retain(|db, _| self.filter.matches(db) || self.node.may_come(db));
+        Some((reply.moment, token))
+    }
+}
+
+/// Lists this node's positions at a moment after the call, if it is the primary then.
+pub(super) async fn own(
+    positions: &Positions,
+    filter: &DatabaseFilter,
+    only: Option<&DbName>,
+    or_all: bool,
+) -> Option<(Moment, Token)> {
+    if !positions.node.confirm_lease().await {
+        return None;
+    }
+    let epoch = positions.node.leased_epoch()?;
+    let names = || {
+        let found = positions.names(filter, only);
+        match or_all {
+            true => positions.all_if_misnamed(filter, &found).unwrap_or(found),
+            false => found,
+        }
+    };
+    positions.capture(&names()).await;
+    let listed = positions.list(epoch, names);
+    // Afterwards: it was the only primary at the moment of the looks.
+    (positions.node.leased_epoch()? == epoch).then_some(listed)
+}
+
+/// Reads the `db` of a question.
+pub(super) fn parse_filter(list: &str) -> Option<DatabaseFilter> {
+    let patterns = list
+        .split(',')
+        .map(|name| token::decode(name)?.parse().ok());
+    Some(DatabaseFilter::new(patterns.collect::<Option<Vec<_>>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fake::FakeNode;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_bound_goes_by_when_was_asked() {
+        let node = FakeNode::new();
+        node.put("app.db", 1, 1);
+        node.set_primary(Primary::Here);
+        let positions = Positions::new(node.clone());
+        let only: DbName = "app.db".parse().unwrap();
+        let filter = DatabaseFilter::new(vec!["app.db".parse().unwrap()]);
+        let confirm = Arc::new(Confirm::new(
+            positions,
+            Nodes::new(&litefs_net::Dialer::Plain),
+            filter,
+            Some(only),
+        ));
+        let bound = Duration::from_millis(500);
+        assert!(!confirm.is_within(bound, Instant::now()));
+        let before = Instant::now();
+        let evidence = confirm.ask(before).await.unwrap();
+        assert!(confirm.is_within(bound, evidence.asked_at + bound));
+        assert!(!confirm.is_within(bound, evidence.asked_at + bound + Duration::from_millis(1)));
+        // An answer to an older question is none to this one.
+        let again = confirm.ask(before).await.unwrap();
+        assert_eq!(again.asked_at, evidence.asked_at);
+        assert!(confirm.ask(Instant::now()).await.unwrap().asked_at > evidence.asked_at);
+        // Late: what was proved stays so, and ages.
+        let proved = confirm.ask(Instant::now()).await.unwrap().asked_at;
+        let ahead = Evidence {
+            asked_at: proved + bound,
+            moment: None,
+            token: Arc::new(Token::of(
+                "app.db".parse().unwrap(),
+                FakeNode::standing_at(2, 1).into(),
+            )),
+        };
+        for _ in 0..100 {
+            confirm.proof.lock().add(ahead.clone());
+        }
+        assert!(confirm.proof.lock().open.len() <= KEPT);
+        assert!(!confirm.is_within(bound, proved + 2 * bound));
+        assert!(confirm.is_within(3 * bound, proved + 2 * bound));
+        node.put("app.db", 2, 1);
+        assert!(confirm.is_within(bound, proved + 2 * bound));
+        node.set_primary(Primary::Unknown);
+        assert!(confirm.ask(Instant::now()).await.is_none());
+    }
+
+    #[test]
+    fn encoded_lists_of_patterns_parse() {
+        let filter = parse_filter("app.db,t%2C%2A").unwrap();
+        assert!(
+            filter.matches(&"app.db".parse().unwrap()) && filter.matches(&"t,x".parse().unwrap())
+        );
+        assert!(
+            parse_filter("").is_none()
+                && parse_filter("a,,b").is_none()
+                && parse_filter("%").is_none()
+        );
+    }
+}

@@ -1,0 +1,39 @@
+//! Gives litefs/fuzz access to the functions that read headers.
+
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Version};
+
+use super::{caching, cors, forwarded, headers};
+use litefs_traces::Context;
+
+/// Reads the headers of a request, and returns whether the proxy accepts them.
+///
+/// # Panics
+/// If a header of the connection would be passed on, a cookie would not, `Forwarded` would
+/// not end with the client, or `traceparent` would change its meaning.
+#[must_use]
+pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
+    let request = HeaderMap::from_iter(request);
+    let mut passed = request.clone();
+    headers::strip_hop_by_hop(&mut passed);
+    for name in [
+        header::CONNECTION,
+        header::TRANSFER_ENCODING,
+        header::UPGRADE,
+    ] {
+        assert!(!passed.contains_key(name));
+    }
+    assert!(headers::cookies(&passed).eq(headers::cookies(&request)));
+    assert_eq!(passed.get(header::HOST), request.get(header::HOST));
+    forwarded::add_client(&mut passed, [192, 0, 2, 1].into());
+    let elements = forwarded::read(&passed).unwrap_or_default();
+    assert_eq!(elements.last().map(|pairs| &*pairs[0].1), Some("192.0.2.1"));
+    if let Some(context) = Context::take_from(&mut passed) {
+        context.add_to(&mut passed);
+        assert_eq!(Context::take_from(&mut passed), Some(context));
+    }
+    cors::hide_from_program(&mut passed);
+    cors::allow(&request, &mut passed);
+    let _ = caching::is_shared(&request, &passed, 0);
+    headers::fault(Version::HTTP_11, &request, false).is_none()
+}

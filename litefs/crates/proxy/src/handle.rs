@@ -1,0 +1,680 @@
+//! Routes a request to the local program or to another node. A forwarded request goes no further,
+//! except a failed read from the home of its session to the primary.
+//!
+//! ```text
+//! passthrough ─────────────────────────────────────────────▶ program
+//! read ─▶ is this node current enough? ──yes───────────────▶ program
+//!             └─no, and waiting did not help─┐
+//! write ─▶ is this node primary? ──yes───────┼─────────────▶ program
+//!             └─no───────────────────────────┴▶ primary's node ─▶ its program
+//! ```
+//!
+//! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which
+//! a request goes to another node, and `relay` sends it there. `issue` makes the token.
+//!
+//! Invariants:
+//! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
+//!   resends it only if nothing was listening, or if a node marks it as not seen by its program.
+//! - INV-PROXY-2: the position in a response covers everything that the program had committed or
+//!   read when it answered.
+//! - INV-PROXY-3: only the primary lowers a token, and only in an epoch at least as new as the
+//!   token's, or once a majority has confirmed that the token's epoch never began.
+//! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
+//!   it. This holds for any order of arrival.
+
+mod current;
+mod detour;
+mod held;
+mod home;
+mod issue;
+mod relay;
+mod sightings;
+mod start;
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
+
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+use hyper::{Method, Request, Response, StatusCode};
+
+use self::current::Current;
+pub use self::sightings::Sightings;
+use super::answer::{
+    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_primary, outcome_unknown, say,
+};
+use super::body::AnswerBody;
+use super::freshness::Confirm;
+use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
+use super::health::Health;
+use super::hold::Hold;
+use super::inbound::{Detour, Inbound};
+use super::links::{Link, SendError};
+use super::nodes::Nodes;
+use super::port::{Identity, Primary, ProxyNode};
+use super::positions::Positions;
+use super::rules::{self, Class};
+use super::token::Token;
+use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
+use litefs_base::timeouts::TARGET_PATIENCE;
+use litefs_config::{self as config, Consistency, PathPattern, Redirect};
+use litefs_net::as_last;
+use litefs_traces as traces;
+
+/// A shorter wait for a position gets no span.
+const NOTABLE_WAIT: Duration = Duration::from_millis(1);
+const TARGET_PACE: Duration = Duration::from_millis(100);
+/// Tries of a request that breaks off, where it is safe to repeat.
+const SAFE_TRIES: u32 = 3;
+/// The shortest and the longest pause before the primary is tried again, unless another is known.
+const RETRY: Duration = Duration::from_millis(25);
+const LONGEST_RETRY: Duration = Duration::from_millis(500);
+/// How often is looked whether there is one, beside being told.
+const UNKNOWN: Duration = Duration::from_millis(200);
+/// How long a node that was elected holds a forwarded request until it takes writes, and how often
+/// it looks. A refusal would cost the request another round trip.
+const TAKEOVER: Duration = Duration::from_secs(2);
+const TAKEOVER_PACE: Duration = Duration::from_millis(5);
+
+/// The proxy of a node.
+pub(super) struct Proxy {
+    pub(super) config: config::Proxy,
+    node: Arc<dyn ProxyNode>,
+    me: Identity,
+    positions: Arc<Positions>,
+    confirm: Arc<Confirm>,
+    target: Link,
+    nodes: Arc<Nodes>,
+    grpc_target: Link,
+    health: Health,
+    pub(super) requests: requests::Counter,
+    have_programs_started: AtomicBool,
+    /// Whether this node's program has answered a request since the node's start.
+    has_program_answered: AtomicBool,
+    learned: detour::Learned,
+    /// The bytes that responses may still read ahead while they wait for their marks.
+    gate_room: Arc<tokio::sync::Semaphore>,
+    /// A leaf lock.
+    sightings: parking_lot::Mutex<Sightings>,
+    split_session_warning: Once,
+    wrong_name_warning: Once,
+}
+
+/// What became of a request that this node's program should answer.
+enum Local {
+    Answered(Response<Incoming>),
+    /// The program does not answer. The client gets an error, or the primary's response.
+    Failed(Answer),
+    /// This node is not primary any more, and the program has not seen the request.
+    NotPrimary,
+}
+
+/// Why a request goes to this node's program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    Passthrough,
+    /// This node is current enough. The primary could answer too.
+    Current,
+    /// The request's session lives here, and this node is current enough.
+    Home,
+    /// This node is the primary, and has to be so when the request is sent.
+    Primary,
+}
+
+/// What is answered.
+enum Kind {
+    Write {
+        /// The node answers as the home of a session, and need not be the primary.
+        is_at_home: bool,
+    },
+    Read {
+        /// Where this node was when it began.
+        before: Token,
+        /// The client is to find on any node what it saw here.
+        is_followed: bool,
+    },
+}
+
+impl Proxy {
+    pub(super) fn new(
+        config: config::Proxy,
+        positions: Arc<Positions>,
+        nodes: Arc<Nodes>,
+    ) -> Proxy {
+        Proxy {
+            node: positions.node.clone(),
+            me: positions.node.identity(),
+            gate_room: Arc::new(tokio::sync::Semaphore::new(positions.node.gate_len())),
+            confirm: Arc::new(
+                Confirm::new(
+                    positions.clone(),
+                    nodes.clone(),
+                    config.databases.clone(),
+                    config.only.clone(),
+                )
+                .or_all(),
+            ),
+            config,
+            positions,
+            target: Link::to_target(),
+            nodes,
+            grpc_target: Link::to_grpc_target(),
+            health: Health::default(),
+            requests: requests::Counter::default(),
+            have_programs_started: AtomicBool::new(false),
+            has_program_answered: AtomicBool::new(false),
+            learned: detour::Learned::default(),
+            sightings: parking_lot::Mutex::default(),
+            split_session_warning: Once::new(),
+            wrong_name_warning: Once::new(),
+        }
+    }
+
+    /// Asks the primary where it is, if it is another node. Returns false if none answers.
+    pub(super) async fn look_at_primary(&self) -> bool {
+        self.node.primary() == Primary::Here || self.confirm.ask(Instant::now()).await.is_some()
+    }
+
+    /// Answers a client.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        client: IpAddr,
+    ) -> Answer {
+        let inbound = Inbound::from_client(request, client, self.config.timeouts.read);
+        let mut inbound = match inbound {
+            Ok(inbound) => inbound,
+            Err(answer) => return as_last(*answer),
+        };
+        let (method, path, started) = (
+            inbound.method.clone(),
+            inbound.path.clone(),
+            inbound.started,
+        );
+        let passthrough = match self.config.is_primary_only {
+            true => &[][..],
+            false => &self.config.routing.passthrough,
+        };
+        let class = self.classify(&mut inbound, passthrough);
+        let running = (class != Class::Health).then(|| {
+            self.requests.note_client();
+            spans::begin(&mut inbound);
+            self.requests.run(inbound.is_endless())
+        });
+        let mut answer = match class {
+            Class::Passthrough => self.pass_through(&mut inbound).await,
+            Class::Health => {
+                let (node, query) = (&*self.node, path.query());
+                (self
+                    .health
+                    .answer(&self.config, node, self.progress(), query))
+                .await
+            }
+            Class::Read | Class::Write => match self.wishes(&mut inbound).await {
+                Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
+                Ok((token, level)) => self.read(&mut inbound, token, level).await,
+                Err(answer) => *answer,
+            },
+        };
+        self.forget_home(&inbound, class == Class::Write, &mut answer);
+        if self.config.debug {
+            tracing::info!(
+                %method, path = path.path(), ?class, status = answer.status().as_u16(),
+                elapsed_us = started.elapsed().as_micros(), "proxied"
+            );
+        }
+        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if !inbound.is_http2 && !is_upgrade && self.node.is_draining() {
+            // A balancer of connections can send the client elsewhere only with a new connection.
+            answer = as_last(answer);
+        }
+        self.deliver(
+            &mut inbound,
+            answer.map(|body| body.counted(running.flatten())),
+        )
+    }
+
+    /// Answers a node, if this one is the primary or the home of the session.
+    pub(super) async fn serve_for_node(&self, request: Request<Incoming>) -> Answer {
+        let (mut inbound, cluster) = match Inbound::from_node(request, self.config.timeouts.read) {
+            Ok(inbound) => inbound,
+            Err(answer) => return as_last(*answer),
+        };
+        if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
+            return Refusal::OtherCluster.answer();
+        }
+        spans::begin(&mut inbound);
+        let running = self.requests.run(inbound.is_endless());
+        let (token, level) = match self.wishes(&mut inbound).await {
+            Ok(wishes) => wishes,
+            Err(answer) => return *answer,
+        };
+        let class = self.classify(&mut inbound, &[]);
+        while self.node.primary() != Primary::Here
+            && self.node.is_taking_over()
+            && inbound.started.elapsed() < TAKEOVER
+        {
+            tokio::time::sleep(TAKEOVER_PACE).await;
+        }
+        let deadline = Instant::now() + self.config.timeouts.wait;
+        let is_for_home = inbound.detour == Some(Detour::Home) && self.is_home(&inbound);
+        // The sessions of a draining node move to the primary, as they would after its stop.
+        let answer = match is_for_home && !self.node.is_draining() {
+            true => {
+                self.answer_at_home(&mut inbound, &token, class, level)
+                    .await
+            }
+            false => (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await,
+        };
+        let answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
+        let answer = answer.map(|body| body.counted(running));
+        match inbound.is_grpc {
+            true => self.deliver(&mut inbound, grpc::pack(answer)),
+            false => self.deliver(&mut inbound, answer),
+        }
+    }
+
+    fn classify(&self, inbound: &mut Inbound, passthrough: &[PathPattern]) -> Class {
+        let (method, path) = (&inbound.method, &inbound.path);
+        let class = match rules::classify(
+            method,
+            path.path(),
+            passthrough,
+            &self.config.routing.always_forward,
+        ) {
+            Class::Read if sessions::is_paired(path, &inbound.headers) => Class::Write,
+            class => class,
+        };
+        inbound.is_always_forwarded = rules::may_write(method, class);
+        class
+    }
+
+    /// Completes any response, the program's or the proxy's own.
+    fn deliver(&self, inbound: &mut Inbound, mut answer: Answer) -> Answer {
+        spans::note_status(&mut inbound.span, answer.status());
+        cors::allow(&inbound.headers, answer.headers_mut());
+        self.sign(&mut answer);
+        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if !inbound.body.is_done() && !inbound.is_http2 && !is_upgrade {
+            // hyper closes a connection with an unread body. A next request on it would be lost.
+            answer = as_last(answer);
+        }
+        let started = inbound.started;
+        match self.config.timeouts.write {
+            None => answer,
+            Some(timeout) => answer.map(|body| body.until(Some((started + timeout).into()))),
+        }
+    }
+
+    /// Names this node in a response that it served, if the operator wants that.
+    fn sign(&self, answer: &mut Answer) {
+        if !self.config.shows_served_by || answer.extensions().get::<Relayed>().is_some() {
+            return;
+        }
+        for (name, text) in [
+            (headers::NODE, &self.me.hostname),
+            (headers::REGION, &self.me.region),
+        ] {
+            if let Some(value) = HeaderValue::try_from(text)
+                .ok()
+                .filter(|value| !value.is_empty())
+            {
+                answer.headers_mut().insert(name, value);
+            }
+        }
+    }
+
+    /// What the client has seen, and what it wants to be promised.
+    async fn wishes(&self, inbound: &mut Inbound) -> Result<(Token, Consistency), Box<Answer>> {
+        let only = self.config.only.as_ref();
+        let mut token = Token::default();
+        // A cookie is a browser's, whose user cannot help what is in it.
+        for (_, text) in cookies::tokens(&inbound.headers) {
+            if let Ok(seen) = Token::parse(text, only) {
+                token.merge(seen);
+            }
+        }
+        for value in inbound.headers.get_all(POSITION) {
+            let text = value.to_str().unwrap_or("?");
+            match Token::parse(text, only) {
+                Ok(seen) => token.merge(seen),
+                Err(error) => {
+                    return Err(Box::new(bad_request(&format!("Litefs-Position: {error}"))));
+                }
+            }
+        }
+        // Databases that are no business of this proxy's can make nobody wait.
+        token.retain(|db, _| match only {
+            Some(only) => db == only,
+            None => self.config.databases.matches(db),
+        });
+        let level = match inbound.headers.get(CONSISTENCY) {
+            Some(value) => match value.to_str().unwrap_or("?").trim().parse() {
+                Ok(level) => level,
+                Err(error) => {
+                    let error = format!("Litefs-Consistency: {error}");
+                    return Err(Box::new(bad_request(&error)));
+                }
+            },
+            // Preflights and the checks of balancers must not depend on a primary.
+            None if inbound.method == Method::OPTIONS => Consistency::Eventual,
+            None => headers::cookie(&inbound.headers, CONSISTENCY_COOKIE)
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(self.config.consistency),
+        };
+        Ok((self.without_other_clusters(token).await, level))
+    }
+
+    async fn pass_through(&self, inbound: &mut Inbound) -> Answer {
+        if inbound.is_safe()
+            && let Some(answer) = self.answer_while_starting(inbound).await
+        {
+            return answer;
+        }
+        match self.to_target(inbound, Reason::Passthrough).await {
+            Local::Answered(answer) => upgrade::pass(inbound, answer, None),
+            Local::Failed(answer) => answer,
+            Local::NotPrimary => no_primary(false),
+        }
+    }
+
+    async fn read(&self, inbound: &mut Inbound, token: Token, level: Consistency) -> Answer {
+        let class = Class::Read;
+        if self.config.is_primary_only {
+            return self.forward(inbound, token, class, level).await;
+        }
+        if let Some(answer) = self.first_answer(inbound).await {
+            return answer;
+        }
+        if let Some(answer) = self.answer_while_starting(inbound).await {
+            return answer;
+        }
+        if let Some(answer) = self.answer_while_stale(inbound, level).await {
+            return answer;
+        }
+        loop {
+            let span = (inbound.span).child("wait for position", traces::Kind::Internal);
+            let current = self.make_current(inbound.started, &token, level).await;
+            span.end_if_longer(NOTABLE_WAIT);
+            let leased_epoch = match current {
+                Current::Yes => None,
+                Current::InEpoch(epoch) => Some(epoch),
+                Current::No => return self.forward(inbound, token, class, level).await,
+            };
+            if let Some(answer) = self
+                .answer(inbound, &token, class, level, leased_epoch)
+                .await
+            {
+                return answer;
+            }
+            if self.is_over(inbound) || !inbound.body.is_whole() {
+                return no_primary(true);
+            }
+        }
+    }
+
+    async fn write(&self, inbound: &mut Inbound, token: Token) -> Answer {
+        let (class, level) = (Class::Write, Consistency::Session);
+        let at_home = match self.home(inbound).filter(|_| self.me.forwards_writes) {
+            Some(home) if home != self.me.id => self.detour_home(inbound, home).await,
+            Some(_) if self.is_home(inbound) => {
+                self.answer_at_home(inbound, &token, class, level).await
+            }
+            _ => None,
+        };
+        match at_home {
+            Some(answer) => answer,
+            None => self.forward(inbound, token, class, level).await,
+        }
+    }
+
+    fn is_over(&self, inbound: &Inbound) -> bool {
+        inbound.started.elapsed()
+            >= self.config.timeouts.primary_redirect + self.config.timeouts.wait
+    }
+
+    /// Has the primary answer, whoever that is.
+    async fn forward(
+        &self,
+        inbound: &mut Inbound,
+        token: Token,
+        class: Class,
+        level: Consistency,
+    ) -> Answer {
+        let is_behind = class == Class::Read && !self.config.is_primary_only;
+        let deadline = Instant::now() + self.config.timeouts.primary_redirect;
+        loop {
+            let (changed, began) = (self.node.primary_changed(), Instant::now());
+            match self.node.primary() {
+                Primary::Here => {
+                    let answer = self
+                        .answer_as_primary(inbound, &token, class, level, deadline)
+                        .await;
+                    if let Some(answer) = answer {
+                        return answer;
+                    }
+                }
+                Primary::At(_) if self.config.redirect == Redirect::FlyReplay => {
+                    if let Some(answer) = self.replay() {
+                        return answer;
+                    }
+                }
+                Primary::At(url) => match self.to_node(inbound, &url, None).await {
+                    Ok(answer) => return answer,
+                    Err(why) => tracing::debug!(%url, why, "the primary is tried again"),
+                },
+                Primary::Unknown => {}
+            }
+            let now = Instant::now();
+            if now >= deadline {
+                return no_primary(is_behind);
+            }
+            if !inbound.body.is_whole() {
+                return body_lost();
+            }
+            let pause = match self.node.primary() {
+                // A handoff that came to nothing is told to nobody.
+                Primary::Unknown => UNKNOWN.min(deadline - now),
+                // A request on its way to a far node that refuses it misses the next primary.
+                _ => (now - began)
+                    .clamp(RETRY, LONGEST_RETRY)
+                    .min(deadline - now),
+            };
+            let _ = tokio::time::timeout(pause, changed).await;
+        }
+    }
+
+    /// Has this node's program answer as the primary's. Nothing if this node is not the primary, or
+    /// has no right to answer a read by then.
+    async fn answer_as_primary(
+        &self,
+        inbound: &mut Inbound,
+        token: &Token,
+        class: Class,
+        level: Consistency,
+        deadline: Instant,
+    ) -> Option<Answer> {
+        let leased_epoch = match class {
+            Class::Read => {
+                let lead = self.lead(token, level);
+                Some(
+                    tokio::time::timeout_at(deadline.into(), lead)
+                        .await
+                        .ok()??,
+                )
+            }
+            _ => None,
+        };
+        self.answer(inbound, token, class, level, leased_epoch)
+            .await
+    }
+
+    /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
+    /// read's epoch is over: another may have been primary when the program looked.
+    async fn answer(
+        &self,
+        inbound: &mut Inbound,
+        token: &Token,
+        class: Class,
+        level: Consistency,
+        leased_epoch: Option<u64>,
+    ) -> Option<Answer> {
+        let kind = self.kind(class, level, token);
+        let reason = match class == Class::Write || leased_epoch.is_some() {
+            true => Reason::Primary,
+            false => Reason::Current,
+        };
+        let commit_count = self.node.commit_count();
+        match self.to_target(inbound, reason).await {
+            Local::NotPrimary => None,
+            Local::Answered(_)
+                if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch =>
+            {
+                None
+            }
+            Local::Answered(mut answer) => {
+                if reason == Reason::Current && self.node.leased_epoch().is_none() {
+                    if let Some(second) = self.second_answer(inbound, &answer, commit_count).await {
+                        return Some(second);
+                    }
+                    // A session that began elsewhere does not move here when its cookie is renewed.
+                    if self.sets_session(answer.headers())
+                        && (!self.has_session(inbound) || self.is_home(inbound))
+                        && self.config.redirect == Redirect::Forward
+                    {
+                        sessions::set_home(answer.headers_mut(), Some(self.me.id));
+                    }
+                }
+                Some(self.finish(inbound, answer, token, kind).await)
+            }
+            Local::Failed(answer) => Some(answer),
+        }
+    }
+
+    fn replay(&self) -> Option<Answer> {
+        let instance = self.node.primary_hostname()?;
+        let value = HeaderValue::try_from(format!("instance={instance}")).ok()?;
+        let mut answer = Response::new(AnswerBody::ours(""));
+        answer.headers_mut().insert("fly-replay", value);
+        Some(answer)
+    }
+
+    /// Hands a request to this node's program.
+    async fn to_target(&self, inbound: &mut Inbound, reason: Reason) -> Local {
+        let link = match inbound.is_grpc {
+            true => &self.grpc_target,
+            false => &self.target,
+        };
+        let target = self.config.target.authority();
+        let deadline = Instant::now() + TARGET_PATIENCE;
+        let is_write =
+            matches!(reason, Reason::Primary | Reason::Home) && !inbound.method.is_safe();
+        let commit_count = self.node.commit_count();
+        let mut broken = 0;
+        loop {
+            let in_flight = self.node.begin_request(is_write);
+            if reason == Reason::Primary
+                && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
+            {
+                return Local::NotPrimary;
+            }
+            let history = self.note_history(inbound);
+            let sent = match self.node.is_program_outdated() {
+                true => Err(SendError::Refused(
+                    "it restarts after a failover".to_owned(),
+                )),
+                false => spans::ask_program(link, inbound, target).await,
+            };
+            let error = match sent {
+                Ok(mut answer) => {
+                    if reason != Reason::Passthrough {
+                        let (node, room) = (self.node.clone(), self.gate_room.clone());
+                        answer.extensions_mut().insert(Hold {
+                            node,
+                            history,
+                            asked_at: inbound.started,
+                            room,
+                        });
+                    }
+                    self.has_program_answered.store(true, Ordering::Relaxed);
+                    // Only nodes say so.
+                    answer.headers_mut().remove(headers::REFUSED);
+                    if let Some(in_flight) = in_flight {
+                        answer.extensions_mut().insert(in_flight);
+                    }
+                    return Local::Answered(answer);
+                }
+                Err(error) => error,
+            };
+            match &error {
+                SendError::Refused(_) if inbound.detour.is_some() => {
+                    return Local::Failed(Refusal::NoProgram.answer());
+                }
+                SendError::Refused(_) if Instant::now() < deadline => {
+                    // A page that the primary served needs its static files too.
+                    let is_early_passthrough = reason == Reason::Passthrough
+                        && inbound.is_safe()
+                        && !self.has_program_answered.load(Ordering::Relaxed);
+                    if (reason == Reason::Current || is_early_passthrough)
+                        && let Some(answer) = self.detour(inbound).await
+                    {
+                        return Local::Failed(answer);
+                    }
+                    tokio::time::sleep(TARGET_PACE).await;
+                }
+                SendError::Refused(why) | SendError::Connect(why) => {
+                    return Local::Failed(say(
+                        StatusCode::BAD_GATEWAY,
+                        &format!(
+                            "the program at {target} cannot be reached ({why}); nothing of this request was done"
+                        ),
+                        "check that it runs, and listens at proxy.target",
+                    ));
+                }
+                SendError::Broken(why) => {
+                    if let Some(fault) = inbound.body.fault() {
+                        return Local::Failed(bad_body(fault));
+                    }
+                    broken += 1;
+                    // On the primary, the commits of other requests would rule out every retry.
+                    let may_have_written = self.node.leased_epoch().is_none()
+                        && self.node.commit_count() != commit_count;
+                    if !inbound.is_safe()
+                        || may_have_written
+                        || broken >= SAFE_TRIES
+                        || !inbound.body.is_whole()
+                    {
+                        return Local::Failed(outcome_unknown("the program", why));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Where this node is, as far as it concerns a client.
+    fn here(&self, caller: &Token) -> Token {
+        let mut names = self
+            .positions
+            .names(&self.config.databases, self.config.only.as_ref());
+        if self.config.only.is_none() {
+            for (db, _) in caller.iter() {
+                if !names.contains(db) {
+                    names.push(db.clone());
+                }
+            }
+        }
+        self.positions.token(&names)
+    }
+
+    fn kind(&self, class: Class, level: Consistency, caller: &Token) -> Kind {
+        match class {
+            Class::Write => Kind::Write { is_at_home: false },
+            _ => Kind::Read {
+                before: self.here(caller),
+                is_followed: level != Consistency::Eventual,
+            },
+        }
+    }
+}

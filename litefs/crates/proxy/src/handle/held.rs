@@ -1,0 +1,82 @@
+//! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+
+use super::Proxy;
+use crate::answer::{Answer, say};
+use crate::headers::HISTORY;
+use crate::hold::{Held, Hold};
+use crate::inbound::Inbound;
+use crate::port::Confirming;
+use litefs_traces::Kind;
+
+/// The body of a response, and the mark for which its head waits.
+pub(super) struct HeldAnswer {
+    body: Box<Held<Incoming>>,
+    head: Option<Confirming>,
+}
+
+impl HeldAnswer {
+    /// Takes the body out of a response of the program, and marks its head.
+    pub(super) async fn mark(answer: &mut Answer) -> Option<HeldAnswer> {
+        let hold = answer.extensions_mut().remove::<Hold>()?;
+        let mut body = answer.body_mut().hold(hold);
+        let head = body.mark_head().await;
+        Some(HeldAnswer { body, head })
+    }
+}
+
+impl Proxy {
+    /// Returns the history number, and passes it to the program for `/v1/wait`. It does so with
+    /// every durability, because the request may create the first gated database.
+    pub(super) fn note_history(&self, inbound: &mut Inbound) -> u64 {
+        let history = self.node.history();
+        inbound.headers.insert(HISTORY, HeaderValue::from(history));
+        history
+    }
+
+    /// Returns the program's response once it may leave, or else another one.
+    pub(super) async fn release(
+        &self,
+        inbound: &mut Inbound,
+        mut answer: Answer,
+        held: Option<HeldAnswer>,
+    ) -> Answer {
+        let Some(HeldAnswer { mut body, head }) = held else {
+            return answer;
+        };
+        if let Some(head) = head {
+            let mut span = inbound.span.child("wait for majority", Kind::Internal);
+            if !body.wait_for_head(head).await {
+                span.fail("not confirmed");
+                // The client's connection is spent on the first upgrade.
+                inbound.had_detour |= answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+                drop((span, answer, body));
+                return self.answer_for_unconfirmed(inbound).await;
+            }
+        }
+        answer.body_mut().release(body);
+        answer
+    }
+
+    async fn answer_for_unconfirmed(&self, inbound: &mut Inbound) -> Answer {
+        if !inbound.is_safe() {
+            // INV-PROXY-1
+            return say(
+                StatusCode::BAD_GATEWAY,
+                "no majority has confirmed the commits that this request made or saw: whether it \
+                 was done is not known",
+                "check whether it was done before you send it again",
+            );
+        }
+        self.detour(inbound).await.unwrap_or_else(|| {
+            say(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no majority has confirmed the commits that this request saw",
+                "send it again in a moment; see `litefs status` if it lasts",
+            )
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Serves a session on the replica where it began, and moves it to the primary when it has to write
+//! and the replica cannot.
+
+use hyper::StatusCode;
+
+use super::current::Current;
+use super::{Kind, Local, Proxy, Reason};
+use crate::answer::Answer;
+use crate::inbound::Inbound;
+use crate::rules::Class;
+use crate::sessions;
+use crate::token::Token;
+use litefs_config::{Consistency, Redirect};
+
+impl Proxy {
+    /// Returns the replica on which the session of a request began.
+    pub(super) fn home(&self, inbound: &Inbound) -> Option<u64> {
+        let is_used = self.config.redirect == Redirect::Forward && !self.config.is_primary_only;
+        sessions::home(&inbound.headers).filter(|_| is_used && self.has_session(inbound))
+    }
+
+    /// Returns whether this node is a replica on which the session of a request began.
+    pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
+        self.home(inbound) == Some(self.me.id) && self.node.leased_epoch().is_none()
+    }
+
+    /// Has this replica's program answer a request of its own session. Returns nothing if the node
+    /// is too far behind, or cannot write.
+    pub(super) async fn answer_at_home(
+        &self,
+        inbound: &mut Inbound,
+        token: &Token,
+        class: Class,
+        level: Consistency,
+    ) -> Option<Answer> {
+        let is_write = class == Class::Write;
+        if is_write && !self.me.forwards_writes
+            || !matches!(
+                self.make_current(inbound.started, token, level).await,
+                Current::Yes
+            )
+        {
+            return None;
+        }
+        let kind = match is_write {
+            true => Kind::Write { is_at_home: true },
+            false => self.kind(class, level, token),
+        };
+        let commit_count = self.node.commit_count();
+        let mut answer = match self.to_target(inbound, Reason::Home).await {
+            Local::Answered(answer) => answer,
+            Local::Failed(answer) => return Some(answer),
+            Local::NotPrimary => return None,
+        };
+        // Only this node knows whether its program committed, so it asks the primary itself.
+        if !is_write && let Some(second) = self.second_answer(inbound, &answer, commit_count).await
+        {
+            return Some(second);
+        }
+        if is_write || self.sets_session(answer.headers()) {
+            sessions::set_home(answer.headers_mut(), Some(self.me.id));
+        }
+        Some(self.finish(inbound, answer, token, kind).await)
+    }
+
+    /// Takes the cookie of a home away once the session has moved to the primary: it got a write,
+    /// failed as a write on a replica does, or began anew there.
+    pub(super) fn forget_home(&self, inbound: &Inbound, is_write: bool, answer: &mut Answer) {
+        let has_moved = match answer.status() {
+            StatusCode::INTERNAL_SERVER_ERROR => !self.me.forwards_writes,
+            status => is_write && !status.is_server_error(),
+        };
+        if sessions::home(&inbound.headers).is_some()
+            && (has_moved || self.sets_session(answer.headers()))
+            && !sessions::sets_home(answer.headers())
+        {
+            sessions::set_home(answer.headers_mut(), None);
+        }
+    }
+}

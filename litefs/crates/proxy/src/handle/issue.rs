@@ -1,0 +1,150 @@
+//! Issues the token that goes out with a response.
+//!
+//! INV-PROXY-6: a token that leaves out a position for lack of room has a moment that covers it.
+
+use hyper::Response;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+
+use super::held::HeldAnswer;
+use super::{Kind, Proxy};
+use crate::answer::Answer;
+use crate::headers::POSITION;
+use crate::inbound::Inbound;
+use crate::moment::Moment;
+use crate::token::{ISSUED_LEN, Token};
+use crate::{caching, cookies, upgrade};
+use litefs_base::DbName;
+
+impl Proxy {
+    /// Gives the client the position with which this node answered (INV-PROXY-2).
+    pub(super) async fn finish(
+        &self,
+        inbound: &mut Inbound,
+        answer: Response<Incoming>,
+        caller: &Token,
+        kind: Kind,
+    ) -> Answer {
+        self.note_socket(inbound, answer.status());
+        let is_write = matches!(kind, Kind::Write { .. });
+        let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
+        let now_ms = litefs_base::clock::wall_ms();
+        let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
+        let as_primary = (is_write && !is_at_home).then(|| self.node.clone());
+        let mut answer = upgrade::pass(inbound, answer, as_primary);
+        let held = HeldAnswer::mark(&mut answer).await;
+        if !is_shared {
+            // Before the wait: a later position would make the client's next read wait longer.
+            self.add_token(inbound, &mut answer, caller, kind).await;
+        }
+        self.release(inbound, answer, held).await
+    }
+
+    async fn add_token(
+        &self,
+        inbound: &mut Inbound,
+        answer: &mut Answer,
+        caller: &Token,
+        kind: Kind,
+    ) {
+        let is_write = matches!(kind, Kind::Write { .. });
+        let leased_epoch = self.node.leased_epoch();
+        let mut is_misnamed = false;
+        // A replica's program that gets a write has borrowed the database.
+        if leased_epoch.is_some() || is_write {
+            let (filter, only) = (&self.config.databases, self.config.only.as_ref());
+            let mut names = self.positions.names(filter, only);
+            if is_write && let Some(all) = self.positions.all_if_misnamed(filter, &names) {
+                self.warn_of_wrong_name(&all);
+                (names, is_misnamed) = (all, true);
+            }
+            names.retain(|db| !self.node.is_gated(db));
+            self.positions.capture(&names).await;
+        }
+        let here = self.here(caller);
+        let mut token = self.advanced(caller, &here, leased_epoch);
+        if is_misnamed {
+            token.rest = token.rest.max(leased_epoch.map(Moment::now));
+        }
+        let token = self.shortened(token, is_write);
+        let token = token.as_ref().unwrap_or(caller);
+        let needs_cookie = match &kind {
+            Kind::Write { .. } => true,
+            Kind::Read {
+                before,
+                is_followed,
+            } => (*is_followed || *before != here) && token != caller,
+        };
+
+        let text = token.to_text();
+        if needs_cookie {
+            cookies::replace(
+                &inbound.headers,
+                answer.headers_mut(),
+                token,
+                &text,
+                is_write,
+            );
+        }
+        if (1..=ISSUED_LEN).contains(&text.len())
+            && let Ok(value) = HeaderValue::try_from(text)
+        {
+            answer.headers_mut().insert(POSITION, value);
+        }
+    }
+
+    /// Combines what the client had seen with the positions of this node.
+    fn advanced(&self, caller: &Token, here: &Token, leased_epoch: Option<u64>) -> Token {
+        let mut token = caller.clone();
+        for (db, seen) in here.iter() {
+            let epoch = caller.get(db).and_then(|seen| seen.epoch);
+            match leased_epoch.is_some() && epoch <= leased_epoch {
+                true => token.set(db.clone(), *seen), // INV-PROXY-3
+                false => token.advance(db.clone(), *seen),
+            }
+        }
+        if let Some(epoch) = leased_epoch {
+            // A position that the primary does not have belongs to diverged transactions.
+            token.retain(|db, seen| self.positions.has_one(db, seen) || seen.epoch > leased_epoch);
+            if let Some(rest) = token.rest.as_mut().filter(|rest| rest.epoch == epoch) {
+                *rest = Moment::now(epoch).min(*rest);
+            }
+        }
+        token
+    }
+
+    /// Makes a token short enough to issue. Returns nothing for a read that would need a moment
+    /// while no primary answers: no node could serve the client's next read.
+    fn shortened(&self, mut token: Token, is_write: bool) -> Option<Token> {
+        let left_out = self.positions.shorten(&mut token);
+        if left_out.is_empty() {
+            return Some(token);
+        }
+        let moment = match self.node.leased_epoch() {
+            Some(epoch) => Some(Moment::now(epoch)),
+            None => self.confirm.moment_after(&left_out),
+        };
+        let moment = match moment {
+            Some(moment) if !left_out.is_newer_than(moment.epoch) => moment,
+            None if !is_write => return None,
+            _ => {
+                let epochs = left_out.iter().filter_map(|(_, seen)| seen.epoch);
+                Moment::end_of(epochs.max().unwrap_or_default())
+            }
+        };
+        token.rest = token.rest.max(Some(moment));
+        Some(token)
+    }
+
+    fn warn_of_wrong_name(&self, all: &[DbName]) {
+        self.wrong_name_warning.call_once(|| {
+            let some: Vec<&str> = all.iter().take(10).map(DbName::as_str).collect();
+            tracing::warn!(
+                named = %self.config.databases,
+                found = some.join(", "),
+                "proxy.db names a database that does not exist, so reads after a write wait for \
+                 all databases; write the file's own name in the mount, not that of a link"
+            );
+        });
+    }
+}

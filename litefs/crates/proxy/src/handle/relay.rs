@@ -1,0 +1,162 @@
+//! Sends a request to another node's program, and decides how long its response is waited for.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use hyper_util::client::legacy::connect::capture_connection;
+
+use super::Proxy;
+use crate::answer::{Answer, Refusal, Relayed, bad_body, outcome_unknown, say};
+use crate::inbound::{Detour, Inbound};
+use crate::links::SendError;
+use crate::peer::Peer;
+use crate::port::replaced;
+use crate::{grpc, spans, upgrade};
+use litefs_traces::Kind;
+
+/// A request that has waited so long has its node probed. The pauses double up to the second value.
+const FIRST_PROBE: Duration = Duration::from_millis(500);
+const RAREST_PROBE: Duration = Duration::from_secs(30);
+/// How long a former primary has for a response before a safe request goes to the next one. It is
+/// probed at this pace while it has other requests.
+const LAST_WORDS: Duration = Duration::from_millis(500);
+/// How often a request looks at the result of a probe.
+const LOOK: Duration = Duration::from_millis(50);
+
+impl Proxy {
+    /// Sends a request to the node that should be the primary, or on a detour. An error is a reason to try again:
+    /// its program has not seen the request, or may see it twice.
+    pub(super) async fn to_node(
+        &self,
+        inbound: &mut Inbound,
+        url: &str,
+        detour: Option<Detour>,
+    ) -> Result<Answer, String> {
+        // A new node learns the id from its stream.
+        let cluster = self
+            .node
+            .cluster_id()
+            .ok_or("this node has no cluster yet")?;
+        let peer = self.nodes.peer(url).ok_or("its address is not a URL")?;
+        if peer.is_silent() {
+            // A request that is held back can still go to the next primary.
+            self.nodes.probe(&peer);
+            return Err("it does not respond".to_owned());
+        }
+        let route = self.nodes.choose(&peer, inbound);
+        let is_trunk = route.is_trunk();
+        let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_trunk);
+        let mut span = inbound.span.child("forward", Kind::Client);
+        span.text("server.address", peer.authority.host());
+        span.add_to(request.headers_mut());
+        let connection = capture_connection(&mut request);
+        let has_left = || is_trunk || connection.connection_metadata().is_some();
+        let sent = tokio::select! {
+            biased;
+            sent = route.send(request) => sent,
+            () = self.silence(&peer), if detour.is_some() => Err(match has_left() {
+                true => SendError::Broken("it does not respond".to_owned()),
+                false => SendError::Connect("it does not respond".to_owned()),
+            }),
+            error = self.give_up(url, &peer, inbound.is_safe(), has_left), if detour != Some(Detour::Home) => Err(error),
+        };
+        spans::note_outcome(&mut span, &sent);
+        let answer = match sent {
+            Ok(answer) => answer,
+            Err(SendError::Broken(why)) => {
+                if let Some(fault) = inbound.body.fault() {
+                    return Ok(bad_body(fault));
+                }
+                return match self.may_repeat(inbound, detour) && inbound.body.is_whole() {
+                    true => Err(why),
+                    false => Ok(outcome_unknown(
+                        if detour.is_some() { url } else { "the primary" },
+                        &why,
+                    )),
+                };
+            }
+            Err(error) => return Err(error.why().to_owned()),
+        };
+        match Refusal::of(&answer) {
+            None => {
+                self.warn_of_split_session(inbound, answer.status());
+                let mut answer = grpc::unpack(upgrade::pass(inbound, answer, None));
+                answer.extensions_mut().insert(Relayed);
+                Ok(answer)
+            }
+            Some(Refusal::NoProgram) => Err("its program does not listen".to_owned()),
+            Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
+            Some(Refusal::NoProxy) => Ok(say(
+                StatusCode::BAD_GATEWAY,
+                &format!(
+                    "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
+                    self.node.primary_hostname().as_deref().unwrap_or(url)
+                ),
+                "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
+            )),
+            Some(Refusal::OtherCluster) => Ok(say(
+                StatusCode::BAD_GATEWAY,
+                &format!("the node at {url} belongs to another cluster"),
+                "check lease.advertise-url of all nodes",
+            )),
+        }
+    }
+
+    /// Returns whether a request may go elsewhere after another node's program may have run it.
+    /// With write forwarding, a home may have committed (INV-PROXY-7).
+    pub(super) fn may_repeat(&self, inbound: &Inbound, detour: Option<Detour>) -> bool {
+        inbound.is_safe() && !(detour == Some(Detour::Home) && self.me.forwards_writes)
+    }
+
+    /// Ends once a response is not worth waiting for: another node is the primary, and this one is
+    /// silent or the request can go there instead. The probes begin before that, so that the
+    /// verdict is ready when the next primary is.
+    async fn give_up(
+        &self,
+        url: &str,
+        peer: &Arc<Peer>,
+        is_safe: bool,
+        has_left: impl Fn() -> bool,
+    ) -> SendError {
+        tokio::select! {
+            () = replaced(&*self.node, url) => {}
+            () = self.keep_probing(peer) => {}
+        }
+        if !has_left() {
+            return SendError::Connect("another node is the primary now".to_owned());
+        }
+        let (since, mut probe_at) = (Instant::now(), Instant::now());
+        while !(peer.is_silent() || is_safe && since.elapsed() >= LAST_WORDS) {
+            if probe_at <= Instant::now() {
+                self.nodes.probe(peer);
+                probe_at = Instant::now() + LAST_WORDS;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        SendError::Broken("another node is primary now, and it does not answer".to_owned())
+    }
+
+    /// Never ends.
+    async fn keep_probing(&self, peer: &Arc<Peer>) {
+        let mut pause = FIRST_PROBE;
+        loop {
+            tokio::time::sleep(pause).await;
+            self.nodes.probe(peer);
+            pause = (2 * pause).min(RAREST_PROBE);
+        }
+    }
+
+    /// Ends once a node is silent.
+    async fn silence(&self, peer: &Arc<Peer>) {
+        let looking = async {
+            while !peer.is_silent() {
+                tokio::time::sleep(FIRST_PROBE).await;
+            }
+        };
+        tokio::select! {
+            () = looking => {}
+            () = self.keep_probing(peer) => {}
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Has the primary answer reads while this node cannot: it is starting, far behind, or ill.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use super::{Proxy, RETRY};
+use crate::answer::{Answer, body_lost, still_starting};
+use crate::health::Progress;
+use crate::inbound::Inbound;
+use crate::port::Primary;
+use litefs_config::{Consistency, Redirect};
+
+impl Proxy {
+    /// Learns that the node's programs start, whether it has caught up or not.
+    pub(crate) fn programs_start(&self) {
+        self.have_programs_started.store(true, Ordering::Release);
+    }
+
+    /// Returns the text of the health check.
+    pub(crate) async fn health_text(&self) -> String {
+        let state = self
+            .health
+            .state(&self.config, &*self.node, self.progress());
+        state.await.1
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        Progress {
+            have_programs_started: self.have_programs_started.load(Ordering::Acquire),
+            can_forward: matches!(self.node.primary(), Primary::At(_))
+                && self.node.cluster_id().is_some()
+                && !self.confirm.is_primary_silent(),
+        }
+    }
+
+    /// Has the primary answer until this node has databases for its program. Returns nothing from
+    /// then on, also to a request that was waiting for a primary.
+    pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
+        let deadline = inbound.started + self.config.timeouts.primary_redirect;
+        while !self.have_programs_started.load(Ordering::Acquire) && !self.node.has_caught_up() {
+            let changed = self.node.primary_changed();
+            let answer = match (self.node.primary(), self.config.redirect) {
+                (Primary::At(_), Redirect::FlyReplay) => self.replay(),
+                (Primary::At(url), _) => self.to_node(inbound, &url, None).await.ok(),
+                _ => None,
+            };
+            if answer.is_some() {
+                return answer;
+            }
+            if !inbound.body.is_whole() {
+                return Some(body_lost());
+            }
+            if Instant::now() >= deadline {
+                return Some(still_starting());
+            }
+            let _ = tokio::time::timeout(RETRY, changed).await;
+        }
+        None
+    }
+
+    /// Has the primary answer, if this node's databases are out of date and a primary is there.
+    pub(super) async fn answer_while_stale(
+        &self,
+        inbound: &mut Inbound,
+        level: Consistency,
+    ) -> Option<Answer> {
+        let lag = self.config.max_lag.zip(self.node.lag_ms());
+        let is_behind =
+            lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
+        let is_stale = !self.node.has_caught_up()
+            || is_behind && level != Consistency::Eventual
+            || self.node.illness().is_some_and(|i| i.cause.is_of_disk());
+        match is_stale && !self.is_home(inbound) {
+            true => self.detour(inbound).await,
+            false => None,
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Handles hop-by-hop headers, lists in headers, and cookies.
+
+use hyper::HeaderMap;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::Version;
+
+use super::forwarded::{X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO};
+
+/// Marks a request that another node forwards, with the id of its cluster.
+pub(super) const FORWARDED_BY_NODE: HeaderName = HeaderName::from_static("litefs-forward");
+/// Marks an answer of a node that did not give the request to its program, with the reason.
+pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused");
+/// Marks a forwarded request that the sender's own program can answer too, with a [`Detour`].
+///
+/// [`Detour`]: super::inbound::Detour
+pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
+/// Name the node that served a response, and its region.
+pub(super) const NODE: HeaderName = HeaderName::from_static("litefs-node");
+pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");
+/// What a read is to promise.
+pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("litefs-consistency");
+/// Cookie of the same meaning.
+pub(super) const CONSISTENCY_COOKIE: &str = "__litefs_consistency";
+/// The history number, for the program.
+pub(super) const HISTORY: HeaderName = HeaderName::from_static("litefs-history");
+/// Positions, both ways.
+pub(super) const POSITION: HeaderName = HeaderName::from_static(super::token::HEADER);
+
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
+/// Belongs to HTTP/2's own way of upgrading.
+const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
+
+/// Takes off what is for the connection that a message came by (RFC 9110, 7.6.1). Says what upgrade
+/// was asked for, or was made, and whether trailers are welcome.
+pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Hop {
+    let upgrade = match names_in(headers, &header::CONNECTION, "upgrade") {
+        // HTTP/2 is offered by knowledge, not by upgrade.
+        true => headers
+            .get(header::UPGRADE)
+            .filter(|value| !value.as_bytes().to_ascii_lowercase().starts_with(b"h2c"))
+            .cloned(),
+        false => None,
+    };
+    let wants_trailers = names_in(headers, &header::TE, "trailers");
+    if headers.contains_key(header::CONNECTION) {
+        let named: Vec<HeaderName> = headers
+            .get_all(header::CONNECTION)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','))
+            .filter_map(|name| name.trim().parse().ok())
+            .filter(|name| !is_end_to_end(name))
+            .collect();
+        for name in named {
+            headers.remove(name);
+        }
+    }
+    for name in [
+        &header::CONNECTION,
+        &KEEP_ALIVE,
+        &PROXY_CONNECTION,
+        &header::PROXY_AUTHENTICATE,
+        &header::PROXY_AUTHORIZATION,
+        &header::TE,
+        &header::TRANSFER_ENCODING,
+        &header::UPGRADE,
+        &HTTP2_SETTINGS,
+    ] {
+        headers.remove(name);
+    }
+    Hop {
+        upgrade,
+        wants_trailers,
+    }
+}
+
+/// What a message said about its connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Hop {
+    /// The protocol to change to.
+    pub upgrade: Option<HeaderValue>,
+    /// Whether trailers are welcome.
+    pub wants_trailers: bool,
+}
+
+impl Hop {
+    /// Says the same on the next connection.
+    pub(super) fn restore(&self, headers: &mut HeaderMap) {
+        if let Some(protocol) = &self.upgrade {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+            headers.insert(header::UPGRADE, protocol.clone());
+        }
+        if self.wants_trailers {
+            headers.insert(header::TE, HeaderValue::from_static("trailers"));
+            if self.upgrade.is_none() {
+                headers.insert(header::CONNECTION, HeaderValue::from_static("te"));
+            }
+        }
+    }
+}
+
+/// A sender cannot have these taken off by naming them: what comes after would be understood
+/// otherwise.
+fn is_end_to_end(name: &HeaderName) -> bool {
+    [
+        header::HOST,
+        header::CONTENT_LENGTH,
+        header::CONTENT_TYPE,
+        header::COOKIE,
+        header::AUTHORIZATION,
+        header::TRAILER,
+        header::EXPECT,
+        header::FORWARDED,
+        X_FORWARDED_FOR,
+        X_FORWARDED_HOST,
+        X_FORWARDED_PROTO,
+        POSITION,
+        CONSISTENCY,
+        FORWARDED_BY_NODE,
+    ]
+    .contains(name)
+}
+
+/// Whether a list header has a token in it.
+pub(super) fn names_in(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split([',', ';']))
+        .any(|word| word.trim().eq_ignore_ascii_case(token))
+}
+
+/// Returns the elements of a header that is a list with commas.
+pub(super) fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    (headers.get_all(name).into_iter())
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .filter_map(|element| std::str::from_utf8(element.trim_ascii()).ok())
+        .filter(|element| !element.is_empty())
+}
+
+/// Adds an element to a list, of which there is then one header.
+pub(super) fn append(headers: &mut HeaderMap, name: HeaderName, element: &str) {
+    let mut text = Vec::new();
+    for value in headers.get_all(&name) {
+        text.extend_from_slice(value.as_bytes());
+        text.extend_from_slice(b", ");
+    }
+    text.extend_from_slice(element.as_bytes());
+    // Made of header values, it is one.
+    if let Ok(value) = HeaderValue::from_bytes(&text) {
+        headers.insert(name, value);
+    }
+}
+
+/// Returns each cookie as `NAME=VALUE`. A program's cookies may be in any encoding.
+pub(super) fn raw_cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    (headers.get_all(header::COOKIE).into_iter())
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'))
+        .map(<[u8]>::trim_ascii)
+}
+
+/// Returns the cookies that are text, as names and values.
+pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    raw_cookies(headers)
+        .filter_map(|pair| std::str::from_utf8(pair).ok()?.split_once('='))
+        .map(|(name, value)| {
+            let quoted = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
+            (name, quoted.unwrap_or(value))
+        })
+}
+
+/// Finds a cookie; the first of that name counts.
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    cookies(headers)
+        .find(|(found, _)| *found == name)
+        .map(|(_, value)| value)
+}
+
+/// Why a request is refused before anybody looks at what it asks for.
+pub(super) fn fault(
+    version: Version,
+    headers: &HeaderMap,
+    has_authority: bool,
+) -> Option<&'static str> {
+    let mut hosts = headers.get_all(header::HOST).iter();
+    let host = hosts.next();
+    if hosts.next().is_some() {
+        return Some("more than one Host");
+    }
+    if host.is_none() && !has_authority && version == Version::HTTP_11 {
+        return Some("no Host");
+    }
+    let is_bad_host = |value: &HeaderValue| {
+        value
+            .as_bytes()
+            .iter()
+            .any(|b| b.is_ascii_whitespace() || b",/@?#\\".contains(b))
+    };
+    if host.is_some_and(is_bad_host) {
+        return Some("Host is no host");
+    }
+    if headers.contains_key(header::CONTENT_LENGTH)
+        && headers.contains_key(header::TRANSFER_ENCODING)
+    {
+        return Some("both Content-Length and Transfer-Encoding");
+    }
+    if headers.get_all(header::CONTENT_LENGTH).iter().count() > 1 {
+        return Some("more than one Content-Length");
+    }
+    None
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        let mut map = HeaderMap::new();
+        for (name, value) in pairs {
+            map.append(
+                name.parse::<HeaderName>().unwrap(),
+                HeaderValue::from_str(value).unwrap(),
+            );
+        }
+        map
+    }
+
+    #[test]
+    fn what_is_for_one_connection_goes_no_further() {
+        let mut map = headers(&[
+            ("connection", "close, X-Private"),
+            ("connection", "cookie, Host"),
+            ("x-private", "1"),
+            ("keep-alive", "timeout=5"),
+            ("te", "trailers, gzip"),
+            ("transfer-encoding", "chunked"),
+            ("proxy-authorization", "x"),
+            ("upgrade", "websocket"),
+            ("cookie", "a=b"),
+            ("host", "h"),
+            ("trailer", "x-sum"),
+        ]);
+        let hop = strip_hop_by_hop(&mut map);
+        assert_eq!(
+            map,
+            headers(&[("cookie", "a=b"), ("host", "h"), ("trailer", "x-sum")])
+        );
+        assert_eq!(
+            hop,
+            Hop {
+                upgrade: None,
+                wants_trailers: true
+            }
+        );
+    }
+
+    #[test]
+    fn upgrades_are_said_again() {
+        let mut map = headers(&[
+            ("connection", "keep-alive, Upgrade"),
+            ("upgrade", "websocket"),
+        ]);
+        let hop = strip_hop_by_hop(&mut map);
+        assert!(map.is_empty());
+        hop.restore(&mut map);
+        assert_eq!(
+            map,
+            headers(&[("connection", "upgrade"), ("upgrade", "websocket")])
+        );
+        let mut h2c = headers(&[
+            ("connection", "Upgrade, HTTP2-Settings"),
+            ("upgrade", "h2c"),
+            ("http2-settings", "x"),
+        ]);
+        assert_eq!(strip_hop_by_hop(&mut h2c), Hop::default());
+        assert!(h2c.is_empty());
+    }
+
+    #[test]
+    fn a_cookie_is_found_by_its_name() {
+        let map = headers(&[
+            ("cookie", "a=1; __txid=x:y/z@1"),
+            ("cookie", "__txid=second; b=\"q\""),
+        ]);
+        assert_eq!(cookie(&map, "__txid"), Some("x:y/z@1"));
+        assert_eq!(cookie(&map, "b"), Some("q"));
+        assert_eq!(cookie(&map, "_txid"), None);
+        let mut odd = HeaderMap::new();
+        odd.insert(
+            header::COOKIE,
+            HeaderValue::from_bytes(b"n=\xc3\xa9; __txid=1").unwrap(),
+        );
+        assert_eq!(cookie(&odd, "__txid"), Some("1"));
+        odd.insert(
+            header::COOKIE,
+            HeaderValue::from_bytes(b"n=\xff; __txid=1").unwrap(),
+        );
+        assert_eq!(cookie(&odd, "__txid"), Some("1"));
+    }
+
+    #[test]
+    fn invalid_request_headers_are_detected() {
+        let v11 = Version::HTTP_11;
+        assert_eq!(fault(v11, &headers(&[("host", "h")]), false), None);
+        assert_eq!(fault(Version::HTTP_10, &headers(&[]), false), None);
+        assert_eq!(fault(Version::HTTP_2, &headers(&[]), true), None);
+        for bad in [
+            &[][..],
+            &[("host", "a"), ("host", "b")],
+            &[("host", "a b")],
+            &[("host", "a,b")],
+            &[("host", "a/b")],
+            &[("host", "u@h")],
+            &[
+                ("host", "h"),
+                ("content-length", "1"),
+                ("transfer-encoding", "chunked"),
+            ],
+            &[
+                ("host", "h"),
+                ("content-length", "1"),
+                ("content-length", "1"),
+            ],
+        ] {
+            assert!(fault(v11, &headers(bad), false).is_some(), "{bad:?}");
+        }
+    }
+}

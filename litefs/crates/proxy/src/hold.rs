@@ -1,0 +1,249 @@
+//! Holds the output of the program until the commits that it can tell of are confirmed.
+//!
+//! ```text
+//! program ─▶ frame ─▶ mark ─▶ queue ─▶ confirmed, and the same history number ─▶ client
+//! ```
+//! The head of a response, each frame of its body and its end get a mark after they were read
+//! (INV-GATE-3 in `db::gating`). The proxy reads ahead meanwhile. Otherwise a download would move
+//! one frame in each round trip.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Body, Frame, SizeHint};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+
+use super::body::BodyError;
+use super::port::{Confirming, Marking, ProxyNode};
+use super::window::Window;
+use litefs_base::timeouts::COMMIT_PATIENCE;
+
+/// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
+const LEAST_LEN: usize = 1 << 10;
+
+/// The bytes that come from the program on an upgraded connection.
+pub(super) type Chunks = BoxStream<'static, Result<Bytes, BodyError>>;
+
+/// How often a wait for a snapshot checks that it still has a reason.
+const LOOK: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// Holds the output of one request. It lies among the extensions of the program's response.
+#[derive(Clone)]
+pub(super) struct Hold {
+    pub(super) node: Arc<dyn ProxyNode>,
+    /// The history number from before the program got the request.
+    pub(super) history: u64,
+    /// A time before the program got the request.
+    pub(super) asked_at: std::time::Instant,
+    /// The bytes that all responses together may still read ahead.
+    pub(super) room: Arc<Semaphore>,
+}
+
+impl Hold {
+    /// Begins to take a mark. Returns nothing if the output that was read may leave at once.
+    fn mark(&self) -> Option<Marking> {
+        let marking = self.node.mark();
+        if marking.is_none() && self.node.history() == self.history {
+            return None;
+        }
+        Some(Box::pin(self.clone().marked(Instant::now(), marking)))
+    }
+
+    /// Waits until the mark is taken. Without one, the history number has changed.
+    async fn marked(self, began: Instant, marking: Option<Marking>) -> Confirming {
+        let confirming = match marking {
+            Some(marking) => self.in_time(began, marking).await,
+            None => None,
+        };
+        Box::pin(async move {
+            let is_confirmed = match confirming {
+                Some(confirming) => self.in_time(began, confirming).await == Some(true),
+                None => false,
+            };
+            // INV-SYNC-2
+            let is_covered = (self.node.uncaptured_at()).is_none_or(|at| at < self.asked_at);
+            is_confirmed && is_covered && self.node.history() == self.history
+        })
+    }
+
+    /// Waits for a step of a mark, for as long as output may wait.
+    async fn in_time<T>(
+        &self,
+        began: Instant,
+        mut step: impl Future<Output = T> + Unpin,
+    ) -> Option<T> {
+        let mut look_at = began + COMMIT_PATIENCE;
+        loop {
+            if let Ok(done) = timeout_at(look_at, &mut step).await {
+                return Some(done);
+            }
+            if began.elapsed() >= COMMIT_PATIENCE + self.node.snapshot_time() {
+                return None;
+            }
+            look_at = Instant::now() + LOOK;
+        }
+    }
+
+    /// Holds the bytes that the program sends on an upgraded connection. It parses none of them.
+    pub(super) fn upgraded(self, chunks: Chunks) -> Chunks {
+        let frames = StreamBody::new(chunks.map_ok(Frame::data));
+        Box::pin(Held::new(Some(frames), self).into_data_stream())
+    }
+}
+
+/// A body whose frames wait for their marks.
+pub(super) struct Held<B> {
+    /// `None` once its end has been read.
+    source: Option<B>,
+    hold: Hold,
+    queue: VecDeque<Entry>,
+    /// Bytes of data in `queue`.
+    len: usize,
+    window: Window,
+}
+
+struct Entry {
+    /// `None` is the end of the body.
+    frame: Option<Result<Frame<Bytes>, BodyError>>,
+    confirming: Option<Confirming>,
+    /// Without room, nothing more is read until this entry has left.
+    room: Option<OwnedSemaphorePermit>,
+}
+
+impl Entry {
+    fn len(&self) -> usize {
+        let frame = self.frame.as_ref().and_then(|frame| frame.as_ref().ok());
+        frame.and_then(Frame::data_ref).map_or(0, Bytes::len)
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
+    pub(super) fn new(source: Option<B>, hold: Hold) -> Held<B> {
+        Held {
+            source: source.filter(|source| !source.is_end_stream()),
+            hold,
+            queue: VecDeque::new(),
+            len: 0,
+            window: Window::new(),
+        }
+    }
+
+    /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
+    pub(super) async fn mark_head(&mut self) -> Option<Confirming> {
+        if self.hold.node.is_gating() {
+            // A short body arrives with its head, and needs no mark of its own.
+            let first = poll_fn(|cx| Poll::Ready(self.read(cx))).await;
+            first.into_iter().for_each(|entry| self.push(entry));
+        }
+        Some(self.hold.mark()?.await)
+    }
+
+    /// Reads ahead until the mark of the head is decided. Returns whether the head may leave.
+    pub(super) async fn wait_for_head(&mut self, mut confirming: Confirming) -> bool {
+        poll_fn(|cx| {
+            let verdict = confirming.poll_unpin(cx);
+            if verdict.is_pending() {
+                self.read_ahead(cx);
+            }
+            verdict
+        })
+        .await
+    }
+
+    /// Reads a frame if one is there. It has no mark yet.
+    fn read(&mut self, cx: &mut Context<'_>) -> Option<Entry> {
+        let source = self.source.as_mut()?;
+        let Poll::Ready(frame) = Pin::new(&mut *source).poll_frame(cx) else {
+            return None;
+        };
+        if !matches!(frame, Some(Ok(_))) || source.is_end_stream() {
+            self.source = None;
+        }
+        Some(Entry {
+            frame: frame.map(|frame| frame.map_err(Into::into)),
+            confirming: None,
+            room: None,
+        })
+    }
+
+    fn push(&mut self, mut entry: Entry) {
+        self.len += entry.len();
+        // One response takes three quarters of the room at most.
+        let (room, len) = (&self.hold.room, entry.len().max(LEAST_LEN));
+        if self.len / 3 <= room.available_permits() {
+            let len = u32::try_from(len).unwrap_or(u32::MAX);
+            entry.room = room.clone().try_acquire_many_owned(len).ok();
+        }
+        self.queue.push_back(entry);
+    }
+
+    fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        while self.queue.back().is_none_or(|last| last.room.is_some())
+            && self.window.is_open(self.len)
+            && let Some(mut entry) = self.read(cx)
+        {
+            entry.confirming = self.hold.mark().map(|marking| marking.flatten().boxed());
+            let may_leave = entry.confirming.is_none() && self.queue.is_empty();
+            if may_leave {
+                self.len += entry.len();
+                return self.queue.push_back(entry);
+            }
+            self.push(entry);
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        this.read_ahead(cx);
+        let Some(first) = this.queue.front_mut() else {
+            return match this.source {
+                Some(_) => Poll::Pending,
+                None => Poll::Ready(None),
+            };
+        };
+        if let Some(confirming) = &mut first.confirming
+            && !ready!(confirming.poll_unpin(cx))
+        {
+            // An error breaks the response off, so that it does not look complete (`socket`).
+            (this.source, this.len) = (None, 0);
+            this.queue.clear();
+            let error = "no majority has confirmed what the program could see";
+            return Poll::Ready(Some(Err(error.into())));
+        }
+        this.len -= first.len();
+        this.window.count_sent(first.len(), Instant::now());
+        Poll::Ready(this.queue.pop_front().and_then(|entry| entry.frame))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.is_none() && self.queue.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let is_data = |entry: &Entry| matches!(&entry.frame, Some(Ok(frame)) if frame.is_data());
+        let rest = match &self.source {
+            Some(source) => source.size_hint().exact(),
+            // Trailers and errors need a body of unknown length.
+            None => self.queue.iter().all(is_data).then_some(0),
+        };
+        rest.map_or_else(SizeHint::default, |rest| {
+            SizeHint::with_exact(rest + self.len as u64)
+        })
+    }
+}

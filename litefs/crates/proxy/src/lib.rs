@@ -1,0 +1,225 @@
+//! The HTTP proxy in front of a program. It lets any node accept any request.
+//!
+//! ```text
+//! client ─▶ server ─▶ inbound ─▶ handle ─┬─▶ program
+//!             ▲                          └─▶ primary's node: api ─▶ handle
+//!             └──────── upgrade ◀── answer + position ◀──────────┘
+//! ```
+//! `rules` classifies a request. `token` and `level` say how fresh a read must be, and `positions`
+//! and `freshness` wait until it is.
+//!
+//! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
+//! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
+//! that do not speak HTTP to the program. See docs/develop/proxy.md.
+//!
+//! This crate knows `api` and `net`, but no database. It reaches the node only through `ProxyNode`.
+
+mod answer;
+mod api;
+mod body;
+mod caching;
+mod confirmed;
+mod cookies;
+mod cors;
+#[cfg(test)]
+mod fake;
+mod forwarded;
+mod freshness;
+#[doc(hidden)]
+pub mod fuzz;
+mod grpc;
+mod handle;
+mod headers;
+mod health;
+mod hold;
+mod inbound;
+mod links;
+mod memory;
+mod moment;
+mod nodes;
+mod peer;
+mod port;
+mod positions;
+mod requests;
+mod room;
+mod rules;
+mod server;
+mod sessions;
+mod socket;
+mod spans;
+#[cfg(test)]
+mod tests;
+pub mod token;
+mod upgrade;
+mod window;
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::body::Incoming;
+use hyper::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
+
+use answer::Refusal;
+use handle::Proxy;
+use litefs_api::Forwarded;
+use litefs_config as config;
+use litefs_net::Dialer;
+use nodes::Nodes;
+use positions::Positions;
+use server::Running;
+
+pub use api::{Waited, check_pos, routes, wait_path};
+pub use confirmed::{Confirmed, confirmed_path};
+pub use handle::Sightings;
+pub use port::{Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Waiting};
+pub use requests::Requests;
+
+/// How often the primary is asked for its positions. That also keeps one pooled connection open.
+const WARM: Duration = Duration::from_secs(3);
+/// How often a primary that did not answer is asked again.
+const SILENT: Duration = Duration::from_millis(250);
+
+/// A node's proxy, if it has one, and what of it every node has.
+pub struct Front {
+    proxy: Option<Arc<Proxy>>,
+    positions: Arc<Positions>,
+    nodes: Arc<Nodes>,
+    running: Mutex<Option<Running>>,
+}
+
+impl Front {
+    /// Makes it; nothing is bound yet.
+    #[must_use]
+    pub fn new(
+        node: Arc<dyn ProxyNode>,
+        config: Option<&config::Proxy>,
+        dialer: &Dialer,
+    ) -> Arc<Front> {
+        let positions = Positions::new(node);
+        let nodes = Nodes::new(dialer);
+        let proxy =
+            config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
+        Arc::new(Front {
+            proxy: proxy.map(Arc::new),
+            positions,
+            nodes,
+            running: Mutex::new(None),
+        })
+    }
+
+    /// Takes clients from now on, if there is a proxy.
+    ///
+    /// # Errors
+    /// Its address cannot be bound.
+    pub async fn start(&self) -> anyhow::Result<()> {
+        let Some(proxy) = &self.proxy else {
+            return Ok(());
+        };
+        let running = server::start(proxy.clone()).await?;
+        *self.running.lock() = Some(running);
+        let node = self.positions.node.clone();
+        tokio::spawn(keep_trunks(Arc::downgrade(&self.nodes), node));
+        tokio::spawn(keep_warm(
+            Arc::downgrade(proxy),
+            self.positions.node.clone(),
+        ));
+        Ok(())
+    }
+
+    /// Learns that the node's programs start. Until then the primary answers in their place.
+    pub fn programs_start(&self) {
+        if let Some(proxy) = &self.proxy {
+            proxy.programs_start();
+        }
+    }
+
+    /// Returns what the proxy has seen of its program.
+    #[must_use]
+    pub fn sightings(&self) -> Sightings {
+        (self.proxy.as_ref()).map_or_else(Sightings::default, |proxy| proxy.sightings())
+    }
+
+    /// Counts the proxy's requests, if there is a proxy.
+    #[must_use]
+    pub fn requests(&self) -> Option<Requests> {
+        self.proxy.as_ref().map(|proxy| proxy.requests.read())
+    }
+
+    /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.
+    #[must_use]
+    pub fn mark(&self) -> Option<Marking> {
+        self.positions.node.mark()
+    }
+
+    /// Returns how much longer than usual a mark may wait, because of a large commit.
+    #[must_use]
+    pub fn snapshot_time(&self) -> std::time::Duration {
+        self.positions.node.snapshot_time()
+    }
+
+    /// Returns the text of `GET /litefs/health`, if there is a proxy.
+    pub async fn health(&self) -> Option<String> {
+        Some(self.proxy.as_ref()?.health_text().await)
+    }
+
+    /// Takes no more clients, and gives their requests a moment.
+    pub async fn stop(self: Arc<Self>) {
+        let running = self.running.lock().take();
+        if let Some(running) = running {
+            running.stop().await;
+        }
+    }
+}
+
+impl Forwarded for Front {
+    fn takes(&self, headers: &HeaderMap) -> bool {
+        headers.contains_key(headers::FORWARDED_BY_NODE)
+    }
+
+    fn handle(
+        &self,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send>> {
+        let proxy = self.proxy.clone();
+        Box::pin(async move {
+            let answer = match proxy {
+                Some(proxy) => proxy.serve_for_node(request).await,
+                None => Refusal::NoProxy.answer(),
+            };
+            answer.map(Body::new)
+        })
+    }
+}
+
+/// Keeps trunks to the primary and to every voter, so that no request waits for a dial.
+async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
+    loop {
+        let changed = node.primary_changed();
+        let primary = match node.primary() {
+            Primary::At(url) => Some(url),
+            Primary::Here | Primary::Unknown => None,
+        };
+        match nodes.upgrade() {
+            Some(nodes) => nodes.keep_warm(primary.as_deref(), &node.voter_urls()),
+            None => return,
+        }
+        let _ =
+            tokio::time::timeout_at(litefs_base::clock::next_second().deadline(), changed).await;
+    }
+}
+
+/// Asks the primary now and then where it is: a connection is there when a write comes, and what
+/// `bounded` goes by.
+async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
+    loop {
+        let changed = node.primary_changed();
+        let is_silent = match proxy.upgrade() {
+            Some(proxy) => !proxy.look_at_primary().await,
+            None => return,
+        };
+        let _ = tokio::time::timeout(if is_silent { SILENT } else { WARM }, changed).await;
+    }
+}

@@ -1,0 +1,168 @@
+//! Connections to the program and to other nodes, kept for the next request.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderValue};
+use hyper::http::uri::{Authority, PathAndQuery, Scheme};
+use hyper::{Request, Response, Uri};
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioIo;
+
+use super::body::AttemptBody;
+use super::room::Seat;
+use litefs_net::trunk::Trunk;
+use litefs_net::{Connector, Dialer, NODE_IDLE, pool_builder};
+
+/// A program may close a connection that it was silent on at the very moment when a request is sent
+/// on it, and nobody knows then whether it was done. One that was used a moment ago is not closed
+/// yet.
+const TARGET_IDLE: Duration = Duration::from_secs(1);
+/// How long it may take to connect.
+pub(super) const CONNECT: Duration = Duration::from_secs(2);
+/// Headers of an answer, at most. Nodes add theirs to those of a program.
+const MAX_HEAD_LEN: usize = 256 << 10;
+const MAX_HEADERS: usize = 200;
+const MAX_NODE_HEADERS: usize = 300;
+
+/// Sends requests over pooled connections.
+#[derive(Clone)]
+pub(super) struct Link(legacy::Client<Connector, AttemptBody>);
+
+/// Why there is no answer.
+#[derive(Debug)]
+pub(super) enum SendError {
+    /// Nobody listens there.
+    Refused(String),
+    /// Nothing was sent, or it is certain that nothing was read.
+    Connect(String),
+    /// Something was sent.
+    Broken(String),
+}
+
+impl SendError {
+    pub(super) fn why(&self) -> &str {
+        match self {
+            SendError::Refused(why) | SendError::Connect(why) | SendError::Broken(why) => why,
+        }
+    }
+}
+
+impl Link {
+    /// To the program.
+    pub(super) fn to_target() -> Link {
+        Link::to_program(false)
+    }
+
+    /// To the program, in HTTP/2 with prior knowledge.
+    pub(super) fn to_grpc_target() -> Link {
+        Link::to_program(true)
+    }
+
+    fn to_program(is_http2: bool) -> Link {
+        let mut builder = builder();
+        builder.http2_only(is_http2).pool_idle_timeout(TARGET_IDLE);
+        Link(builder.build(Dialer::Plain.within(CONNECT)))
+    }
+
+    /// To other nodes.
+    pub(super) fn to_nodes(dialer: &Dialer) -> Link {
+        let connector = dialer.within(CONNECT).with_keepalive();
+        let mut builder = builder();
+        builder
+            .pool_idle_timeout(NODE_IDLE)
+            .http1_max_headers(MAX_NODE_HEADERS);
+        Link(builder.build(connector))
+    }
+
+    pub(super) async fn send(
+        &self,
+        request: Request<AttemptBody>,
+    ) -> Result<Response<Incoming>, SendError> {
+        self.0.request(request).await.map_err(|error| {
+            let why = innermost(&error);
+            match error.is_connect() {
+                true if is_refused(&error) => SendError::Refused(why),
+                true => SendError::Connect(why),
+                false => SendError::Broken(why),
+            }
+        })
+    }
+}
+
+/// Sends a request to a node over a pipe of its own, as [`Link::to_nodes`] would.
+pub(super) async fn send_by_trunk(
+    trunk: &Trunk,
+    seat: Option<Seat>,
+    mut request: Request<AttemptBody>,
+) -> Result<Response<Incoming>, SendError> {
+    let uri = std::mem::take(request.uri_mut()).into_parts();
+    *request.uri_mut() = uri.path_and_query.map(Uri::from).unwrap_or_default();
+    if let Some(Ok(host)) = uri.authority.map(|at| HeaderValue::from_str(at.as_str())) {
+        request.headers_mut().entry(HOST).or_insert(host);
+    }
+    let (pipe, fate) = trunk.pipe();
+    let exchange = async {
+        let (mut sender, connection) = http1::Builder::new()
+            .preserve_header_case(true)
+            .title_case_headers(true)
+            .max_buf_size(MAX_HEAD_LEN)
+            .max_headers(MAX_NODE_HEADERS)
+            .handshake(TokioIo::new(pipe))
+            .await?;
+        // The task ends with the body of the response, or when that is dropped.
+        tokio::spawn(async move {
+            // The request or the body reports a failure.
+            let _ = connection.await;
+            drop(seat);
+        });
+        sender.send_request(request).await
+    };
+    exchange.await.map_err(|error| match fate.is_unread() {
+        true => SendError::Connect(innermost(&error)),
+        false => SendError::Broken(innermost(&error)),
+    })
+}
+
+fn builder() -> legacy::Builder {
+    let mut builder = pool_builder();
+    builder
+        .http1_preserve_header_case(true)
+        .http1_title_case_headers(true)
+        .http1_max_buf_size(MAX_HEAD_LEN)
+        .http1_max_headers(MAX_HEADERS);
+    builder
+}
+
+fn is_refused(error: &(dyn Error + 'static)) -> bool {
+    let io = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
+    io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// The cause that says most.
+fn innermost(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+/// Iterates over `error` and the chain of its sources.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// Makes the address of a request to a server.
+pub(super) fn uri(authority: &Authority, path: &PathAndQuery) -> Uri {
+    let mut parts = hyper::http::uri::Parts::default();
+    parts.scheme = Some(Scheme::HTTP);
+    parts.authority = Some(authority.clone());
+    parts.path_and_query = Some(path.clone());
+    // All three parts are there, so it is one.
+    Uri::from_parts(parts).unwrap_or_default()
+}
+
+/// Reads host and port of a node's URL.
+pub(super) fn authority_of(url: &str) -> Option<Authority> {
+    url.parse::<Uri>().ok()?.into_parts().authority
+}

@@ -1,0 +1,134 @@
+//! Sends requests to other nodes: by a warm trunk where `peer` has one, else by a pooled connection.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::http::uri::{Authority, PathAndQuery};
+use hyper::{Request, Response};
+use parking_lot::Mutex;
+
+use super::body::AttemptBody;
+use super::inbound::Inbound;
+use super::links::{self, CONNECT, Link, SendError};
+use super::peer::Peer;
+use super::room::{Room, Seat};
+use litefs_net::trunk::Trunk;
+use litefs_net::{Connector, Dialer};
+
+/// How long a probe waits. A late response still ends the node's silence.
+const PROBE_PATIENCE: Duration = Duration::from_secs(3);
+
+/// The other nodes.
+pub(super) struct Nodes {
+    pool: Link,
+    connector: Connector,
+    room: Room,
+    /// A leaf lock.
+    peers: Mutex<HashMap<Authority, Arc<Peer>>>,
+}
+
+/// The way of one request to a node.
+pub(super) struct Route {
+    pool: Link,
+    peer: Arc<Peer>,
+    trunk: Option<Trunk>,
+    seat: Option<Seat>,
+}
+
+impl Nodes {
+    pub(super) fn new(dialer: &Dialer) -> Arc<Nodes> {
+        Arc::new(Nodes {
+            pool: Link::to_nodes(dialer),
+            connector: dialer.within(CONNECT).with_keepalive(),
+            room: Room::new(),
+            peers: Mutex::default(),
+        })
+    }
+
+    /// Returns the node at a URL.
+    pub(super) fn peer(&self, url: &str) -> Option<Arc<Peer>> {
+        let mut peers = self.peers.lock();
+        let peer = (peers.entry(links::authority_of(url)?))
+            .or_insert_with_key(|at| Peer::new(at.clone(), self.connector.clone()));
+        Some(peer.clone())
+    }
+
+    /// Keeps trunks to the primary and to the nodes that may follow it, and forgets other nodes.
+    pub(super) fn keep_warm(&self, primary: Option<&str>, voters: &[String]) {
+        let primary = primary.and_then(|url| self.peer(url));
+        let voters: Vec<_> = voters.iter().filter_map(|url| self.peer(url)).collect();
+        let is_primary = |peer: &Arc<Peer>| primary.as_ref().is_some_and(|p| Arc::ptr_eq(p, peer));
+        for peer in voters.iter().chain(&primary) {
+            peer.keep_warm(is_primary(peer));
+        }
+        (self.peers.lock()).retain(|_, peer| Arc::strong_count(peer) > 1);
+    }
+
+    /// Chooses the way for a client's request. An endless exchange would keep its seat, and each of
+    /// its small frames that is unread would keep a whole read buffer of h2.
+    pub(super) fn choose(&self, peer: &Arc<Peer>, inbound: &Inbound) -> Route {
+        let body_len = inbound.body.len();
+        let seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
+        let trunk = seat.as_ref().and_then(|_| peer.trunk_for(body_len));
+        Route {
+            seat: seat.filter(|_| trunk.is_some()),
+            ..self.route_over(peer, trunk)
+        }
+    }
+
+    fn route_over(&self, peer: &Arc<Peer>, trunk: Option<Trunk>) -> Route {
+        Route {
+            pool: self.pool.clone(),
+            trunk,
+            seat: None,
+            peer: peer.clone(),
+        }
+    }
+
+    /// Asks one of a node's own routes. Such requests are few and are read at once, so they need no
+    /// seat.
+    pub(super) fn get(
+        &self,
+        peer: &Arc<Peer>,
+        path: &PathAndQuery,
+    ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + use<> {
+        let mut request = Request::new(AttemptBody::empty());
+        *request.uri_mut() = links::uri(&peer.authority, path);
+        self.route_over(peer, peer.trunk_for(Some(0))).send(request)
+    }
+
+    /// Has [`Peer::is_silent`] find out whether a node responds. All callers share one request.
+    pub(super) fn probe(&self, peer: &Arc<Peer>) {
+        if !peer.begin_probe() {
+            return;
+        }
+        let (asked, peer) = (
+            self.get(peer, &PathAndQuery::from_static("/info")),
+            peer.clone(),
+        );
+        tokio::spawn(async move {
+            let _ = tokio::time::timeout(PROBE_PATIENCE, asked).await;
+            peer.end_probe();
+        });
+    }
+}
+
+impl Route {
+    pub(super) fn is_trunk(&self) -> bool {
+        self.trunk.is_some()
+    }
+
+    pub(super) async fn send(
+        self,
+        request: Request<AttemptBody>,
+    ) -> Result<Response<Incoming>, SendError> {
+        let response = match &self.trunk {
+            Some(trunk) => links::send_by_trunk(trunk, self.seat, request).await?,
+            None => self.pool.send(request).await?,
+        };
+        self.peer.note_response();
+        Ok(response)
+    }
+}

@@ -1,0 +1,182 @@
+//! The interface that the proxy needs from its node.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use super::token::Standing;
+use litefs_base::illness::{HeldOutput, Illness};
+pub use litefs_base::output::{Confirming, InFlight, Marking};
+use litefs_base::{Changes, DbName};
+
+/// Where writes go, as this node knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Primary {
+    /// This node takes them.
+    Here,
+    /// The node whose API is at this address does, or did when it was last heard of.
+    At(String),
+    /// Nobody is known to.
+    Unknown,
+}
+
+/// The facts about this node that never change.
+#[derive(Debug, Clone, Default)]
+pub struct Identity {
+    /// Its id in the cluster.
+    pub id: u64,
+    /// `lease.hostname`.
+    pub hostname: String,
+    /// `lease.region`, which may be empty.
+    pub region: String,
+    /// Whether its programs can write while it is a replica (`write-forwarding: sqlite`).
+    pub forwards_writes: bool,
+}
+
+/// What somebody waits for.
+pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// The node. No call blocks unless it says so.
+pub trait ProxyNode: Send + Sync + 'static {
+    /// Says who this node is.
+    fn identity(&self) -> Identity;
+    /// The address of a member of the cluster.
+    fn url_of(&self, id: u64) -> Option<String>;
+    /// Counts the captured commits of programs on this node.
+    fn commit_count(&self) -> u64;
+    /// Identity of the cluster, once it is known.
+    fn cluster_id(&self) -> Option<String>;
+    /// Where writes go.
+    fn primary(&self) -> Primary;
+    /// Host name of the primary, if it is another node and known.
+    fn primary_hostname(&self) -> Option<String>;
+    /// Addresses of the other nodes that may become the primary.
+    fn voter_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Whether this node was elected, and does not take writes yet.
+    fn is_taking_over(&self) -> bool {
+        false
+    }
+    /// Ends when another node may have become primary, since the call.
+    fn primary_changed(&self) -> Waiting;
+    /// The epoch in which this node is primary at this moment: nobody else can have been since it
+    /// began.
+    fn leased_epoch(&self) -> Option<u64>;
+    /// Says whether this node has the lease, or needs none. After a sign that the machine was
+    /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
+    fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+    /// Returns this primary's epoch, if a majority confirms after the call that none is newer.
+    fn confirm_epoch(&self) -> futures_util::future::BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+    /// Announces a request to the program, if the node waits for it before a handoff or a stop.
+    /// Call it before [`primary`](ProxyNode::primary).
+    fn begin_request(&self, _is_write: bool) -> Option<InFlight> {
+        None
+    }
+    /// How far this node is behind, in milliseconds; nothing before it was level once.
+    fn lag_ms(&self) -> Option<i64>;
+    /// Whether this node has had everything that its primary had, since its start.
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+    /// Returns whether this node is a candidate that the primary has yet to make a member.
+    fn awaits_vote(&self) -> bool {
+        false
+    }
+    /// Why this node is too ill to serve clients, if it is.
+    fn illness(&self) -> Option<Illness> {
+        None
+    }
+    /// Returns why this node holds the output of its programs, if it has done so for too long.
+    fn held_output(&self) -> Option<HeldOutput> {
+        None
+    }
+    /// Returns whether this node drains before a stop.
+    fn is_draining(&self) -> bool {
+        false
+    }
+    /// Databases that there are.
+    fn databases(&self) -> Vec<DbName>;
+    /// Where a database is; nothing if it is not there.
+    fn standing(&self, db: &DbName) -> Option<Standing>;
+    /// The newest position that a program here can have seen. It is ahead of
+    /// [`standing`](ProxyNode::standing) while a replica applies a transaction.
+    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
+        self.standing(db)
+    }
+    /// Whether a database could come to be here.
+    fn may_come(&self, db: &DbName) -> bool;
+    /// Whether it is plain that the standing of a database is that of its last commit here.
+    fn is_captured(&self, db: &DbName) -> bool;
+    /// Makes the standing of a database that of its last commit here. Blocks.
+    fn capture(&self, db: &DbName);
+    /// Whether programs here see all that the standing of a database has. A primary's commit waits
+    /// for other nodes first, which may show it already; and if it is cut off from them, until it
+    /// is back.
+    fn is_seen(&self, db: &DbName) -> bool;
+    /// Returns whether any database is gated.
+    fn is_gating(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a database is gated. A mark captures its commits.
+    fn is_gated(&self, _db: &DbName) -> bool {
+        false
+    }
+
+    /// Begins to mark all that programs can have seen of the gated databases. Returns nothing if
+    /// that is confirmed.
+    fn mark(&self) -> Option<Marking> {
+        None
+    }
+
+    /// Returns the history number. It changes when the node loses a commit that programs could see.
+    fn history(&self) -> u64 {
+        0
+    }
+
+    /// Returns a time after the last write to a gated database that could not be captured. No mark
+    /// covers such a write.
+    fn uncaptured_at(&self) -> Option<std::time::Instant> {
+        None
+    }
+
+    /// Returns a gated database that has such writes now.
+    fn uncaptured(&self) -> Option<DbName> {
+        None
+    }
+
+    /// Returns whether the program may remember a lost commit, and is about to restart.
+    fn is_program_outdated(&self) -> bool {
+        false
+    }
+
+    /// Returns how much longer than usual a mark may take now, because a snapshot may be on its
+    /// way.
+    fn snapshot_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    /// Returns how many bytes of responses may wait for their marks.
+    fn gate_len(&self) -> usize {
+        0
+    }
+
+    /// Tells of databases that move.
+    fn changes(&self) -> Changes;
+}
+
+/// Ends once the primary is another node than the one at `url`.
+pub(super) async fn replaced(node: &dyn ProxyNode, url: &str) {
+    loop {
+        let changed = node.primary_changed();
+        match node.primary() {
+            Primary::Here => return,
+            Primary::At(other) if other != url => return,
+            _ => changed.await,
+        }
+    }
+}

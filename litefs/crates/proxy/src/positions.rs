@@ -1,0 +1,298 @@
+//! Reads the positions of this node's databases, and waits for them to advance.
+//!
+//! Commits notify nothing while no request waits. The first waiter subscribes to changes, and a
+//! task relays them until the last waiter has left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::moment::Moment;
+use super::port::ProxyNode;
+use super::token::{Seen, Standing, Token};
+use litefs_base::{DatabaseFilter, DbName};
+
+/// Of several databases, those go into a token whose last commit is younger; a client's cookie is
+/// kept no longer.
+const RECENT: Duration = Duration::from_secs(300);
+
+/// How often to look whether a commit that is held is seen: usually, a majority has it within a
+/// millisecond.
+const SHOWN: Duration = Duration::from_micros(500);
+
+/// Positions of this node, as tokens.
+pub(super) struct Positions {
+    pub(super) node: Arc<dyn ProxyNode>,
+    /// Counts moves while somebody waits.
+    moves: watch::Sender<u64>,
+    /// Order: before `ChangeHub::subscribers`.
+    waiters: Mutex<Waiters>,
+    /// Held while positions are listed, so that a list with a later moment has no older position.
+    /// Order: before the locks of the databases.
+    listing: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Waiters {
+    count: usize,
+    has_task: bool,
+}
+
+/// Somebody waits, until this is dropped.
+struct Waiter<'a>(&'a Positions);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.lock().count -= 1;
+    }
+}
+
+impl Positions {
+    /// Makes it; nothing runs yet.
+    pub(super) fn new(node: Arc<dyn ProxyNode>) -> Arc<Positions> {
+        Arc::new(Positions {
+            node,
+            moves: watch::Sender::new(0),
+            waiters: Mutex::default(),
+            listing: Mutex::default(),
+        })
+    }
+
+    /// Whether this node has all of a token that is left.
+    pub(super) fn has(&self, token: &Token) -> bool {
+        token.iter().all(|(db, seen)| self.has_one(db, seen))
+    }
+
+    pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
+        match self.node.standing(db) {
+            Some(at) => seen.is_in(&at),
+            None => seen.txid.0 == 0,
+        }
+    }
+
+    /// Makes the positions of databases those of their last commits here, where this node is
+    /// primary.
+    pub(super) async fn capture(&self, dbs: &[DbName]) {
+        for db in dbs {
+            if self.node.is_captured(db) {
+                continue;
+            }
+            let (node, db) = (self.node.clone(), db.clone());
+            // A capture that panics is in the log; the position is what it is.
+            let _ = tokio::task::spawn_blocking(move || node.capture(&db)).await;
+        }
+    }
+
+    /// Databases that a filter takes; just the one, if it is about one.
+    pub(super) fn names(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
+        match only {
+            Some(db) => vec![db.clone()],
+            None => {
+                let mut all = self.node.databases();
+                all.retain(|db| filter.matches(db));
+                all
+            }
+        }
+    }
+
+    /// Returns all databases if the program may use one that the filter misses, by a typo or
+    /// a link. That is so if the filter finds nothing, or names a database that does not exist.
+    pub(super) fn all_if_misnamed(
+        &self,
+        filter: &DatabaseFilter,
+        found: &[DbName],
+    ) -> Option<Vec<DbName>> {
+        let mut named = (filter.patterns().iter())
+            .filter(|pattern| !pattern.as_str().contains(['*', '?']))
+            .filter_map(|pattern| pattern.as_str().parse().ok());
+        let is_missing = found.is_empty() || named.any(|db| self.node.standing(&db).is_none());
+        let all = is_missing.then(|| self.node.databases())?;
+        all.iter().any(|db| !filter.matches(db)).then_some(all)
+    }
+
+    /// Lists the primary's positions, with a moment before which they miss nothing.
+    pub(super) fn list(&self, epoch: u64, names: impl Fn() -> Vec<DbName>) -> (Moment, Token) {
+        let _listing = self.listing.lock();
+        let (moment, mut token) = (Moment::now(epoch), Token::default());
+        for name in names() {
+            if let Some(at) = self.node.standing(&name) {
+                token.set(name, at.into());
+            }
+        }
+        (moment, token)
+    }
+
+    /// Returns the positions of these databases; of several, only the recent ones.
+    pub(super) fn token(&self, dbs: &[DbName]) -> Token {
+        let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
+        let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
+        if found.len() > 1 {
+            let since =
+                litefs_base::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
+            found.retain(|(_, at)| at.timestamp_ms >= since);
+        }
+        let mut token = Token::default();
+        for (db, at) in found {
+            token.set(db, at.into());
+        }
+        token
+    }
+
+    /// Shortens a token to the positions that this node lacks, and the newest. Returns the others.
+    pub(super) fn shorten(&self, token: &mut Token) -> Token {
+        token.shorten(|db, seen| match self.node.standing(db) {
+            Some(at) if seen.is_in(&at) => at.timestamp_ms,
+            _ => i64::MAX,
+        })
+    }
+
+    /// Waits until this node has all of a token that is left.
+    pub(super) async fn reach(self: &Arc<Self>, token: &Token) {
+        if self.has(token) {
+            return;
+        }
+        let mut moves = self.moves.subscribe();
+        let _waiter = self.wait();
+        // What moved before the subscription is seen here, what moves after it is told.
+        while !self.has(token) {
+            if moves.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until programs here see what this node has of a token: a replica may have shown a
+    /// client a commit that its primary still holds (INV-PROXY-5). Of a token that no history has
+    /// any more, its client may have seen all that came before.
+    pub(super) async fn show(&self, token: &Token) {
+        let is_hidden = |(db, seen): (&DbName, &Seen)| {
+            let at = self.node.standing(db);
+            let is_last = at.is_some_and(|at| seen.txid >= at.pos.txid);
+            is_last && !self.node.is_seen(db)
+        };
+        while token.iter().any(is_hidden) {
+            tokio::time::sleep(SHOWN).await;
+        }
+    }
+
+    /// Waits until this node has reached the positions in `token`, and its readers can see those
+    /// transactions.
+    pub(super) async fn reach_and_show(self: &Arc<Self>, token: &Token) {
+        loop {
+            self.reach(token).await;
+            self.show(token).await;
+            // A primary counts its pending commit. If it loses its role meanwhile, it falls back
+            // behind that commit (INV-PROXY-5).
+            if self.has(token) {
+                return;
+            }
+        }
+    }
+
+    fn wait(self: &Arc<Self>) -> Waiter<'_> {
+        let mut waiters = self.waiters.lock();
+        waiters.count += 1;
+        if !std::mem::replace(&mut waiters.has_task, true) {
+            // Subscribed when the call returns, not when the task begins.
+            let changes = self.node.changes();
+            tokio::spawn(pass_on(self.clone(), changes));
+        }
+        drop(waiters);
+        Waiter(self)
+    }
+}
+
+async fn pass_on(positions: Arc<Positions>, mut changes: litefs_base::Changes) {
+    loop {
+        let is_over = changes.recv().await.is_none();
+        positions.moves.send_modify(|n| *n += 1);
+        let mut waiters = positions.waiters.lock();
+        if waiters.count == 0 || is_over {
+            waiters.has_task = false;
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fake::FakeNode;
+    use super::*;
+
+    fn seen(txid: u64) -> Token {
+        let at = FakeNode::standing_at(txid, 1);
+        Token::of("app.db".parse().unwrap(), at.into())
+    }
+
+    #[tokio::test]
+    async fn waits_for_a_move_and_subscribes_only_meanwhile() {
+        let node = FakeNode::new();
+        node.put("app.db", 1, 1);
+        let positions = Positions::new(node.clone());
+        positions.reach(&seen(1)).await;
+        assert!(!positions.waiters.lock().has_task);
+        let waiting = {
+            let positions = positions.clone();
+            tokio::spawn(async move { positions.reach(&seen(3)).await })
+        };
+        tokio::task::yield_now().await;
+        node.put("app.db", 2, 1);
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        node.put("app.db", 3, 1);
+        waiting.await.unwrap();
+        assert_eq!(positions.waiters.lock().count, 0);
+        node.put("app.db", 4, 1);
+        while positions.waiters.lock().has_task {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_that_is_held_is_waited_for_by_who_saw_it() {
+        let node = FakeNode::new();
+        node.put("app.db", 7, 1);
+        node.hide_last(true);
+        let positions = Positions::new(node.clone());
+        let shown = async |txid| {
+            let token = seen(txid);
+            let wait = positions.show(&token);
+            tokio::time::timeout(Duration::from_secs(1), wait)
+                .await
+                .is_ok()
+        };
+        assert!(shown(6).await, "an older one is seen");
+        assert!(!shown(7).await);
+        assert!(
+            !shown(8).await,
+            "it did not take place, and the client may have seen 7"
+        );
+        node.put("app.db", 8, 1);
+        assert!(shown(7).await, "the next began when it was seen");
+        node.hide_last(false);
+        assert!(shown(8).await);
+    }
+
+    #[test]
+    fn of_several_databases_the_recent_ones_go_into_a_token() {
+        let node = FakeNode::new();
+        for i in 0..60 {
+            node.put(&format!("{i:02}.db"), i + 1, 1);
+        }
+        let positions = Positions::new(node.clone());
+        let filter = DatabaseFilter::new(vec!["*.db".parse().unwrap()]);
+        let names = positions.names(&filter, None);
+        assert_eq!(names.len(), 60);
+        assert_eq!(positions.token(&names).len(), 60);
+        let one = "07.db".parse().unwrap();
+        assert_eq!(
+            positions.names(&filter, Some(&one)),
+            std::slice::from_ref(&one)
+        );
+        node.age("07.db");
+        assert_eq!(positions.token(&[one]).len(), 1);
+        assert_eq!(positions.token(&names[..]).len(), 59);
+    }
+}

@@ -1,0 +1,395 @@
+//! The proxy's listener: HTTP/1.1, and HTTP/2 with prior knowledge.
+//!
+//! An idle client costs a descriptor and a few kilobytes. An active one adds up to 64 KiB of
+//! headers, and the part of its body that is in transit. A client that exceeds a timeout is
+//! disconnected.
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use hyper::body::{Body as _, Incoming};
+use hyper::service::service_fn;
+use hyper::{Request, Response, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::body::AnswerBody;
+use super::handle::Proxy;
+use super::socket::Socket;
+use litefs_net::{Clients, Slot, begins_with_http2, listen};
+
+/// Connections at a time; more wait in the kernel's backlog.
+const MAX_CONNECTIONS: usize = 32_768;
+/// Longest request line and headers.
+const MAX_HEAD_LEN: usize = 64 << 10;
+const MAX_HEADERS: usize = 200;
+/// Requests at a time on one connection of HTTP/2.
+const MAX_STREAMS: u32 = 250;
+/// How often a silent client of HTTP/2 is asked whether it is there.
+const PING: Duration = Duration::from_secs(20);
+/// What a shutdown gives requests under way.
+const DRAIN: Duration = Duration::from_secs(5);
+/// When a silent client is asked whether it is there, how often, and how many times.
+const SILENCE: Duration = Duration::from_secs(15);
+const ASKED_EVERY: Duration = Duration::from_secs(5);
+const ASKED_TIMES: u32 = 3;
+/// An answer of which something still leaves ends by itself at `proxy.write-timeout`; this much
+/// later, its connection does.
+const STUCK: Duration = Duration::from_secs(1);
+
+/// The proxy while it serves; [`Running::stop`] ends it.
+pub(super) struct Running {
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl Running {
+    /// Takes no more connections, and gives requests under way a moment.
+    pub(super) async fn stop(self) {
+        self.stop.cancel();
+        // A task that panicked has ended.
+        let _ = self.task.await;
+    }
+}
+
+/// Binds the address and serves.
+///
+/// # Errors
+/// The address cannot be bound.
+pub(super) async fn start(proxy: Arc<Proxy>) -> anyhow::Result<Running> {
+    let listener = listen(&proxy.config.addr, "proxy.addr").await?;
+    tracing::info!(proxy = %listener.local_addr()?, "http proxy");
+    let stop = CancellationToken::new();
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let task = tokio::spawn(serve(proxy, listener, slots, stop.clone()));
+    Ok(Running { stop, task })
+}
+
+pub(super) async fn serve(
+    proxy: Arc<Proxy>,
+    listener: TcpListener,
+    slots: Arc<Semaphore>,
+    stop: CancellationToken,
+) {
+    // Each connection holds one more of it.
+    let served = Arc::new(());
+    let mut clients = Clients::new(listener, slots);
+    loop {
+        let (slot, tcp, client) = tokio::select! {
+            () = stop.cancelled() => break,
+            client = clients.next() => client,
+        };
+        let (proxy, stop, alive) = (proxy.clone(), stop.clone(), served.clone());
+        tokio::spawn(async move {
+            connection(proxy, tcp, client.ip(), slot, stop).await;
+            drop(alive);
+        });
+    }
+    drop(clients);
+    let all = async {
+        while Arc::strong_count(&served) > 1 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    if tokio::time::timeout(DRAIN, all).await.is_err() {
+        tracing::warn!("requests through the proxy that are still under way are cut off");
+    }
+}
+
+/// Answers at once, and notices clients that vanish. Who cannot have it is served all the same.
+fn tune(tcp: &TcpStream) {
+    let _ = tcp.set_nodelay(true);
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(SILENCE)
+        .with_interval(ASKED_EVERY)
+        .with_retries(ASKED_TIMES);
+    let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive);
+}
+
+async fn connection(
+    proxy: Arc<Proxy>,
+    tcp: TcpStream,
+    client: IpAddr,
+    slot: Slot,
+    stop: CancellationToken,
+) {
+    tune(&tcp);
+    let limits = Limits {
+        head: proxy.config.timeouts.read_header,
+        idle: proxy.config.timeouts.idle,
+        answer: proxy.config.timeouts.write.map(|limit| limit + STUCK),
+    };
+    let beginning = begins_with_http2(&tcp);
+    let is_http2 = tokio::select! {
+        beginning = within(limits.head, beginning) => match beginning {
+            Some(Ok(is_http2)) => is_http2,
+            _ => return,
+        },
+        () = stop.cancelled() => return,
+    };
+    let activity = Arc::new(Activity::new(is_http2));
+    let io = TokioIo::new(Socket::new(tcp, activity.clone(), slot));
+    let service = service_fn({
+        let activity = activity.clone();
+        move |request: Request<Incoming>| {
+            let busy = Busy::new(activity.clone());
+            let proxy = proxy.clone();
+            async move {
+                let lacks_chunks = request.version() == Version::HTTP_10;
+                let answer = proxy.serve(request, client).await;
+                if lacks_chunks && answer.body().size_hint().exact().is_none() {
+                    (busy.activity.is_delimited_by_close).store(true, Ordering::Relaxed);
+                }
+                Ok::<Response<AnswerBody>, std::convert::Infallible>(
+                    answer.map(|body| body.holding(busy)),
+                )
+            }
+        }
+    });
+    let watch = watch(activity, limits);
+    if is_http2 {
+        let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .max_header_list_size(u32::try_from(MAX_HEAD_LEN).unwrap_or(u32::MAX))
+            .max_concurrent_streams(MAX_STREAMS)
+            .keep_alive_interval(PING);
+        let http = pin!(builder.serve_connection(io, service));
+        run(http, |http| http.graceful_shutdown(), watch, stop).await;
+    } else {
+        let mut builder = hyper::server::conn::http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(None)
+            .preserve_header_case(true)
+            .max_buf_size(MAX_HEAD_LEN)
+            .max_header_size(MAX_HEAD_LEN)
+            .max_headers(MAX_HEADERS);
+        let http = pin!(builder.serve_connection(io, service).with_upgrades());
+        run(http, |http| http.graceful_shutdown(), watch, stop).await;
+    }
+}
+
+/// Serves a connection to its end, or until it is too slow or the proxy stops.
+async fn run<F: Future<Output = Result<(), E>>, E: std::fmt::Display>(
+    mut http: Pin<&mut F>,
+    end: impl Fn(Pin<&mut F>),
+    watch: impl Future<Output = TooLong>,
+    stop: CancellationToken,
+) {
+    let ended = tokio::select! {
+        ended = &mut http => Some(ended),
+        which = watch => match which {
+            // Half a request, or an answer that nobody reads: nothing is lost with it.
+            TooLong::Head | TooLong::Answer => return,
+            TooLong::Idle => None,
+        },
+        () = stop.cancelled() => None,
+    };
+    let ended = match ended {
+        Some(ended) => ended,
+        None => {
+            end(http.as_mut());
+            match tokio::time::timeout(DRAIN, http).await {
+                Ok(ended) => ended,
+                Err(_) => return,
+            }
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "connection to the proxy ended");
+    }
+}
+
+async fn within<T>(limit: Option<Duration>, what: impl Future<Output = T>) -> Option<T> {
+    match limit {
+        Some(limit) => tokio::time::timeout(limit, what).await.ok(),
+        None => Some(what.await),
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    head: Option<Duration>,
+    idle: Option<Duration>,
+    /// From a request's headers to the end of its answer.
+    answer: Option<Duration>,
+}
+
+/// What a connection is at.
+#[derive(Debug)]
+pub(super) struct Activity {
+    state: Mutex<State>,
+    is_http2: bool,
+    is_delimited_by_close: AtomicBool,
+}
+
+#[derive(Debug)]
+struct State {
+    /// When each request under way began.
+    under_way: Vec<Instant>,
+    /// Since when headers are on their way.
+    head_since: Option<Instant>,
+    idle_since: Instant,
+}
+
+enum TooLong {
+    Head,
+    Idle,
+    Answer,
+}
+
+impl Activity {
+    fn new(is_http2: bool) -> Activity {
+        let now = Instant::now();
+        Activity {
+            state: Mutex::new(State {
+                under_way: Vec::new(),
+                head_since: (!is_http2).then_some(now),
+                idle_since: now,
+            }),
+            is_http2,
+            is_delimited_by_close: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether only the close tells the client where the response ends.
+    pub(super) fn is_delimited_by_close(&self) -> bool {
+        self.is_delimited_by_close.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn received(&self) {
+        if self.is_http2 {
+            return; // pings, among others
+        }
+        let mut state = self.state.lock();
+        if state.under_way.is_empty() && state.head_since.is_none() {
+            state.head_since = Some(Instant::now());
+        }
+    }
+
+    /// Returns what takes too long, or when to look again.
+    fn judge(&self, limits: Limits, now: Instant) -> Result<Instant, TooLong> {
+        let state = self.state.lock();
+        let (since, limit, what) = match (state.under_way.iter().min(), state.head_since) {
+            (Some(first), _) => (*first, limits.answer, TooLong::Answer),
+            (None, Some(since)) => (since, limits.head, TooLong::Head),
+            (None, None) => (state.idle_since, limits.idle, TooLong::Idle),
+        };
+        let shortest = [limits.head, limits.idle, limits.answer]
+            .into_iter()
+            .flatten()
+            .min();
+        let look = now + shortest.unwrap_or(Duration::from_secs(60));
+        match limit.map(|limit| since + limit) {
+            Some(end) if end <= now => Err(what),
+            Some(end) => Ok(end.min(look)),
+            None => Ok(look),
+        }
+    }
+}
+
+/// Ends when a client takes too long.
+async fn watch(activity: Arc<Activity>, limits: Limits) -> TooLong {
+    loop {
+        match activity.judge(limits, Instant::now()) {
+            Ok(at) => tokio::time::sleep_until(at.into()).await,
+            Err(what) => return what,
+        }
+    }
+}
+
+/// A request is under way until this is dropped.
+#[derive(Debug)]
+pub(super) struct Busy {
+    activity: Arc<Activity>,
+    since: Instant,
+}
+
+impl Busy {
+    fn new(activity: Arc<Activity>) -> Busy {
+        let since = Instant::now();
+        {
+            let mut state = activity.state.lock();
+            state.under_way.push(since);
+            state.head_since = None;
+        }
+        Busy { activity, since }
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let mut state = self.activity.state.lock();
+        let ours = state.under_way.iter().position(|at| *at == self.since);
+        if let Some(ours) = ours {
+            state.under_way.swap_remove(ours);
+        }
+        state.idle_since = Instant::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn clients_that_vanish_are_noticed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        tune(&tcp);
+        let socket = socket2::SockRef::from(&tcp);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), SILENCE);
+    }
+
+    #[test]
+    fn slow_heads_and_silence_have_limits_of_their_own() {
+        let limits = Limits {
+            head: Some(Duration::from_secs(1)),
+            idle: Some(Duration::from_secs(5)),
+            answer: None,
+        };
+        let activity = Arc::new(Activity::new(false));
+        let t0 = activity.state.lock().idle_since;
+        let after = |s| t0 + Duration::from_secs(s);
+        assert!(matches!(
+            activity.judge(limits, after(2)),
+            Err(TooLong::Head)
+        ));
+        let busy = Busy::new(activity.clone());
+        assert!(activity.judge(limits, after(100)).is_ok());
+        drop(busy);
+        let idle = activity.state.lock().idle_since;
+        assert!(
+            activity
+                .judge(limits, idle + Duration::from_secs(4))
+                .is_ok()
+        );
+        assert!(matches!(
+            activity.judge(limits, idle + Duration::from_secs(5)),
+            Err(TooLong::Idle)
+        ));
+        activity.received();
+        assert!(matches!(
+            activity.judge(limits, idle + Duration::from_secs(4)),
+            Err(TooLong::Head)
+        ));
+        let unlimited = Limits {
+            head: None,
+            idle: None,
+            answer: None,
+        };
+        assert!(activity.judge(unlimited, after(1000)).is_ok());
+    }
+}

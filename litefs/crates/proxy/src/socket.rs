@@ -1,0 +1,157 @@
+//! The socket of a client, and how its connection ends.
+//!
+//! | the connection ends | the client gets |
+//! |---|---|
+//! | within a response that only the close delimits (HTTP/1.0) | what was sent, and then a reset |
+//! | at any other moment | what was sent, and then an orderly close |
+//!
+//! Without a length or chunks, an orderly close says that the body is complete (RFC 9112, 6.3 and
+//! 8). So such a response sets `SO_LINGER` to zero before its first byte, and only its end takes
+//! that back. The kernel then also resets the connection if this process is killed (`__tcp_close`
+//! in net/ipv4/tcp.c).
+
+use std::io::{self, IoSlice};
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+
+use super::server::Activity;
+use litefs_net::Slot;
+
+/// How long a connection that ends waits for its client, and how many bytes it reads meanwhile.
+pub(super) const LINGER: Duration = Duration::from_secs(10);
+const LINGER_LEN: u64 = 256 << 20;
+const POLL: Duration = Duration::from_millis(10);
+
+/// A socket that reports to its [`Activity`]. It keeps its slot also after an upgrade.
+pub(super) struct Socket {
+    tcp: TcpStream,
+    activity: Arc<Activity>,
+    /// The client sends no more.
+    has_ended: bool,
+    /// A close resets the connection.
+    resets: bool,
+    slot: Arc<Slot>,
+}
+
+impl Socket {
+    pub(super) fn new(tcp: TcpStream, activity: Arc<Activity>, slot: Slot) -> Socket {
+        Socket {
+            tcp,
+            activity,
+            has_ended: false,
+            resets: false,
+            slot: Arc::new(slot),
+        }
+    }
+
+    fn set_resets(&mut self, resets: bool) -> io::Result<()> {
+        if self.resets != resets {
+            SockRef::from(&self.tcp).set_linger(resets.then_some(Duration::ZERO))?;
+            self.resets = resets;
+        }
+        Ok(())
+    }
+
+    fn for_writing(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        self.set_resets(self.activity.is_delimited_by_close())?;
+        Ok(Pin::new(&mut self.tcp))
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if self.has_ended && !self.resets {
+            return;
+        }
+        // Without a descriptor to spare, it just ends.
+        if let Ok(same) = self.tcp.as_fd().try_clone_to_owned()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (resets, slot) = (self.resets, self.slot.clone());
+            runtime.spawn(async move {
+                let _ = tokio::time::timeout(LINGER, linger(same.into(), resets)).await;
+                drop(slot);
+            });
+        }
+    }
+}
+
+/// Delays the close until it destroys nothing that was sent.
+async fn linger(tcp: std::net::TcpStream, resets: bool) -> io::Result<()> {
+    if resets {
+        // A reset discards what the client has not acknowledged. An error says that it has left.
+        while unacknowledged_len(&tcp) > 0 && tcp.peer_addr().is_ok() {
+            tokio::time::sleep(POLL).await;
+        }
+        return Ok(());
+    }
+    // Unread bytes would turn the close into a reset.
+    let mut tcp = TcpStream::from_std(tcp)?;
+    tcp.shutdown().await?;
+    let copied = tokio::io::copy(&mut tcp.take(LINGER_LEN), &mut tokio::io::sink()).await;
+    copied.map(drop)
+}
+
+/// Returns the bytes in the send queue (`SIOCOUTQ` in tcp(7)), or 0 if the kernel does not say.
+fn unacknowledged_len(tcp: &std::net::TcpStream) -> libc::c_int {
+    let mut len = 0;
+    // SAFETY: the descriptor is open, and the call writes one `c_int`.
+    unsafe { libc::ioctl(tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut len) };
+    len
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut self.tcp).poll_read(cx, buf);
+        if buf.filled().len() > before {
+            self.activity.received();
+        } else if polled.is_ready() {
+            self.has_ended = true;
+        }
+        polled
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.for_writing()?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.for_writing()?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_flush(cx)
+    }
+
+    /// hyper calls this only after a whole response (`Dispatcher::poll_inner`).
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.set_resets(false)?;
+        Pin::new(&mut self.tcp).poll_shutdown(cx)
+    }
+}

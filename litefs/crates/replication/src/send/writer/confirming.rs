@@ -1,0 +1,40 @@
+//! Tells a replica which databases are gated, and what is confirmed.
+
+use super::Writer;
+use crate::send::SendError;
+use litefs_base::{Changes, DbName};
+
+/// Waits for the databases that have news. Returns `None` if the source has no gates.
+pub(super) async fn next(confirmations: &mut Option<Changes>) -> Option<Vec<DbName>> {
+    confirmations.as_mut()?.recv().await
+}
+
+impl Writer {
+    pub(super) fn send_confirmations(&mut self, names: &[DbName]) -> Result<(), SendError> {
+        for db in names {
+            if let Some(stream) = self
+                .session
+                .stream_of(db)
+                .filter(|it| self.gates.knows(*it))
+            {
+                self.send_confirmed(stream, db)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the state of a database's gate, if the replica does not know it.
+    pub(super) fn send_confirmed(&mut self, stream: u16, db: &DbName) -> Result<(), SendError> {
+        let confirmed = self.sender.source.confirmed(db, self.epoch);
+        let is_due = self.gates.is_due(stream, confirmed).map_err(|_| {
+            SendError::Closed(format!(
+                "the durability of {db} is gated, which the replica's version of litefs does not \
+                 know: upgrade the replica"
+            ))
+        })?;
+        if is_due {
+            self.session.confirmed(stream, confirmed);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,308 @@
+//! The node's backup store, and the filling of a new cluster from it (`backup.restore: if-empty`).
+//!
+//! The file `filled` in the data directory is empty while the databases are being restored. Then it
+//! names the cluster whose backup they came from, and has its settings on a second line, until this
+//! cluster has taken that backup over.
+//!
+//! INV-FILL-1: a cluster begins with all databases of its backup, or does not begin. Each keeps its
+//! position, so the backup continues without a new snapshot.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Context;
+use backup::store::has_backup;
+use backup::{Contents, Error, Location, Member, Pace, PartialFile, Private, State, show_time};
+use parking_lot::Mutex;
+
+use super::data_dir::DataDir;
+use super::{Store, make_meta, steps};
+use litefs_base::files::if_found;
+use litefs_base::{DbName, parallel};
+use litefs_config as config;
+use litefs_db::files::owner;
+use litefs_db::page_checksums::PageChecksums;
+use litefs_db::{Db, DbError, Ended, Trust};
+use litefs_security::encryption::Keys;
+
+const MARKER: &str = "filled";
+/// This file has the URL of a directory in which this node has seen a backup.
+const SEEN: &str = "backup-seen";
+/// Larger databases are restored one at a time.
+const SMALL_LEN: u64 = 1 << 20;
+
+/// The backup of this node's cluster.
+pub struct Destination {
+    pub settings: config::Backup,
+    /// Names the key of new files, if they are encrypted.
+    pub key_id: Option<String>,
+    /// A store that cannot be opened does not stop the node. The backup reports the error.
+    store: Result<Arc<dyn backup::store::Store>, Error>,
+    data_dir: DataDir,
+    /// Whether the file [`SEEN`] names this backup.
+    is_seen: AtomicBool,
+    /// Why the last filling has failed. A leaf lock.
+    filling_failure: Mutex<Option<String>>,
+}
+
+/// The cluster from whose backup this one was filled.
+pub struct Origin {
+    pub cluster: String,
+    pub settings: Option<serde_json::Value>,
+}
+
+impl std::fmt::Debug for Destination {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url())
+    }
+}
+
+impl Destination {
+    /// Makes no request.
+    pub fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
+        let key = keys.current.filter(|_| settings.encrypts);
+        let location = settings.location.clone().map_err(Error::Refused);
+        let seen = fs::read_to_string(data_dir.file(SEEN)).ok();
+        let is_seen = (location.as_ref()).is_ok_and(|it| seen == Some(format!("{it}\n")));
+        let store = location.and_then(|location| backup::store::open(&location, is_seen));
+        Destination {
+            settings: settings.clone(),
+            key_id: key.map(|key| key.id().to_string()),
+            store: store.map(|store| backup::store::with_keys(store, key, keys.all())),
+            data_dir: data_dir.clone(),
+            is_seen: is_seen.into(),
+            filling_failure: Mutex::default(),
+        }
+    }
+
+    pub fn url(&self) -> String {
+        (self.settings.location.as_ref()).map_or_else(|_| "-".to_owned(), ToString::to_string)
+    }
+
+    pub fn store(&self) -> Result<&Arc<dyn backup::store::Store>, Error> {
+        self.store.as_ref().map_err(Clone::clone)
+    }
+
+    /// Returns whether a database is to be backed up. The claim is in a folder of this name.
+    pub fn takes(&self, name: &DbName) -> bool {
+        self.settings.databases.matches(name) && name.as_str().split('/').next() != Some(".litefs")
+    }
+
+    /// Remembers that the backup's directory has a backup, so that this node never creates it again
+    /// in the place of a share that is not mounted. Blocks.
+    pub fn remember_directory(&self) {
+        let directory = (self.settings.location.as_ref().ok()).and_then(Location::directory);
+        if self.is_seen.load(Ordering::Relaxed) || !directory.is_some_and(has_backup) {
+            return;
+        }
+        // The store notes the directory's device with any request.
+        let _ = self.store().and_then(|store| store.list(".litefs", ""));
+        let (dir, line) = (&self.data_dir, format!("{}\n", self.url()));
+        match dir.write_durably(&dir.file(SEEN), line.as_bytes()) {
+            Ok(()) => self.is_seen.store(true, Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot write the file `{SEEN}` in data.dir"),
+        }
+    }
+
+    /// Makes this the backup of a node that starts. One that may become the primary keeps its logs,
+    /// until it has learnt which records the backup lacks.
+    pub fn attach(self, store: &Store, is_candidate: bool) {
+        if is_candidate && self.store.is_ok() {
+            let taken = store.all().into_iter().filter(|db| self.takes(db.name()));
+            taken.for_each(|db| db.history().hold_all_for_backup());
+        }
+        store.backup.get_or_init(|| Arc::new(self));
+    }
+
+    fn marker(&self) -> Option<String> {
+        let text = fs::read_to_string(self.data_dir.file(MARKER)).ok()?;
+        Some(text.trim().to_owned())
+    }
+
+    /// Returns the origin of the cluster, if this node has filled it.
+    pub fn origin(&self) -> Option<Origin> {
+        let text = self.marker()?;
+        let mut lines = text.lines();
+        Some(Origin {
+            cluster: lines.next()?.to_owned(),
+            settings: lines.next().and_then(|it| serde_json::from_str(it).ok()),
+        })
+    }
+
+    pub fn forget_origin(&self) {
+        if let Err(error) = if_found(fs::remove_file(self.data_dir.file(MARKER))) {
+            tracing::warn!(%error, "cannot remove the file `{MARKER}` in data.dir");
+        }
+    }
+
+    /// Notes that the cluster is to be filled, if it is set up so and this node has no past. The
+    /// caller knows of no other node with data.
+    pub fn plan_filling(&self) -> anyhow::Result<()> {
+        let (dir, is_wanted) = (&self.data_dir, self.settings.fills_new_cluster);
+        let is_new = dir.cluster_id()?.is_none()
+            && fs::read_dir(dir.metas())?.next().is_none()
+            && !has_database(&dir.files());
+        match is_wanted && is_new {
+            true => dir.write_durably(&dir.file(MARKER), b""),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether [`fill`](Destination::fill) has work to do.
+    pub fn is_filling(&self) -> bool {
+        self.settings.fills_new_cluster && self.marker().is_some_and(|text| text.is_empty())
+    }
+
+    /// Returns why the new cluster does not begin, if it cannot be filled.
+    pub fn filling_failure(&self) -> Option<String> {
+        self.filling_failure.lock().clone()
+    }
+
+    /// Restores the databases that the node lacks. Blocks.
+    pub fn fill(&self, store: &Store) -> anyhow::Result<()> {
+        let filled = self.try_fill(store);
+        *self.filling_failure.lock() = filled.as_ref().err().map(|error| format!("{error:#}"));
+        filled
+    }
+
+    fn try_fill(&self, store: &Store) -> anyhow::Result<()> {
+        let context = || {
+            format!(
+                "cannot fill the new cluster from its backup {} (backup.restore), so it does not \
+                 begin",
+                self.url()
+            )
+        };
+        let files = &**self.store().with_context(context)?;
+        let Some(contents) = Contents::read(files).with_context(context)? else {
+            backup::check_is_empty(files).with_context(context)?;
+            tracing::info!(
+                url = self.url(),
+                "there is no backup yet, so the cluster begins empty"
+            );
+            self.forget_origin();
+            return Ok(());
+        };
+        let named = |member: Member| {
+            Some((
+                member.name.parse().ok().filter(|name| self.takes(name))?,
+                member,
+            ))
+        };
+        let names = Vec::from_iter(contents.databases.into_iter().filter_map(named));
+        tracing::info!(
+            url = self.url(),
+            databases = names.len(),
+            "filling the cluster from its backup"
+        );
+        let (large, has_failed) = (Mutex::new(()), AtomicBool::new(false));
+        let restore = |(name, member): &(DbName, Member)| {
+            if has_failed.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            let restored = self.restore(store, name, member, &large);
+            has_failed.fetch_or(restored.is_err(), Ordering::Relaxed);
+            restored.with_context(|| format!("restore {name}"))
+        };
+        parallel::try_each(&names, restore).with_context(context)?;
+        let settings = contents.settings.map(|settings| format!("{settings}\n"));
+        let text = format!("{}\n{}", contents.cluster, settings.unwrap_or_default());
+        (self.data_dir).write_durably(&self.data_dir.file(MARKER), text.as_bytes())
+    }
+
+    fn restore(
+        &self,
+        store: &Store,
+        name: &DbName,
+        member: &Member,
+        large: &Mutex<()>,
+    ) -> anyhow::Result<()> {
+        if store
+            .get(name.as_str())
+            .is_some_and(|db| db.published().page_count > 0)
+        {
+            return Ok(());
+        }
+        let files = &**self.store()?;
+        let Some(plan) = member.last_state(files)? else {
+            tracing::warn!(db = %name, "this database is left out: its first upload was never finished, or it was another cluster's");
+            return Ok(());
+        };
+        if plan.state.page_count == 0 {
+            // Its TXIDs go on if the name is used again, and its backup can expire.
+            let (pos, when_ms) = (plan.state.pos, plan.state.time_ms);
+            return Ok(store.note_ended(&[(
+                name.clone(),
+                Ended {
+                    pos,
+                    epoch: 0,
+                    when_ms,
+                },
+            )])?);
+        }
+        let _turn = (plan.state.file_len() > SMALL_LEN).then(|| large.lock());
+        let id = ltx::page_checksum(ltx::Pgno::ONE, name.as_str().as_bytes());
+        let path = self.data_dir.tmp().join(format!("{id}.restore"));
+        let state = PartialFile::open(&path)?
+            .fill(files, &plan, Pace::MODEST, &mut |_| {})?
+            .state;
+        store.take_in(name, &path, &state, member.private)?;
+        let (pos, time) = (state.pos, show_time(state.time_ms));
+        tracing::info!(db = %name, %pos, last_commit = time, "restored from the backup");
+        Ok(())
+    }
+}
+
+fn has_database(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| match entry.file_type() {
+        Ok(kind) if kind.is_dir() => has_database(&entry.path()),
+        _ => litefs_base::files::is_database(&entry.path()),
+    })
+}
+
+impl Store {
+    /// Makes a synced file a database that is at the position of `state`.
+    ///
+    /// The file gets its name first. A log without its file would stand for a removed database.
+    fn take_in(
+        &self,
+        name: &DbName,
+        from: &Path,
+        state: &State,
+        private: Option<Private>,
+    ) -> Result<(), DbError> {
+        let (node, main) = (&self.node, self.node.dirs.files.join(name.as_str()));
+        let place = || {
+            let (file, dir) = (File::open(from)?, main.parent().unwrap_or(&main));
+            let sums = PageChecksums::scan(&file, state.page_size, state.page_count, 1)?;
+            owner::create_like_parent(dir)?;
+            owner::as_copy(&file, dir, private.map(|it| (it.mode, it.owner)))?;
+            node.disk
+                .rename(steps::ADOPT_RENAME, from, &main)
+                .map(|()| sums)
+        };
+        let sums = place().map_err(DbError::io("write", &main))?;
+        let _making = self.making.lock();
+        // A start that died here has left a database without pages.
+        let meta = match self.dbs.write().remove(name) {
+            Some(db) => db.paths().meta.clone(),
+            None => make_meta(&*node.disk, &node.dirs.metas, name)?,
+        };
+        Db::begin_at(
+            name,
+            &meta,
+            state.pos,
+            state.time_ms,
+            &sums,
+            node.log_options,
+        )?;
+        let db = self.open_db(name, &meta, Trust::Nothing)?;
+        self.dbs.write().insert(name.clone(), Arc::new(db));
+        (Path::new(name.as_str()).ancestors()).for_each(|path| node.invalidate_name(path));
+        node.hub.publish(name);
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Decides at the start whether a data directory is still the node that it was.
+//!
+//! | the directory | the node |
+//! |---|---|
+//! | has lost `node-id` or Raft's files, or those are damaged | is a new member of the same cluster |
+//! | is barred: it has met its original, or the cluster has expelled it | does not start |
+//! | was last used at another address | must show that it is no copy (`cluster::identity`) |
+//! | is barred or at another address, with `lease.if-copied: new-node` | is new; at another address it also forgets its cluster |
+//!
+//! The databases stay in every case.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context;
+use consensus::{Error, Fault};
+
+use super::data_dir::DataDir;
+use litefs_base::chain;
+use litefs_base::disk::{Disk, RealDisk};
+use litefs_base::files::if_found;
+use litefs_config::IfCopied;
+
+/// What to do with a data directory that must not be the node that it was.
+pub const NEW_NODE: &str = "To use this data directory as a new node, set \
+    `lease.if-copied: new-node`: the node keeps its databases, and joins the cluster that \
+    lease.peers names, or begins its own";
+
+impl DataDir {
+    /// Makes the directory that of a new node where it must be. `url` is this node's address.
+    ///
+    /// # Errors
+    /// The directory is barred; disk.
+    pub fn check_identity(&self, url: &str, if_copied: IfCopied) -> anyhow::Result<()> {
+        let fault = self.inspect_raft()?;
+        let former = self.address().filter(|former| former != url);
+        match (self.barred(), former, if_copied) {
+            (_, Some(former), IfCopied::NewNode) => {
+                tracing::warn!(
+                    "this data directory was last used at {former}, so this is a new node \
+                     (lease.if-copied): it keeps its databases, and lease.peers decides its cluster"
+                );
+                self.set_cluster_id("")?;
+                self.set_voters(&[])?;
+                remove(&self.file("witnessed"))?;
+            }
+            (Some(why), _, IfCopied::NewNode) => {
+                tracing::warn!("{why}. It joins as a new node (lease.if-copied)");
+            }
+            (Some(why), _, IfCopied::Stop) => anyhow::bail!("{why}. {NEW_NODE}"),
+            (None, ..) => match fault {
+                None => return Ok(()),
+                Some(fault) => tracing::warn!(
+                    "{fault}. This node keeps its databases, and joins its cluster under a new id. \
+                     If it is the only node, it begins again with the durability of litefs.yml"
+                ),
+            },
+        }
+        self.renew()
+    }
+
+    /// Returns why this node cannot be the member that it was. Notes its address if none is known.
+    fn inspect_raft(&self) -> anyhow::Result<Option<String>> {
+        let (raft, id_file) = (self.raft(), self.file("node-id"));
+        if !id_file.exists() {
+            let fault = || format!("{} is missing", id_file.display());
+            return Ok(raft.exists().then(fault));
+        }
+        match consensus::inspect(&raft, self.node_id()?) {
+            Ok(Some(stored)) => {
+                // Release 0d54981 has the address only in Raft's log.
+                let listed = stored.me.filter(|me| !me.url.is_empty());
+                if let Some(me) = listed.filter(|_| self.address().is_none()) {
+                    self.set_address(&me.url)?;
+                }
+                Ok(None)
+            }
+            Ok(None) if self.cluster_id()?.is_none() => Ok(None),
+            Ok(None) => Ok(Some(format!("{} has no files", raft.display()))),
+            // A later release can read these files.
+            Err(Error::Corrupt {
+                fault: Fault::Version(_),
+                ..
+            }) => Ok(None),
+            Err(error @ Error::Corrupt { .. }) => Ok(Some(error.to_string())),
+            // Raft reports the same error when it starts.
+            Err(error) => {
+                tracing::debug!(error = chain(&error), "inspect Raft's files");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Gives up the node's id and its votes. A start that finds only a part done does the rest.
+    fn renew(&self) -> anyhow::Result<()> {
+        remove(&self.file("node-id"))?;
+        let (raft, aside) = (self.raft(), self.file("raft.old"));
+        if raft.exists() {
+            // Only the files of the last id are kept.
+            let _ = fs::remove_dir_all(&aside);
+            let moved = RealDisk.rename(super::data_dir::steps::RENAME, &raft, &aside);
+            moved.with_context(|| format!("rename {} to {}", raft.display(), aside.display()))?;
+        }
+        remove(&self.file("barred"))?;
+        remove(&self.file("address"))
+    }
+
+    /// Returns the address at which this node last took part in its cluster.
+    pub fn address(&self) -> Option<String> {
+        read_line(&self.file("address"))
+    }
+
+    pub fn set_address(&self, url: &str) -> anyhow::Result<()> {
+        self.write_durably(&self.file("address"), format!("{url}\n").as_bytes())
+    }
+
+    fn barred(&self) -> Option<String> {
+        read_line(&self.file("barred"))
+    }
+
+    /// Keeps this directory from starting as the same node again.
+    pub fn bar(&self, why: &str) -> anyhow::Result<()> {
+        self.write_durably(&self.file("barred"), format!("{why}\n").as_bytes())
+    }
+}
+
+fn read_line(path: &Path) -> Option<String> {
+    let text = String::from_utf8_lossy(&fs::read(path).ok()?).into_owned();
+    Some(text.trim().to_owned()).filter(|line| !line.is_empty())
+}
+
+fn remove(path: &Path) -> anyhow::Result<()> {
+    let removed = if_found(fs::remove_file(path)).map(drop);
+    removed.with_context(|| format!("remove {}", path.display()))
+}

@@ -1,0 +1,30 @@
+//! The trait through which the mount borrows databases from the primary (see `write_forwarding`).
+
+use std::sync::Arc;
+
+use ltx::Pos;
+
+use litefs_db::Db;
+
+/// Borrows databases from the primary for programs of this node.
+pub trait Loans: Send + Sync {
+    /// Handles a program's open of a halt lock. Returns once the lock is in the right state. Uses
+    /// the mount.
+    fn lock_opened(&self, db: &Arc<Db>);
+    /// Handles a program's close of a halt lock.
+    fn lock_closed(&self, db: &Db);
+    /// Borrows a database that a program is about to write. Returns once it is writable, or after a
+    /// timeout. Uses the mount.
+    fn wanted(&self, db: &Arc<Db>);
+    /// Sends the primary the commits that it lacks, and the pending commit that begins at `before`.
+    ///
+    /// Returns whether the primary accepted them. The pending commit is then logged here too.
+    /// Otherwise it is forgotten or in doubt, and its program must get an error.
+    fn commit(&self, db: &Arc<Db>, before: Pos) -> bool;
+}
+
+impl std::fmt::Debug for dyn Loans {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Loans")
+    }
+}

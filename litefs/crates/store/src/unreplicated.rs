@@ -1,0 +1,311 @@
+//! Finds data in the mount that no other node gets, for the log and for `litefs status`.
+//!
+//! The thread `survey` walks the backing directory. Each walk reads a bounded number of names, and
+//! the pause after it grows with that number. No request waits for a walk: a link may lead to a
+//! file system that hangs.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlite_format::header::DB_HEADER_LEN;
+
+use super::Store;
+use litefs_base::DbName;
+use litefs_base::files::is_database;
+use litefs_db::{Db, UNCAPTURED_ADVICE};
+
+/// The most names that a walk reads in all, below one top directory, and behind one link.
+const NAMES_PER_WALK: u32 = 10_000;
+const NAMES_PER_TREE: u32 = 1000;
+const NAMES_PER_LINK: usize = 100;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
+/// A directory is reported from this many ordinary files on.
+const MANY_FILES: u32 = 10;
+const MAX_PATHS_PER_CAUSE: usize = 20;
+
+/// The reason why a path is not replicated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Name,
+    HardLink,
+    LinkOut,
+    OrdinaryFiles,
+}
+
+impl Cause {
+    fn advice(self) -> &'static str {
+        match self {
+            Cause::Name => {
+                "the database's path is not UTF-8, or longer than 1024 bytes; rename it on the \
+                 primary"
+            }
+            Cause::HardLink => "the database has several names (hard links); remove all but one",
+            Cause::LinkOut => {
+                "the link leads to a database outside the mount; move the database into the \
+                 mount, and link to it from outside"
+            }
+            Cause::OrdinaryFiles => {
+                "the directory has many files that are not databases, and other nodes lack them \
+                 after a failover; keep uploads in a database or in shared storage"
+            }
+        }
+    }
+}
+
+pub(super) type Findings = BTreeMap<PathBuf, Cause>;
+
+impl Store {
+    /// Starts the thread `survey`, which ends after the store is dropped.
+    pub fn start_survey(self: &Arc<Self>) {
+        let store = Arc::downgrade(self);
+        let survey = move || {
+            while let Some(name_count) = store.upgrade().map(|store| store.survey()) {
+                std::thread::sleep(MIN_PAUSE + PAUSE_PER_NAME * name_count);
+            }
+        };
+        if let Err(error) = std::thread::Builder::new()
+            .name("survey".into())
+            .spawn(survey)
+        {
+            tracing::warn!(%error, "cannot start the search for files that are not replicated");
+        }
+    }
+
+    /// Returns the paths that are not replicated, each with its cause and the remedy.
+    #[must_use]
+    pub fn unreplicated(&self) -> BTreeMap<String, String> {
+        let uncaptured = self.uncaptured().into_iter();
+        let uncaptured = uncaptured.map(|db| (db.name().to_string(), UNCAPTURED_ADVICE.to_owned()));
+        let found = self.unreplicated.lock();
+        found
+            .iter()
+            .map(|(path, cause)| (show(path), cause.advice().to_owned()))
+            .chain(uncaptured)
+            .collect()
+    }
+
+    /// Returns the databases whose writes litefs cannot capture (`db::uncaptured`).
+    #[must_use]
+    pub fn uncaptured(&self) -> Vec<Arc<Db>> {
+        self.matching(|db| db.status().has_uncaptured_writes())
+    }
+
+    /// Returns whether a file has several names, and this one is not yet that of a database.
+    #[must_use]
+    pub fn is_hard_linked(&self, relative: &Path) -> bool {
+        let file = || self.node.dirs.files.join(relative).symlink_metadata();
+        self.at(relative).is_none() && file().is_ok_and(|file| file.is_file() && file.nlink() > 1)
+    }
+
+    /// Returns the databases that were reported for having several names.
+    #[must_use]
+    pub fn hard_linked(&self) -> Vec<PathBuf> {
+        let found = self.unreplicated.lock();
+        let linked = found.iter().filter(|(_, cause)| **cause == Cause::HardLink);
+        linked.map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Reports a database that cannot be replicated under this name. Returns whether it is one.
+    pub fn report_if_unfit(&self, relative: &Path) -> bool {
+        self.why_unfit(relative)
+            .inspect(|cause| self.report(relative, *cause))
+            .is_some()
+    }
+
+    fn why_unfit(&self, relative: &Path) -> Option<Cause> {
+        let cause = match relative.to_str().map(str::parse::<DbName>) {
+            None | Some(Err(_)) => Cause::Name,
+            Some(Ok(_)) if self.is_hard_linked(relative) => Cause::HardLink,
+            Some(Ok(_)) => return None,
+        };
+        is_database(&self.node.dirs.files.join(relative)).then_some(cause)
+    }
+
+    fn report(&self, path: &Path, cause: Cause) {
+        let mut found = self.unreplicated.lock();
+        let has_room =
+            found.values().filter(|other| **other == cause).count() < MAX_PATHS_PER_CAUSE;
+        if has_room && found.insert(path.to_owned(), cause) != Some(cause) {
+            drop(found);
+            tracing::warn!(path = %show(path), "not replicated: {}", cause.advice());
+        }
+    }
+
+    /// Brings the findings up to date. Returns how many names it has read.
+    fn survey(&self) -> u32 {
+        let walk = Walk::run(self);
+        let before = self.unreplicated.lock().clone();
+        for (path, cause) in before {
+            // A database that was reported when it was written may be out of the walk's reach.
+            if !walk.found.contains_key(&path) && self.why_unfit(&path).is_none() {
+                self.unreplicated.lock().remove(&path);
+                if cause == Cause::HardLink && !self.node.is_primary() {
+                    self.note_local(&path);
+                }
+            }
+        }
+        for (path, cause) in &walk.found {
+            self.report(path, *cause);
+        }
+        walk.name_count
+    }
+}
+
+/// One walk through the backing directory.
+struct Walk<'a> {
+    store: &'a Store,
+    name_count: u32,
+    found: Findings,
+}
+
+impl Walk<'_> {
+    fn run(store: &Store) -> Walk<'_> {
+        let mut walk = Walk {
+            store,
+            name_count: 0,
+            found: Findings::new(),
+        };
+        let mut tops = VecDeque::new();
+        if walk.list(Path::new(""), NAMES_PER_WALK / 2, &mut tops) >= MANY_FILES {
+            walk.found.insert(".".into(), Cause::OrdinaryFiles);
+        }
+        for top in tops {
+            let limit = NAMES_PER_WALK.min(walk.name_count + NAMES_PER_TREE);
+            let (mut dirs, mut file_count) = (VecDeque::from([top.clone()]), 0);
+            // Depth first: uploads often lie at the bottom of a wide tree.
+            while walk.name_count < limit
+                && let Some(dir) = dirs.pop_back()
+            {
+                // A wide directory leaves half of the names to those below it.
+                let half = walk.name_count.midpoint(limit + 1);
+                file_count += walk.list(&dir, half, &mut dirs);
+            }
+            if file_count >= MANY_FILES {
+                walk.found.insert(top, Cause::OrdinaryFiles);
+            }
+        }
+        walk
+    }
+
+    /// Reads a directory until the walk has read `limit` names. Returns its number of ordinary
+    /// files, and adds its directories to `dirs`.
+    fn list(&mut self, dir: &Path, limit: u32, dirs: &mut VecDeque<PathBuf>) -> u32 {
+        let mut file_count = 0;
+        for entry in entries(&self.store.node.dirs.files.join(dir)) {
+            if self.name_count >= limit {
+                break;
+            }
+            self.name_count += 1;
+            let path = dir.join(entry.file_name());
+            let Ok(kind) = entry.file_type() else {
+                continue;
+            };
+            if kind.is_dir() {
+                dirs.push_back(path);
+            } else if kind.is_symlink() && self.finds_database_behind(&path) {
+                self.found.insert(path, Cause::LinkOut);
+            } else if kind.is_file() && !self.is_replicated(&path) {
+                match self.store.why_unfit(&path) {
+                    Some(cause) => drop(self.found.insert(path, cause)),
+                    None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
+                    None => file_count += 1,
+                }
+            }
+        }
+        file_count
+    }
+
+    fn is_replicated(&self, path: &Path) -> bool {
+        let name = path.to_str().unwrap_or_default();
+        let mains = ["", "-wal", "-shm", "-journal"].map(|suffix| name.strip_suffix(suffix));
+        mains
+            .into_iter()
+            .flatten()
+            .any(|main| self.store.get(main).is_some())
+    }
+
+    /// Returns whether a link leads out of the mount, to a database or to its directory.
+    fn finds_database_behind(&mut self, link: &Path) -> bool {
+        // Files in /proc have no length, and a read of one may have effects.
+        let is_found = |path: &Path| {
+            path.symlink_metadata()
+                .is_ok_and(|file| file.is_file() && file.len() >= DB_HEADER_LEN as u64)
+                && is_database(path)
+        };
+        self.target_outside(link).is_some_and(|target| {
+            let files = entries(&target).take(NAMES_PER_LINK);
+            let mut files = files.inspect(|_| self.name_count += 1);
+            is_found(&target)
+                || files.any(|file| {
+                    file.file_type().is_ok_and(|kind| kind.is_file()) && is_found(&file.path())
+                })
+        })
+    }
+
+    fn target_outside(&self, link: &Path) -> Option<PathBuf> {
+        let dirs = &self.store.node.dirs;
+        let is_outside =
+            |path: &PathBuf| !path.starts_with(&dirs.real_mount) && !path.starts_with(&dirs.mount);
+        // Resolved as text first, so that a link within the mount causes no request.
+        let mut target = dirs.real_mount.join(link.parent()?);
+        for part in fs::read_link(dirs.files.join(link)).ok()?.components() {
+            match part {
+                Component::ParentDir => drop(target.pop()),
+                part => target.push(part),
+            }
+        }
+        Some(target)
+            .filter(is_outside)?
+            .canonicalize()
+            .ok()
+            .filter(is_outside)
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok)
+}
+
+/// Prints a path on one line. Bytes that are not UTF-8 appear as `\xe9`.
+fn show(path: &Path) -> String {
+    let chunks = path.as_os_str().as_encoded_bytes().utf8_chunks();
+    chunks
+        .map(|chunk| {
+            format!(
+                "{}{}",
+                chunk.valid().escape_debug(),
+                chunk.invalid().escape_ascii()
+            )
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use litefs_db::{NodeContext, Trust};
+
+    #[test]
+    fn a_wide_directory_is_reported_without_being_read_to_its_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
+        fs::create_dir(&metas).unwrap();
+        for n in 0..NAMES_PER_TREE {
+            let own = files.join(format!("uploads/{n}"));
+            fs::create_dir_all(&own).unwrap();
+            fs::write(own.join("picture"), "").unwrap();
+        }
+        let node = Arc::new(NodeContext::new(files, metas, mount));
+        let store = Store::open(node, Trust::Nothing).unwrap();
+        assert!(store.survey() <= 1 + NAMES_PER_TREE);
+        assert!(store.unreplicated().keys().eq(["uploads"]));
+    }
+}

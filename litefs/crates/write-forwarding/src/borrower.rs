@@ -1,0 +1,708 @@
+//! Borrows databases from the primary for programs on a replica.
+//!
+//! ```text
+//! ask the primary ─▶ catch up by its stream ─▶ grant writes ─▶ send each commit to the primary
+//!                                                └─▶ unused or over: revoke, send the rest, return
+//! ```
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use hyper::{Method, Request, StatusCode};
+use ltx::Pos;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::Lender;
+use super::halt_lock::Locks;
+use crate::terms;
+use litefs_api::client::path_with_queries;
+use litefs_api::loans::{Loan, Taken};
+use litefs_base::complaint::is_news;
+use litefs_base::files::with_suffix;
+use litefs_base::timeouts::LOAN_IDLE;
+use litefs_base::{DbName, chain};
+use litefs_cluster::roles::{Forwarding, Roles};
+use litefs_db::{Db, DbError};
+use litefs_net::{NODE_IDLE, Pool};
+use litefs_store::Loans;
+use litefs_traces::{self as traces, Wait};
+
+/// How long the primary may take for a request: it may wait for its programs first.
+const ANSWER: Duration = Duration::from_secs(4);
+/// The slowest expected way of a commit to the primary and on to a majority, in bytes a second. A
+/// request gets that time too, for as long as the primary renews the loan.
+const SLOWEST: u64 = 50_000;
+/// How long a program waits for its commit. It cannot be interrupted meanwhile.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How long it may take to come to where the primary is.
+const CATCH_UP: Duration = Duration::from_secs(5);
+/// The pause before a retry.
+const RETRY: Duration = Duration::from_millis(50);
+/// How long one try to revoke writes may take while other databases wait.
+const REVOKE_TRY: Duration = Duration::from_millis(20);
+/// How long a new loan is kept for its first commit, even if others want it. The program may be in
+/// SQLite's busy handler, which sleeps for up to 100 ms.
+const FIRST_COMMIT: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_micros(300);
+
+/// A database that this node has on loan.
+struct Borrowed {
+    db: Arc<Db>,
+    /// The primary that lent it.
+    url: String,
+    id: String,
+    epoch: u64,
+    until: Mutex<Instant>,
+    /// The primary's position. A thread holds this lock while it sends. Order: before the locks of
+    /// the database.
+    sent: Mutex<Pos>,
+    ended: CancellationToken,
+    /// Programs here have been able to write; and whether they never will (again). Changed with the
+    /// role locked.
+    is_open: AtomicBool,
+    is_closed: AtomicBool,
+    /// A program has the halt lock. Otherwise the loan ends when another node wants the database,
+    /// or after [`LOAN_IDLE`] without a write.
+    is_kept: AtomicBool,
+    is_wanted: AtomicBool,
+    used_at: Mutex<Instant>,
+    has_commit: AtomicBool,
+    /// Wakes the task that renews the loan.
+    changed: Notify,
+}
+
+impl Borrowed {
+    fn end(&self) {
+        self.ended.cancel();
+        self.changed.notify_one();
+    }
+
+    /// Notes whether other programs wait for the database.
+    fn heard(&self, is_wanted: bool) {
+        if is_wanted && !self.is_wanted.swap(true, Ordering::AcqRel) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns whether no program needs it now.
+    fn is_spare(&self) -> bool {
+        let is_wanted = self.is_wanted.load(Ordering::Acquire);
+        let keep_for = match self.has_commit.load(Ordering::Acquire) {
+            true if is_wanted => Duration::ZERO,
+            false if is_wanted => FIRST_COMMIT,
+            _ => LOAN_IDLE,
+        };
+        // A thread holds `sent` while it sends.
+        self.is_open.load(Ordering::Acquire)
+            && !self.is_kept.load(Ordering::Acquire)
+            && self.sent.try_lock().is_some()
+            && self.used_at.lock().elapsed() >= keep_for
+    }
+}
+
+/// The primary answers, but another program writes the database or has its halt lock.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct InUse(String);
+
+/// The primary's answer to a transaction.
+enum Answer {
+    Taken,
+    /// It will not take place.
+    Refused(anyhow::Error),
+    /// The transaction is in doubt.
+    Unknown(anyhow::Error),
+}
+
+/// The replica's side of all loans.
+pub struct Borrower {
+    pub(super) this: Weak<Borrower>,
+    pub(super) roles: Arc<Roles>,
+    pool: Pool,
+    runtime: Handle,
+    /// Ends all requests. Session threads outlive the runtime, whose timers panic once it stops.
+    pub stopped: CancellationToken,
+    /// The address of the node that this one follows.
+    target: watch::Sender<Option<String>>,
+    borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
+    /// Databases that are being borrowed.
+    asking: Mutex<HashSet<DbName>>,
+    /// The ids of requests that found the database in use. The primary keeps their places.
+    queued: Mutex<HashMap<DbName, String>>,
+    /// Takes the borrower's place while this node is the primary.
+    pub(super) lender: Arc<Lender>,
+    pub(super) locks: Arc<Locks>,
+}
+
+impl Borrower {
+    /// Borrows nothing yet.
+    pub fn new(
+        roles: Arc<Roles>,
+        lender: Arc<Lender>,
+        target: watch::Sender<Option<String>>,
+    ) -> Arc<Borrower> {
+        Arc::new_cyclic(|this| Borrower {
+            this: this.clone(),
+            pool: Pool::new(&roles.ports.dialer),
+            roles,
+            runtime: Handle::current(),
+            stopped: CancellationToken::new(),
+            target,
+            borrowed: Mutex::default(),
+            asking: Mutex::default(),
+            queued: Mutex::default(),
+            locks: lender.locks.clone(),
+            lender,
+        })
+    }
+
+    /// Keeps a connection to the primary open, so that a program's first transaction after a quiet
+    /// time does not wait for a new one.
+    pub fn keep_connected(&self) {
+        let (pool, mut target) = (self.pool.clone(), self.target.subscribe());
+        let asking = async move {
+            loop {
+                let url = target.borrow_and_update().clone();
+                if let Some(url) = url {
+                    let head = Request::get(format!("{}/info", url.trim_end_matches('/')));
+                    // The stream reports a primary that cannot be reached.
+                    let _ = pool.ask(head, Bytes::new(), ANSWER).await;
+                }
+                let changed = tokio::time::timeout(NODE_IDLE * 2 / 3, target.changed());
+                if let Ok(Err(_)) = changed.await {
+                    return;
+                }
+            }
+        };
+        (self.runtime).spawn(self.stopped.clone().run_until_cancelled_owned(asking));
+    }
+
+    /// Gives everything back. Blocks.
+    pub fn stop(&self) {
+        self.locks.stop();
+        let all: Vec<Arc<Db>> = self
+            .borrowed
+            .lock()
+            .values()
+            .map(|b| b.db.clone())
+            .collect();
+        for db in all {
+            self.give_back(&db);
+        }
+    }
+
+    /// Returns the names of the databases that this node has on loan.
+    pub fn names(&self) -> Vec<String> {
+        self.borrowed.lock().keys().map(DbName::to_string).collect()
+    }
+
+    fn of(&self, db: &Db) -> Option<Arc<Borrowed>> {
+        self.borrowed.lock().get(db.name()).cloned()
+    }
+
+    /// Returns whether a database is borrowed for a program with the halt lock.
+    pub(super) fn keeps(&self, db: &Db) -> bool {
+        self.of(db)
+            .is_some_and(|b| b.is_kept.load(Ordering::Acquire))
+    }
+
+    /// Returns whether others wait for a database that is on loan.
+    pub(super) fn is_wanted(&self, db: &Db) -> bool {
+        self.of(db)
+            .is_some_and(|b| b.is_wanted.load(Ordering::Acquire))
+    }
+
+    async fn ask(
+        &self,
+        method: Method,
+        url: &str,
+        path: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Bytes, Answer> {
+        let url = format!("{}{path}", url.trim_end_matches('/'));
+        let mut head = Request::builder()
+            .method(method)
+            .uri(path_with_queries(&url, query));
+        head.headers_mut().into_iter().for_each(traces::add_current);
+        let patience = ANSWER + Duration::from_millis(body.len() as u64 * 1000 / SLOWEST);
+        let sent = tokio::select! {
+            biased;
+            () = self.stopped.cancelled() => {
+                return Err(Answer::Unknown(anyhow::anyhow!("this node is stopping")));
+            }
+            sent = self.pool.ask(head, body, patience) => sent,
+        };
+        let response = sent
+            .map_err(|e| Answer::Unknown(anyhow::Error::from(e).context(format!("ask {url}"))))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response.into_body());
+        }
+        let text = String::from_utf8_lossy(response.body());
+        let error = anyhow::anyhow!("{url} answered {status}: {}", text.trim());
+        Err(match status {
+            StatusCode::CONFLICT | StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
+                Answer::Refused(error)
+            }
+            StatusCode::LOCKED => Answer::Unknown(InUse(error.to_string()).into()),
+            _ => Answer::Unknown(error),
+        })
+    }
+
+    async fn ask_for(&self, url: &str, db: &DbName, id: &str, renew: &str) -> Result<Loan, Answer> {
+        let query = [("name", db.as_str()), ("id", id), ("renew", renew)];
+        let response = self.ask(Method::POST, url, "/halt", &query, Bytes::new());
+        let loan = serde_json::from_slice(&response.await?);
+        loan.map_err(|e| Answer::Unknown(e.into()))
+    }
+
+    /// Borrows a database: when this returns, programs here may write it; with `is_kept` until it
+    /// is given back. Blocks.
+    ///
+    /// # Errors
+    /// No primary can be reached, or it does not lend the database now.
+    pub(super) fn borrow(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+        let deadline = Instant::now() + ANSWER;
+        while !self.asking.lock().insert(db.name().clone()) {
+            ensure!(Instant::now() < deadline, "it is being borrowed already");
+            std::thread::sleep(POLL);
+        }
+        let done = self.borrow_alone(db, is_kept);
+        self.asking.lock().remove(db.name());
+        done
+    }
+
+    fn borrow_alone(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+        let deadline = Instant::now() + ANSWER;
+        while let Some(borrowed) = self.of(db) {
+            if db.is_writable() && !borrowed.ended.is_cancelled() {
+                borrowed.is_kept.fetch_or(is_kept, Ordering::AcqRel);
+                return Ok(());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "the last loan is not given back yet"
+            );
+            std::thread::sleep(POLL);
+        }
+        let mut span = Wait::begin("borrow", traces::Kind::Client);
+        span.text("db.namespace", db.name());
+        (self.begin_loan(db, is_kept)).inspect_err(|error| span.fail(error))
+    }
+
+    fn begin_loan(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+        let url = self.target.borrow().clone();
+        let url = url.context("no primary is known")?;
+        let queued = self.queued.lock().remove(db.name());
+        let id = queued.unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
+        let sent = Instant::now();
+        let asked = self.ask_for(&url, db.name(), &id, "false");
+        let loan = match self.runtime.block_on(asked) {
+            Ok(loan) => loan,
+            Err(Answer::Refused(error) | Answer::Unknown(error)) => {
+                if error.is::<InUse>() {
+                    self.queued.lock().insert(db.name().clone(), id);
+                }
+                return Err(error);
+            }
+            Err(Answer::Taken) => bail!("no answer"),
+        };
+        let pos: Pos = loan.pos.parse().context("where the database is")?;
+        let ttl = Duration::from_millis(loan.ttl_ms);
+        let sent = sent + Duration::from_millis(loan.waited_ms).min(sent.elapsed());
+        let borrowed = Arc::new(Borrowed {
+            db: db.clone(),
+            url,
+            id,
+            epoch: loan.epoch,
+            until: Mutex::new(terms::borrowed_until(sent, ttl)),
+            sent: Mutex::new(pos),
+            ended: CancellationToken::new(),
+            is_open: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            is_kept: AtomicBool::new(is_kept),
+            is_wanted: AtomicBool::new(loan.is_wanted),
+            used_at: Mutex::new(Instant::now() + CATCH_UP),
+            has_commit: AtomicBool::new(false),
+            changed: Notify::new(),
+        });
+        self.borrowed
+            .lock()
+            .insert(db.name().clone(), borrowed.clone());
+        self.renew(borrowed.clone(), sent + ttl / 3);
+        if let Err(error) = self.open(&borrowed, pos) {
+            self.give_back(db);
+            return Err(error);
+        }
+        *borrowed.used_at.lock() = Instant::now();
+        borrowed.changed.notify_one();
+        tracing::info!(db = %db.name(), loan = borrowed.id, %pos, "programs here may write, the primary lends the database");
+        Ok(())
+    }
+
+    fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
+        let deadline = Instant::now() + CATCH_UP;
+        let db = &borrowed.db;
+        // An equal position counts only once the stream has compared the histories (INV-LOST-5).
+        let is_compared =
+            || pos == Pos::ZERO || db.history().upstream_epoch() == Some(borrowed.epoch);
+        while !is_compared() || db.logged_pos() != pos || db.replica().is_twin() {
+            ensure!(
+                Instant::now() < deadline && !borrowed.ended.is_cancelled(),
+                "this node has not reached the primary's position {pos}"
+            );
+            std::thread::sleep(POLL);
+        }
+        let ports = &self.roles.ports;
+        let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
+        if ports.node.is_served_by_kernel(&wal) {
+            // Programs that already have the WAL open commit first, and the node sends afterwards.
+            // If the primary refuses such a commit, it must be kept as diverged.
+            ports.data_dir.set_was_primary(true)?;
+            ports.node.role.was_primary.store(true, Ordering::Release);
+        }
+        let _changing = self.roles.changing.lock();
+        let is_closed = borrowed.is_closed.load(Ordering::Acquire);
+        ensure!(!is_closed, "the loan is over already");
+        let seen = ports.epochs.seen.read();
+        ensure!(
+            *seen == borrowed.epoch && !ports.node.is_primary(),
+            "the epoch of the loan is over"
+        );
+        borrowed.db.write_access().borrow_in(borrowed.epoch)?;
+        borrowed.is_open.store(true, Ordering::Release);
+        self.roles.watcher.written_at(&borrowed.db.paths().relative);
+        Ok(())
+    }
+
+    /// Keeps a loan for as long as it is not given back, and ends it here if the primary does not
+    /// renew it.
+    fn renew(&self, borrowed: Arc<Borrowed>, first_at: Instant) {
+        let this = self.this.clone();
+        let mut role = self.roles.ports.role.subscribe();
+        let mut changes = self.roles.ports.node.hub.subscribe();
+        self.runtime.spawn(async move {
+            let mut renew_at = tokio::time::Instant::from_std(first_at);
+            let mut is_closing = false;
+            loop {
+                let mut until = *borrowed.until.lock();
+                if !borrowed.is_kept.load(Ordering::Acquire) {
+                    until = until.min(Instant::now() + LOAN_IDLE / 2);
+                }
+                tokio::select! {
+                    () = tokio::time::sleep_until(renew_at.min(until.into())) => {}
+                    () = borrowed.changed.notified() => {}
+                    _ = role.changed() => {}
+                    _ = changes.recv() => {}
+                }
+                let Some(this) = this.upgrade() else { return };
+                if !this.is_current(&borrowed) {
+                    return;
+                }
+                let seen = role.borrow().epoch;
+                let until = *borrowed.until.lock();
+                let is_over = terms::is_over(until, borrowed.epoch, seen, Instant::now());
+                if is_over || borrowed.ended.is_cancelled() {
+                    match is_closing {
+                        true => borrowed.end(),
+                        false => drop(tokio::task::spawn_blocking(move || this.end(&borrowed))),
+                    }
+                    return;
+                }
+                if !is_closing && borrowed.is_spare() {
+                    // This waits for a transaction that is open, so the loan is renewed meanwhile.
+                    is_closing = true;
+                    let (this, borrowed) = (this.clone(), borrowed.clone());
+                    tokio::task::spawn_blocking(move || this.close(&borrowed));
+                }
+                // A thread that sends holds this lock. `close` sends the rest itself.
+                let sent = borrowed
+                    .sent
+                    .try_lock()
+                    .filter(|_| !is_closing)
+                    .map(|sent| *sent);
+                if sent.is_some_and(|sent| sent != borrowed.db.log().end_pos()) {
+                    // These commits are from programs whose writes the kernel serves. They may be
+                    // large, so the loan is renewed meanwhile.
+                    let (this, borrowed) = (this.clone(), borrowed.clone());
+                    tokio::task::spawn_blocking(move || this.send_logged(&borrowed));
+                }
+                if tokio::time::Instant::now() < renew_at {
+                    continue;
+                }
+                let asked = Instant::now();
+                let renewed = this.ask_for(&borrowed.url, borrowed.db.name(), &borrowed.id, "true");
+                let Ok(renewed) = tokio::time::timeout_at(until.into(), renewed).await else {
+                    continue;
+                };
+                match renewed {
+                    Ok(loan) => {
+                        let ttl = Duration::from_millis(loan.ttl_ms);
+                        *borrowed.until.lock() = terms::borrowed_until(asked, ttl);
+                        borrowed.heard(loan.is_wanted);
+                        renew_at = tokio::time::Instant::from_std(asked) + ttl / 3;
+                    }
+                    // Given back by another thread, if it is closed.
+                    Err(Answer::Refused(_)) if borrowed.is_closed.load(Ordering::Acquire) => return,
+                    Err(Answer::Refused(_)) => borrowed.end(),
+                    Err(_) => renew_at += RETRY,
+                }
+                if borrowed.db.primary().is_in_doubt() {
+                    borrowed.end();
+                }
+            }
+        });
+    }
+
+    fn is_current(&self, borrowed: &Arc<Borrowed>) -> bool {
+        let all = self.borrowed.lock();
+        all.get(borrowed.db.name())
+            .is_some_and(|b| Arc::ptr_eq(b, borrowed))
+    }
+
+    /// Takes the right to write from programs here, if they let us. Returns whether they have it no
+    /// more.
+    fn try_close(&self, borrowed: &Borrowed) -> bool {
+        let db = &borrowed.db;
+        // Should this node become the primary, they keep it.
+        let _changing = self.roles.changing.lock();
+        if !db.status().is_borrowed_in(borrowed.epoch) {
+            borrowed.is_closed.store(true, Ordering::Release);
+            return true;
+        }
+        match db.write_access().revoke_writes(REVOKE_TRY) {
+            Ok(()) => {
+                borrowed.is_closed.store(true, Ordering::Release);
+                db.write_access().loan_ended();
+                true
+            }
+            Err(DbError::Locked { .. }) => false,
+            Err(error) => {
+                let error = chain(&error);
+                if is_news(format_args!("revoke {}", db.name()), &error) {
+                    tracing::error!(db = %db.name(), error, "cannot revoke writes to a database, will try again");
+                }
+                std::thread::sleep(RETRY);
+                false
+            }
+        }
+    }
+
+    /// Ends a loan that the primary does not keep any more.
+    fn end(&self, borrowed: &Arc<Borrowed>) {
+        tracing::warn!(db = %borrowed.db.name(), loan = borrowed.id, "the loan is over: programs here cannot write any more");
+        borrowed.ended.cancel();
+        self.close(borrowed);
+    }
+
+    fn close(&self, borrowed: &Arc<Borrowed>) {
+        while !self.try_close(borrowed) {
+            std::thread::sleep(POLL);
+        }
+        if !borrowed.ended.is_cancelled()
+            && let Answer::Refused(error) | Answer::Unknown(error) = self.send(borrowed)
+        {
+            tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
+        }
+        (borrowed.db.history()).disown_loans_before(borrowed.epoch + 1);
+        if *borrowed.sent.lock() != borrowed.db.log().end_pos() {
+            // A new stream begins with where each side is. In this one, its next commits could pass
+            // for some that are here.
+            self.target.send_modify(|_| {});
+        }
+        let name = borrowed.db.name();
+        let query = [("name", name.as_str()), ("id", &borrowed.id)];
+        let given = self.ask(Method::DELETE, &borrowed.url, "/halt", &query, Bytes::new());
+        if let Err(Answer::Refused(error) | Answer::Unknown(error)) = self.runtime.block_on(given) {
+            tracing::warn!(db = %name, error = format!("{error:#}"), "cannot return a borrowed database: the primary takes it back when the loan expires");
+        }
+        let mut all = self.borrowed.lock();
+        if all.get(name).is_some_and(|b| Arc::ptr_eq(b, borrowed)) {
+            all.remove(name);
+        }
+    }
+
+    /// Gives a database back, if it is on loan. Blocks until programs here have ended their write
+    /// transactions.
+    pub(super) fn give_back(&self, db: &Db) {
+        if let Some(borrowed) = self.of(db) {
+            self.close(&borrowed);
+        }
+    }
+
+    /// Sends commits that no program waits for, and ends the loan if the primary refuses them.
+    fn send_logged(&self, borrowed: &Borrowed) {
+        match self.send(borrowed) {
+            Answer::Taken => borrowed.changed.notify_one(),
+            Answer::Refused(error) => {
+                let error = format!("{error:#}");
+                tracing::error!(error, "the primary refuses the commits of this node");
+                borrowed.end();
+            }
+            Answer::Unknown(_) => {}
+        }
+    }
+
+    /// Sends the logged commits that the primary lacks, and then the pending one.
+    fn send(&self, borrowed: &Borrowed) -> Answer {
+        let mut sent = borrowed.sent.lock();
+        loop {
+            let logged = match borrowed.db.history().to_forward_after(*sent) {
+                Ok(logged) => logged,
+                Err(error @ (DbError::Corrupt { .. } | DbError::NotForwardable { .. })) => {
+                    return Answer::Refused(error.into());
+                }
+                Err(error) => return Answer::Unknown(error.into()),
+            };
+            let next = match logged.is_empty() {
+                true => borrowed
+                    .db
+                    .primary()
+                    .forwarded_commit()
+                    .filter(|(pos, _)| pos != &*sent)
+                    .into_iter()
+                    .collect(),
+                false => logged,
+            };
+            if next.is_empty() {
+                return Answer::Taken;
+            }
+            for (pos, ltx) in next {
+                let query = [
+                    ("name", borrowed.db.name().as_str()),
+                    ("lockID", &borrowed.id),
+                ];
+                let ltx_len = ltx.len();
+                let asked = self.ask(Method::POST, &borrowed.url, "/tx", &query, ltx);
+                let is_large = ltx_len as u64 > SLOWEST;
+                let answer = self.runtime.block_on(async {
+                    tokio::select! {
+                        biased;
+                        answer = asked => answer,
+                        () = borrowed.ended.cancelled(), if is_large => {
+                            Err(Answer::Unknown(anyhow::anyhow!("the loan is over")))
+                        }
+                    }
+                });
+                match answer {
+                    Ok(response) => {
+                        *sent = pos;
+                        borrowed.db.primary().lender_has(borrowed.epoch, pos);
+                        let taken = serde_json::from_slice::<Taken>(&response);
+                        borrowed.heard(taken.is_ok_and(|taken| taken.is_wanted));
+                    }
+                    Err(answer) => return answer,
+                }
+            }
+        }
+    }
+
+    fn commit_until(&self, borrowed: &Borrowed, deadline: Instant) -> anyhow::Result<()> {
+        loop {
+            ensure!(!borrowed.ended.is_cancelled(), "the loan is over");
+            match self.send(borrowed) {
+                Answer::Taken => return Ok(()),
+                Answer::Refused(error) => return Err(error),
+                Answer::Unknown(error) if Instant::now() >= deadline => return Err(error),
+                Answer::Unknown(_) => std::thread::sleep(RETRY),
+            }
+        }
+    }
+
+    fn commit_pending(&self, db: &Db, pos: Pos) -> anyhow::Result<()> {
+        let borrowed = self.of(db).context("the loan is over")?;
+        let done = self.commit_until(&borrowed, Instant::now() + PATIENCE);
+        done.and_then(|()| {
+            // Keep this lock until the commit is logged. A fenced node has reported its positions,
+            // and they must stay true.
+            let seen = self.roles.ports.epochs.seen.read();
+            ensure!(*seen == borrowed.epoch, "another node is the primary now");
+            *borrowed.used_at.lock() = Instant::now();
+            ensure!(
+                db.primary().accept_forwarded(pos)?,
+                "the database is elsewhere"
+            );
+            if !borrowed.has_commit.swap(true, Ordering::AcqRel) {
+                borrowed.changed.notify_one();
+            }
+            Ok(())
+        })
+        .inspect_err(|_| borrowed.end())
+    }
+}
+
+impl Loans for Borrower {
+    fn lock_opened(&self, db: &Arc<Db>) {
+        self.open_lock(db);
+    }
+
+    fn lock_closed(&self, db: &Db) {
+        self.locks.closed(db);
+    }
+
+    fn wanted(&self, db: &Arc<Db>) {
+        let node = &self.roles.ports.node;
+        if node.is_primary() {
+            self.lender.wait_for(db);
+        } else if node.role.forwards_writes
+            && let Err(error) = self.borrow(db, false)
+        {
+            let error = format!("{error:#}");
+            tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
+        }
+    }
+
+    fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
+        let pos = db
+            .primary()
+            .forwarded_commit()
+            .map_or(db.pos(), |(pos, _)| pos);
+        let mut span = Wait::begin("forward commit", traces::Kind::Client);
+        span.text("db.namespace", db.name());
+        span.text("litefs.txid", pos.txid);
+        let done = self.commit_pending(db, pos);
+        if let Err(why) = &done {
+            span.fail(why);
+            // Whether it took place is for the primary's stream to say.
+            db.primary().refuse_forwarded(before);
+            tracing::error!(
+                db = %db.name(), %pos, why = format!("{why:#}"),
+                "the primary did not confirm this commit: the program gets an I/O error"
+            );
+        }
+        done.is_ok()
+    }
+}
+
+impl Forwarding for Borrower {
+    fn is_lent(&self, name: &DbName) -> bool {
+        self.lender.is_lent(name)
+    }
+
+    fn ask_back(&self, patience: Duration) -> bool {
+        self.lender.ask_back(patience)
+    }
+
+    fn recall(&self) {
+        self.lender.recall();
+    }
+
+    fn end_borrowing(&self, patience: Duration) {
+        let all: Vec<Arc<Borrowed>> = self.borrowed.lock().values().cloned().collect();
+        let deadline = Instant::now() + patience;
+        for borrowed in all {
+            borrowed.end();
+            while !self.try_close(&borrowed) && Instant::now() < deadline {
+                std::thread::sleep(POLL);
+            }
+        }
+    }
+}
