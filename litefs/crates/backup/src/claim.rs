@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::mutants::mutated;
 use crate::store::{Files, Store};
 use crate::{Error, State, show_time};
 
@@ -268,7 +269,8 @@ impl Applicant {
             barred.process == me.process || barred.cluster == me.cluster && !is_same_cluster
         });
         let is_original = self.has_outlived_loss && is_same_cluster
-            || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms;
+            || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms
+            || mutated!(OldMachineIsOriginal) && claim.displaced.as_ref() == Some(&me.cluster);
         let is_successor = match is_same_cluster {
             true => me.epoch >= holder.epoch,
             false => self.origin.as_ref() == Some(&holder.cluster),
@@ -278,9 +280,14 @@ impl Applicant {
             claim.dismissed = Some(holder.process.clone()).filter(|other| *other != me.process);
         } else if holder.process == me.process && holder.epoch <= me.epoch {
             // This process has the claim already.
-        } else if is_barred || claim.dismissed.as_ref() == Some(&me.process) {
+        } else if is_barred && !mutated!(CopyUnbarred)
+            || claim.dismissed.as_ref() == Some(&me.process)
+        {
             return refuse("which has taken it from this one");
-        } else if is_same_cluster && holder.expelled.contains(&me.node) {
+        } else if is_same_cluster
+            && holder.expelled.contains(&me.node)
+            && !mutated!(ExpelledAdmitted)
+        {
             return refuse("which has gone on without this node (litefs cluster recover)");
         } else if !is_same_cluster && claim.databases.is_empty() {
             // The other cluster has nothing to lose.

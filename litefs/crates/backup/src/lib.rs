@@ -18,6 +18,7 @@ mod download;
 mod error;
 mod layout;
 mod location;
+mod mutants;
 mod records;
 mod restore;
 pub mod store;

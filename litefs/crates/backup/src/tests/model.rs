@@ -39,15 +39,23 @@ pub(super) struct Content {
     pub(super) log: Vec<Record>,
     pub(super) is_last_unconfirmed: bool,
     pub(super) private: Option<Private>,
+    /// The node does not know its positions before this TXID.
+    pub(super) known_from: Txid,
 }
 
 impl Content {
-    fn end(&self) -> State {
+    pub(super) fn end(&self) -> State {
         self.states.last().unwrap().0
     }
 
     /// Writes random pages, and all new ones up to `page_count`.
-    fn commit(&mut self, seed: u64, page_count: usize, changed_count: usize, time_ms: i64) {
+    pub(super) fn commit(
+        &mut self,
+        seed: u64,
+        page_count: usize,
+        changed_count: usize,
+        time_ms: i64,
+    ) {
         let mut rng = StdRng::seed_from_u64(seed);
         let (before, mut pages) = (self.states.last())
             .map_or((Pos::ZERO, Vec::new()), |(state, pages)| {
@@ -131,13 +139,9 @@ impl Database for Db {
     }
 
     fn has_passed(&self, pos: Pos) -> Option<bool> {
-        Some(
-            self.content
-                .lock()
-                .states
-                .iter()
-                .any(|(state, _)| state.pos == pos),
-        )
+        let content = self.content.lock();
+        let has_it = content.states.iter().any(|(state, _)| state.pos == pos);
+        (pos.txid >= content.known_from).then_some(has_it)
     }
 
     fn len_after(&self, txid: Txid) -> u64 {

@@ -22,6 +22,12 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(20);
 /// fail once or twice because the database changes under it.
 const TOLERATED_COUNT: u32 = 3;
 
+/// The order of the databases is random, except in tests, where a seed must replay.
+#[cfg(not(test))]
+type Order = std::hash::RandomState;
+#[cfg(test)]
+type Order = std::hash::BuildHasherDefault<std::hash::DefaultHasher>;
+
 /// Returns the pause after so many failures in a row.
 pub(super) fn pause_after(failure_count: u32) -> Duration {
     LONGEST_PAUSE.min(FIRST_PAUSE * (1 << failure_count.saturating_sub(1).min(10)))
@@ -115,7 +121,7 @@ pub(super) struct Board {
     pub(super) standing: Standing,
     /// Why the claim could not be taken, and how often in a row.
     pub(super) claim_failure: Option<(u32, Error)>,
-    pub(super) tracks: HashMap<Arc<str>, Track>,
+    pub(super) tracks: HashMap<Arc<str>, Track, Order>,
     pub(super) looks: Looks,
     queue: BTreeSet<(Instant, Arc<str>)>,
     interval: Duration,
@@ -133,7 +139,7 @@ impl Board {
                 has_lost: false,
             },
             claim_failure: None,
-            tracks: HashMap::new(),
+            tracks: HashMap::default(),
             looks: Looks::new(now),
             queue: BTreeSet::new(),
             interval,

@@ -7,7 +7,7 @@
 //! INV-BACKUP-3: a new writer takes the next number of each line that is not settled, even with no
 //! commit to upload. An upload of an earlier writer that arrives late then fails.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ltx::{LtxError, Txid};
 use txlog::Record;
@@ -18,8 +18,10 @@ use super::look;
 use super::port::Database;
 use super::snapshot::{Snapshot, write_empty};
 use super::term::{SMALL_LEN, Term};
+use super::threads;
 use crate::claim::Lost;
 use crate::layout::{Break, File, Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
+use crate::mutants::mutated;
 use crate::{Catalog, Error, State, records};
 
 /// So many files of one level are merged into one of the next.
@@ -262,7 +264,7 @@ impl Job<'_> {
         (track.known, track.head) = (Some(line.label.state.pos), Some((line.end, line.label)));
         if line.needs_snapshot(self.term.settings.retention) && track.new_snapshot.is_none() {
             let agenda = &mut self.term.figures.lock().agenda;
-            agenda.add(Kind::Snapshot, &self.folder.db, Instant::now());
+            agenda.add(Kind::Snapshot, &self.folder.db, threads::now());
             self.term.chores.notify_all();
         }
     }
@@ -470,7 +472,8 @@ impl Job<'_> {
         let label = |state| {
             let (mut label, last_ms) = (self.label(state, cause.note()), self.last_time_ms());
             // The last state of the history before must keep its time (INV-BACKUP-7).
-            if matches!(cause, Break::Diverged(_)) && label.state.time_ms == last_ms {
+            let is_tied = label.state.time_ms == last_ms && !mutated!(TimeBuried);
+            if matches!(cause, Break::Diverged(_)) && is_tied {
                 label.state.time_ms = began_ms.max(last_ms + 1);
             }
             label
@@ -541,13 +544,14 @@ impl Job<'_> {
             Err(error) if error.is_unreadable() => u64::from(is_diverged(line.label.state.pos)),
             first => first?,
         };
-        if first > 0 {
+        if first > 0 && !mutated!(DivergenceUnmarked) {
             let is_own = match catalog.last_author() {
                 Err(error) if !error.is_unreadable() => return Err(error),
                 Ok(Some(author)) => author >= self.term.owner.lock().claim.own_from,
                 _ => true,
             };
-            let lost = is_own.then(|| Lost::of(line.end.line(), &line.label.state));
+            let lost = (is_own && !mutated!(LossUnreported))
+                .then(|| Lost::of(line.end.line(), &line.label.state));
             return Ok((Break::Diverged(Txid(first)), lost));
         }
         let txid = line.label.state.pos.txid;
@@ -558,11 +562,11 @@ impl Job<'_> {
 
     /// Returns the newest state, once it is confirmed.
     fn confirmed_end(&self) -> Result<State, Error> {
-        let (state, deadline) = (self.db.end(), Instant::now() + CONFIRMATION);
+        let (state, deadline) = (self.db.end(), threads::now() + CONFIRMATION);
         self.db.hold(Some(state.pos.txid));
-        while self.db.confirmed()? < state.pos.txid && Instant::now() < deadline {
+        while self.db.confirmed()? < state.pos.txid && threads::now() < deadline {
             self.term.check(self.ticket.writer)?;
-            std::thread::sleep(Duration::from_millis(10));
+            threads::sleep(Duration::from_millis(10));
         }
         match self.db.confirmed()? >= state.pos.txid && self.db.has_passed(state.pos) != Some(false)
         {

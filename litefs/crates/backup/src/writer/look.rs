@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use ltx::{HEADER_LEN, Txid};
 
 use super::agenda::Kind;
-use super::board::{Standing, pause_after};
+use super::board::{Board, Standing, pause_after};
 use super::term::Term;
+use super::threads;
 use crate::claim::{Claim, Lost};
 use crate::layout::{File, Folder, Number};
+use crate::mutants::mutated;
 use crate::{Catalog, Error, Plan, Target};
 
 /// A periodic look takes so many databases, or more if they would not all have a turn each day.
@@ -57,7 +59,7 @@ impl Looks {
         Looks {
             due: now,
             has_looked: false,
-            again_at: has_moved.then(|| now + LAG),
+            again_at: (has_moved && !mutated!(LagIgnored)).then(|| now + LAG),
             failure: None,
         }
     }
@@ -78,48 +80,65 @@ impl Looks {
 
 /// Runs until the term is over.
 pub(super) fn run(term: &Arc<Term>) {
-    while let Some((writer, has_looked)) = wait_for_turn(term) {
-        let result = term.attempt(|| {
-            if has_looked {
-                term.confirm(writer)?;
-            }
-            let turn_count = DAY.as_millis() / term.settings.look_interval.as_millis().max(1);
-            let turn_count = usize::try_from(turn_count).unwrap_or(usize::MAX).max(1);
-            let count = term.board.lock().tracks.len().div_ceil(turn_count);
-            look(term, writer, None, count.max(LEAST_COUNT))
-        });
-        if let Err(error) = result {
-            let looks = &mut term.board.lock().looks;
-            let count = looks.failure.as_ref().map_or(1, |(count, _)| count + 1);
-            looks.due = Instant::now() + pause_after(count);
-            looks.failure = (error != Error::Superseded).then_some((count, error));
-        }
-        term.node.look_at_status();
+    while let Some(turn) = wait_for_turn(term) {
+        perform(term, turn);
     }
 }
 
-/// Returns the writer once a look is due, and whether it has looked before.
-fn wait_for_turn(term: &Term) -> Option<(u32, bool)> {
-    let mut board = term.board.lock();
-    loop {
-        let now = Instant::now();
-        if board.looks.again_at.take_if(|at| *at <= now).is_some() {
-            (board.tracks.values_mut()).for_each(|track| track.is_suspect |= track.head.is_some());
-            board.looks.due = now;
+/// The writer for which a periodic look is due, and whether it has looked before.
+type Turn = (u32, bool);
+
+pub(super) fn perform(term: &Arc<Term>, (writer, has_looked): Turn) {
+    let result = term.attempt(|| {
+        if has_looked {
+            term.confirm(writer)?;
         }
-        let Looks { due, again_at, .. } = board.looks;
-        match board.standing {
-            Standing::Over => return None,
-            Standing::Writing(writer) if due <= now => {
-                board.looks.due = now + term.settings.look_interval;
-                return Some((writer, board.looks.has_looked));
-            }
-            Standing::Writing(_) => {
-                (term.chores).wait_until(&mut board, again_at.map_or(due, |at| at.min(due)));
-            }
-            _ => term.chores.wait(&mut board),
+        let turn_count = DAY.as_millis() / term.settings.look_interval.as_millis().max(1);
+        let turn_count = usize::try_from(turn_count).unwrap_or(usize::MAX).max(1);
+        let count = term.board.lock().tracks.len().div_ceil(turn_count);
+        look(term, writer, None, count.max(LEAST_COUNT))
+    });
+    if let Err(error) = result {
+        let looks = &mut term.board.lock().looks;
+        let count = looks.failure.as_ref().map_or(1, |(count, _)| count + 1);
+        looks.due = threads::now() + pause_after(count);
+        looks.failure = (error != Error::Superseded).then_some((count, error));
+    }
+    term.node.look_at_status();
+}
+
+/// Returns when the next look is due.
+pub(super) fn next_due(board: &Board) -> Option<Instant> {
+    let Looks { due, again_at, .. } = board.looks;
+    matches!(board.standing, Standing::Writing(_)).then(|| again_at.map_or(due, |at| at.min(due)))
+}
+
+/// Begins a periodic look, if one is due.
+pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<Turn> {
+    let Standing::Writing(writer) = board.standing else {
+        return None;
+    };
+    next_due(board).filter(|due| *due <= now)?;
+    if board.looks.again_at.take_if(|at| *at <= now).is_some() {
+        (board.tracks.values_mut()).for_each(|track| track.is_suspect |= track.head.is_some());
+    }
+    board.looks.due = now + term.settings.look_interval;
+    Some((writer, board.looks.has_looked))
+}
+
+fn wait_for_turn(term: &Term) -> Option<Turn> {
+    let mut board = term.board.lock();
+    while board.standing != Standing::Over {
+        match (
+            take_turn(term, &mut board, threads::now()),
+            next_due(&board),
+        ) {
+            (Some(turn), _) => return Some(turn),
+            (None, Some(due)) => drop(term.chores.wait_until(&mut board, due)),
+            (None, None) => term.chores.wait(&mut board),
         }
     }
+    None
 }
 
 /// Looks at one database, or at those that have waited longest.
@@ -128,7 +147,7 @@ pub(super) fn now(term: &Arc<Term>, writer: u32, only: Option<&str>) -> Result<(
 }
 
 fn look(term: &Arc<Term>, writer: u32, only: Option<&str>, count: usize) -> Result<(), Error> {
-    let (_alone, began) = (term.looking.lock(), Instant::now());
+    let (_alone, began) = (term.looking.lock(), threads::now());
     let mut faults = BTreeMap::new();
     // A loss is seldom of one database, so the look goes on until it finds no more.
     let mut batch_count = count;
@@ -200,10 +219,10 @@ fn inspect_all(
         let results = std::thread::scope(|scope| {
             let threads = Vec::from_iter(some.iter().map(|name| {
                 let thread = std::thread::Builder::new().name("backup-look".into());
-                thread.spawn_scoped(scope, || inspect(name))
+                threads::are_used().then(|| thread.spawn_scoped(scope, || inspect(name)).ok())?
             }));
             Vec::from_iter(threads.into_iter().zip(some).map(|(thread, name)| {
-                let result = thread.ok().and_then(|thread| thread.join().ok());
+                let result = thread.and_then(|thread| thread.join().ok());
                 result.unwrap_or_else(|| inspect(name))
             }))
         });
@@ -212,7 +231,7 @@ fn inspect_all(
             let track = board.track(name);
             // The next look begins with a database that has no verdict.
             track.is_suspect = result.as_ref().is_err_and(|error| !is_fault(error));
-            track.looked_at = Some(Instant::now());
+            track.looked_at = Some(threads::now());
             match result {
                 Err(error) if is_fault(&error) => drop(faults.insert(name.clone(), error)),
                 result => result?,
@@ -223,11 +242,15 @@ fn inspect_all(
 }
 
 fn inspect(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
+    if mutated!(LookIsBlind) {
+        return Ok(());
+    }
     let (catalog, plan) = newest_plan(term, writer, name)?;
     // The plan has read the header of the last file.
     let earlier = &plan.files[..plan.files.len() - 1];
     let large = (earlier.iter().skip(1)).find(|file| file.len >= ARCHIVED_LEN);
-    (earlier.first().into_iter().chain(large)).try_for_each(|file| catalog.label(file).map(drop))
+    let snapshot = earlier.first().filter(|_| !mutated!(SnapshotUnread));
+    (snapshot.into_iter().chain(large)).try_for_each(|file| catalog.label(file).map(drop))
 }
 
 /// Plans the restore of the newest state. Fails unless that has all that was uploaded.
@@ -272,7 +295,7 @@ pub(super) fn note_fault(claim: &mut Claim, name: &str, error: &Error) {
 pub(super) fn mend(term: &Arc<Term>, name: &str) {
     let mut board = term.board.lock();
     board.track(name).is_broken = true;
-    board.hurry(&[name.to_owned()], Instant::now());
+    board.hurry(&[name.to_owned()], threads::now());
     term.wake_worker(&board);
 }
 
@@ -301,7 +324,7 @@ fn describe(
         unproven.extend(claim.faults.keys().cloned());
     })?;
     // A fault stays a problem for so long that an alert shows it.
-    let due = Instant::now() + term.settings.look_interval;
+    let due = threads::now() + term.settings.look_interval;
     unproven.retain(|name| !faults.contains_key(&**name) && is_uploaded(term, name));
     for name in unproven {
         term.figures.lock().agenda.add(Kind::Verify, &name, due);
@@ -347,7 +370,7 @@ pub(super) fn glance(term: &Term, folder: &Folder, snapshot: &File, upload: Numb
     if upload.0.is_multiple_of(GLANCE_COUNT) && read().is_err() {
         let mut board = term.board.lock();
         board.track(&folder.db).is_suspect = true;
-        board.looks.hurry(Instant::now());
+        board.looks.hurry(threads::now());
         term.chores.notify_all();
     }
 }

@@ -6,6 +6,7 @@
 //! | `board` | decides which database is next, and when |
 //! | `agenda` | does the same for the slow work |
 //! | `term` | the shared state, the workers and their memory |
+//! | `threads` | the clock and the waits, which `stepped` replaces in a simulation |
 //! | `owner` | takes and changes the claim |
 //! | `clock` | tells the true time |
 //! | `dating` | gives commits their true times |
@@ -25,7 +26,10 @@ mod look;
 mod owner;
 mod port;
 mod snapshot;
+#[cfg(test)]
+pub(crate) mod stepped;
 mod term;
+mod threads;
 mod upkeep;
 
 use std::sync::Arc;
@@ -138,6 +142,9 @@ impl Backup {
     ) -> Result<Backup, Error> {
         let term = Arc::new(Term::new(store, node, settings));
         let backup = Backup { term };
+        if !threads::are_used() {
+            return Ok(backup);
+        }
         let upkeep: fn(&Arc<Term>) = upkeep::run;
         for (name, run) in [("backup-upkeep", upkeep), ("backup-look", look::run)] {
             let (term, thread) = (backup.term.clone(), std::thread::Builder::new());
@@ -157,7 +164,7 @@ impl Backup {
         let known = board.known(name);
         if board.standing == AWAITS_COMMIT && known != Some(end) {
             let standing = Standing::Asking {
-                due: Instant::now() + self.term.settings.interval.min(Duration::from_secs(1)),
+                due: threads::now() + self.term.settings.interval.min(Duration::from_secs(1)),
                 is_forced: false,
                 has_lost: true,
             };
@@ -168,20 +175,20 @@ impl Backup {
             if board.is_idle(name) || !board.tracks.contains_key(name) {
                 db.hold(known.map(|pos| pos.txid));
             }
-            board.changed(name, Instant::now());
+            board.changed(name, threads::now());
             self.term.wake_worker(&board);
         }
     }
 
     /// Learns that the settings of the cluster have changed. Does not block.
     pub fn settings_changed(&self) {
-        self.term.board.lock().looks.hurry(Instant::now());
+        self.term.board.lock().looks.hurry(threads::now());
         self.term.chores.notify_all();
     }
 
     /// Asks for the claim now, unless this primary has it. `is_forced` takes it from anybody.
     fn ask_now(&self, is_forced: bool, until: Instant) -> Result<u32, Error> {
-        let (term, now) = (&self.term, Instant::now());
+        let (term, now) = (&self.term, threads::now());
         let mut board = term.board.lock();
         let (due, has_lost) = match board.standing {
             Standing::Writing(writer) if !is_forced => return Ok(writer),
@@ -209,7 +216,7 @@ impl Backup {
                 (_, Some((_, error))) => return Err(error.clone()),
                 _ => {}
             }
-            if term.progress.wait_until(&mut board, until).timed_out() {
+            if !threads::await_progress(term, &mut board, until) {
                 return Err(Error::Store("the store does not respond".into()));
             }
         }
@@ -283,14 +290,14 @@ impl Backup {
                 known.unwrap_or(Txid::ZERO) < end.unwrap_or(Txid::ZERO).min(*wanted)
             });
             if let Some((name, _)) = lacking.first() {
-                let now = Instant::now();
+                let now = threads::now();
                 if now > *deadline.get_or_insert(until.min(now + line::CONFIRMATION)) {
                     return Err(Error::Local(format!(
                         "no majority has confirmed the last commit of {name}, so the backup lacks \
                          it: see `litefs status`, and try again"
                     )));
                 }
-                std::thread::sleep(Duration::from_millis(10));
+                threads::sleep(Duration::from_millis(10));
             }
         }
         let board = term.board.lock();
@@ -392,7 +399,7 @@ impl Backup {
         let board = self.term.board.lock();
         let figures = self.term.figures.lock();
         let oldest = board.waiting().min_by_key(|(_, since)| *since);
-        let behind = oldest.map_or(Duration::ZERO, |(_, since)| since.elapsed());
+        let behind = oldest.map_or(Duration::ZERO, |(_, since)| threads::now() - since);
         let failing = board.failure().map(|(name, error, count)| match count {
             1 => format!("{name} cannot be uploaded: {error}"),
             _ => format!("{name} and {} more cannot be uploaded: {error}", count - 1),

@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ltx::Txid;
 
@@ -15,6 +15,7 @@ use super::clock::Clock;
 use super::dating::Dating;
 use super::look::Looks;
 use super::term::Term;
+use super::threads;
 use crate::Error;
 use crate::claim::{self, Applicant, Claim, Listed, Lost, Private};
 
@@ -152,7 +153,7 @@ impl Term {
             let db = self.node.database(&name)?;
             Some((name, db.end(), db))
         }));
-        let (mut board, now) = (self.board.lock(), Instant::now());
+        let (mut board, now) = (self.board.lock(), threads::now());
         if board.standing == Standing::Over {
             return;
         }
@@ -223,7 +224,7 @@ impl Term {
 
     /// Asks for the claim again, once a deposed primary would know that it is one.
     fn lose(&self, writer: u32) {
-        let due = Instant::now() + self.node.lease() * 2 + Duration::from_millis(100);
+        let due = threads::now() + self.node.lease() * 2 + Duration::from_millis(100);
         let mut board = self.board.lock();
         if board.standing == Standing::Writing(writer) {
             let standing = Standing::Asking {

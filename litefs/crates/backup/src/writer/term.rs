@@ -12,11 +12,12 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::agenda::Agenda;
-use super::board::{Board, Standing};
+use super::board::{Board, Standing, Ticket};
 use super::clock::Reading;
 use super::dating::Dating;
 use super::owner::Owner;
 use super::port::{Database, SharedNode};
+use super::threads;
 use super::{Settings, line};
 use crate::Error;
 use crate::claim::Lost;
@@ -79,7 +80,7 @@ struct Cache {
 impl Term {
     pub(super) fn new(store: Arc<dyn Store>, node: SharedNode, settings: Settings) -> Term {
         Term {
-            board: Mutex::new(Board::new(settings.interval, Instant::now())),
+            board: Mutex::new(Board::new(settings.interval, threads::now())),
             store,
             node,
             settings,
@@ -191,7 +192,7 @@ impl Term {
     /// Makes sure that a worker looks at the queue. The caller holds `board`.
     pub(super) fn wake_worker(self: &Arc<Self>, board: &Board) {
         let mut figures = self.figures.lock();
-        if board.next_due().is_none() {
+        if board.next_due().is_none() || !threads::are_used() {
             return;
         }
         if figures.idle_count > 0 || figures.worker_count == MAX_WORKER_COUNT {
@@ -210,10 +211,10 @@ impl Term {
 
     fn work(self: Arc<Self>) {
         let mut board = self.board.lock();
-        let mut idle_since = Instant::now();
+        let mut idle_since = threads::now();
         while board.standing != Standing::Over {
-            let now = Instant::now();
-            let Some(mut ticket) = board.take(now) else {
+            let now = threads::now();
+            let Some(ticket) = board.take(now) else {
                 let is_last = self.figures.lock().idle_count == 1;
                 let until = (board.next_due().filter(|_| is_last)).unwrap_or(idle_since + IDLE);
                 let until = board.next_due().map_or(until, |due| due.min(until));
@@ -225,21 +226,25 @@ impl Term {
             };
             self.figures.lock().idle_count -= 1;
             self.wake_worker(&board);
-            let result = MutexGuard::unlocked(&mut board, || {
-                self.attempt(|| line::upload(&self, &mut ticket))
-            });
-            if let Err(error) = &result {
-                tracing::debug!(db = %ticket.name, %error, "an upload has failed");
-                self.node.look_at_status();
-            }
-            board.finish(ticket, result, Instant::now());
+            self.upload(&mut board, ticket);
             self.figures.lock().idle_count += 1;
             self.progress.notify_all();
-            idle_since = Instant::now();
+            idle_since = threads::now();
         }
         let mut figures = self.figures.lock();
         figures.worker_count -= 1;
         figures.idle_count -= 1;
+    }
+
+    /// Runs the job of a ticket. `board` is unlocked meanwhile.
+    pub(super) fn upload(&self, board: &mut MutexGuard<'_, Board>, mut ticket: Ticket) {
+        let result =
+            MutexGuard::unlocked(board, || self.attempt(|| line::upload(self, &mut ticket)));
+        if let Err(error) = &result {
+            tracing::debug!(db = %ticket.name, %error, "an upload has failed");
+            self.node.look_at_status();
+        }
+        board.finish(ticket, result, threads::now());
     }
 
     /// Uploads databases now, and waits until the backup has their confirmed commits. With `writer`,
@@ -251,7 +256,7 @@ impl Term {
         until: Instant,
     ) -> Result<(), Error> {
         let mut board = self.board.lock();
-        let request = board.hurry(names, Instant::now());
+        let request = board.hurry(names, threads::now());
         self.wake_worker(&board);
         let mut left = Vec::from_iter(names);
         loop {
@@ -269,7 +274,7 @@ impl Term {
                 _ if left.is_empty() => return Ok(()),
                 _ => {}
             }
-            if self.progress.wait_until(&mut board, until).timed_out() {
+            if !threads::await_progress(self, &mut board, until) {
                 return Err(Error::Store(format!(
                     "the upload of {} is not finished yet, and goes on",
                     left[0]

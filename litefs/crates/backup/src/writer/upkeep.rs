@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use ltx::Txid;
 
 use super::agenda::{Chore, Kind};
-use super::board::{Outcome, Standing, pause_after};
+use super::board::{Board, Outcome, Standing, pause_after};
 use super::look::{is_fault, mend, newest_plan, note_fault};
 use super::snapshot::Snapshot;
 use super::term::Term;
+use super::threads;
 use crate::claim::{Claim, Listed};
 use crate::layout::{Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
 use crate::store::PAGE_COUNT;
@@ -26,68 +27,73 @@ const UPLOAD_PATIENCE: Duration = Duration::from_secs(120);
 /// A database is settled once it has been idle for this part of the time between two checks.
 const IDLE_SHARE: u32 = 24;
 
-enum Step {
+pub(super) enum Step {
     Acquire { is_forced: bool, has_lost: bool },
     Do(u32, Chore),
 }
 
 /// Runs until the term is over.
 pub(super) fn run(term: &Arc<Term>) {
-    while let Some(step) = next_step(term) {
-        match step {
-            Step::Acquire {
-                is_forced,
-                has_lost,
-            } => acquire(term, is_forced, has_lost),
-            Step::Do(writer, chore) => {
-                let (kind, name) = &chore;
-                let result = term.attempt(|| match kind {
-                    Kind::DailyCheck => check(term, writer),
-                    Kind::Snapshot => snapshot(term, writer, name),
-                    Kind::Verify => verify_due(term, writer, name),
-                    Kind::Prune => prune(term, writer, name),
-                    Kind::Erase => erase(term, writer, name),
-                });
-                let (agenda, now) = (&mut term.figures.lock().agenda, Instant::now());
-                agenda.finish(&chore, result, now);
-                agenda.add(Kind::DailyCheck, "", now + term.settings.check_interval);
-            }
-        }
-        term.node.look_at_status();
+    while let Some(step) = wait_for_step(term) {
+        perform(term, step);
     }
 }
 
-fn next_step(term: &Term) -> Option<Step> {
-    let mut board = term.board.lock();
-    loop {
-        let chore = term.figures.lock().agenda.next();
-        let (due, step) = match (&board.standing, chore) {
-            (Standing::Over, _) => return None,
-            (
-                &Standing::Asking {
-                    due,
-                    is_forced,
-                    has_lost,
-                },
-                _,
-            ) => (
-                due,
-                Step::Acquire {
-                    is_forced,
-                    has_lost,
-                },
-            ),
-            (&Standing::Writing(writer), Some((due, chore))) => (due, Step::Do(writer, chore)),
-            _ => {
-                term.chores.wait(&mut board);
-                continue;
-            }
-        };
-        if due <= Instant::now() {
-            return Some(step);
+pub(super) fn perform(term: &Arc<Term>, step: Step) {
+    match step {
+        Step::Acquire {
+            is_forced,
+            has_lost,
+        } => acquire(term, is_forced, has_lost),
+        Step::Do(writer, chore) => {
+            let (kind, name) = &chore;
+            let result = term.attempt(|| match kind {
+                Kind::DailyCheck => check(term, writer),
+                Kind::Snapshot => snapshot(term, writer, name),
+                Kind::Verify => verify_due(term, writer, name),
+                Kind::Prune => prune(term, writer, name),
+                Kind::Erase => erase(term, writer, name),
+            });
+            let (agenda, now) = (&mut term.figures.lock().agenda, threads::now());
+            agenda.finish(&chore, result, now);
+            agenda.add(Kind::DailyCheck, "", now + term.settings.check_interval);
         }
-        term.chores.wait_until(&mut board, due);
     }
+    term.node.look_at_status();
+}
+
+/// Returns the next step, and when it is due.
+pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
+    match board.standing {
+        Standing::Asking {
+            due,
+            is_forced,
+            has_lost,
+        } => Some((
+            due,
+            Step::Acquire {
+                is_forced,
+                has_lost,
+            },
+        )),
+        Standing::Writing(writer) => {
+            let (due, chore) = term.figures.lock().agenda.next()?;
+            Some((due, Step::Do(writer, chore)))
+        }
+        Standing::Refused { .. } | Standing::Over => None,
+    }
+}
+
+fn wait_for_step(term: &Term) -> Option<Step> {
+    let mut board = term.board.lock();
+    while board.standing != Standing::Over {
+        match next_step(term, &board) {
+            Some((due, step)) if due <= threads::now() => return Some(step),
+            Some((due, _)) => drop(term.chores.wait_until(&mut board, due)),
+            None => term.chores.wait(&mut board),
+        }
+    }
+    None
 }
 
 fn add(term: &Term, kind: Kind, name: &str, due: Instant) {
@@ -115,7 +121,7 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
             .as_ref()
             .map_or(1, |(count, _)| count + 1);
         board.claim_failure = (error != Error::Superseded).then_some((count, error));
-        let due = Instant::now() + pause_after(count);
+        let due = threads::now() + pause_after(count);
         let standing = match is_final {
             true => Standing::Refused { awaits_commit },
             false => Standing::Asking {
@@ -136,7 +142,7 @@ fn first_check(term: &Term) -> Instant {
     let since_ms = term.node.now_ms() - term.owner.lock().claim.checked_ms;
     let since = Duration::from_millis(since_ms.try_into().unwrap_or(0));
     let interval = term.settings.check_interval;
-    Instant::now()
+    threads::now()
         + interval
             .saturating_sub(since)
             .max(FIRST_CHECK.min(interval))
@@ -156,23 +162,23 @@ fn snapshot(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     let choose = |least: Txid| {
-        let deadline = Instant::now() + UPLOAD_PATIENCE;
+        let deadline = threads::now() + UPLOAD_PATIENCE;
         loop {
             match head().filter(|(number, _)| number.line() == first.line()) {
                 None => return Err(Error::Local("a new line has begun".into())),
                 Some((number, label)) if label.state.pos.txid >= least => {
                     return Ok((number, Label { note: 0, ..label }));
                 }
-                Some(_) if Instant::now() > deadline => {
+                Some(_) if threads::now() > deadline => {
                     return Err(Error::Local("the last commit was not uploaded".into()));
                 }
                 Some(_) => match term.flush(&[name.to_owned()], Some(writer), deadline) {
                     // All pages may be staged by now, so a short failure must not end the snapshot.
-                    Err(Error::Store(_)) => std::thread::sleep(Duration::from_secs(1)),
+                    Err(Error::Store(_)) => threads::sleep(Duration::from_secs(1)),
                     flushed => flushed?,
                 },
             }
-            std::thread::sleep(Duration::from_millis(1));
+            threads::sleep(Duration::from_millis(1));
         }
     };
     let snapshot = Snapshot {
@@ -184,7 +190,7 @@ fn snapshot(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
     let (file, _) = snapshot.write(&choose)?;
     term.board.lock().track(name).new_snapshot = Some(Box::new(file));
     term.settings.counters.add_snapshot(false);
-    add(term, Kind::Prune, name, Instant::now());
+    add(term, Kind::Prune, name, threads::now());
     Ok(())
 }
 
@@ -247,9 +253,9 @@ fn check(term: &Arc<Term>, writer: u32) -> Result<(), Error> {
     for (name, listed) in listed {
         let known = term.board.lock().known(&name);
         if is_expired(term, &name, &listed) {
-            add(term, Kind::Erase, &name, Instant::now());
+            add(term, Kind::Erase, &name, threads::now());
         } else if known.is_some_and(|pos| pos.txid.0 != listed.verified) {
-            add(term, Kind::Verify, &name, Instant::now());
+            add(term, Kind::Verify, &name, threads::now());
             has_changes = true;
         }
     }
@@ -263,7 +269,7 @@ fn check(term: &Arc<Term>, writer: u32) -> Result<(), Error> {
 
 /// Verifies the databases for which that is due, and returns the result of one of them.
 fn verify_due(term: &Arc<Term>, writer: u32, first: &str) -> Result<(), Error> {
-    let mut names = term.figures.lock().agenda.due(Kind::Verify, Instant::now());
+    let mut names = term.figures.lock().agenda.due(Kind::Verify, threads::now());
     names.retain(|name| name != first);
     names.truncate(VERIFIED_AT_ONCE - 1);
     names.push(first.to_owned());
@@ -274,7 +280,7 @@ fn verify_due(term: &Arc<Term>, writer: u32, first: &str) -> Result<(), Error> {
             .err()
             .filter(|error| !is_fault(error))
             .map_or(Ok(()), Err);
-        let (agenda, now) = (&mut term.figures.lock().agenda, Instant::now());
+        let (agenda, now) = (&mut term.figures.lock().agenda, threads::now());
         agenda.add(Kind::Prune, name, now);
         if name != first {
             agenda.finish(&(Kind::Verify, name.as_str().into()), last.clone(), now);
@@ -302,7 +308,7 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
     if !listed.is_some_and(|listed| is_expired(term, name, &listed)) {
         return Ok(());
     }
-    let Some(mut ticket) = term.board.lock().reserve(name, Instant::now()) else {
+    let Some(mut ticket) = term.board.lock().reserve(name, threads::now()) else {
         return Ok(());
     };
     ticket.line = None;
@@ -329,7 +335,7 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
     let erased = erase();
     let mut board = term.board.lock();
     ticket.is_broken = erased.is_err();
-    board.finish(ticket, Ok(Outcome::Complete), Instant::now());
+    board.finish(ticket, Ok(Outcome::Complete), threads::now());
     term.wake_worker(&board);
     erased
 }
@@ -374,7 +380,7 @@ pub(super) fn verify(
         match result {
             Err(error) if is_fault(error) => mend(term, name),
             // The check is repeated until it has a verdict, or is a problem.
-            Err(_) => add(term, Kind::Verify, name, Instant::now()),
+            Err(_) => add(term, Kind::Verify, name, threads::now()),
             Ok(_) => {}
         }
     }

@@ -1,0 +1,49 @@
+//! Lets a test switch a rule off, to check that the simulation notices.
+
+/// Says whether a test has put this fault in; `false` in every other build.
+#[cfg(test)]
+macro_rules! mutated {
+    ($fault:ident) => {
+        $crate::mutants::ON.get() == Some($crate::mutants::Mutant::$fault)
+    };
+}
+
+/// Says whether a test has put this fault in; `false` in every other build.
+#[cfg(not(test))]
+macro_rules! mutated {
+    ($fault:ident) => {
+        false
+    };
+}
+
+pub(crate) use mutated;
+
+#[cfg(test)]
+thread_local! {
+    /// The simulation runs all writers on its own thread, so other tests are not affected.
+    pub(crate) static ON: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+}
+
+/// A fault in the shipped code.
+#[cfg(test)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mutant {
+    /// A new line does not say that it has diverged.
+    DivergenceUnmarked,
+    /// A new line takes the time of the last state of the history before it.
+    TimeBuried,
+    /// A cluster that is behind its backup has no problem.
+    LossUnreported,
+    /// A look finds no fault.
+    LookIsBlind,
+    /// A look reads no header of a snapshot, so it misses an archived one.
+    SnapshotUnread,
+    /// A new primary does not look again after the store's lag.
+    LagIgnored,
+    /// A cluster that was recovered elsewhere counts as the original when it starts.
+    OldMachineIsOriginal,
+    /// A node that `cluster recover` has shut out may take the claim.
+    ExpelledAdmitted,
+    /// A copy may take the claim again after its original has taken it back.
+    CopyUnbarred,
+}
