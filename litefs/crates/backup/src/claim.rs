@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::mutated;
+use crate::stints::Stints;
 use crate::store::{Files, Store};
 use crate::{Error, State, show_time};
 
@@ -74,6 +75,19 @@ pub(crate) struct Listed {
     /// The histories whose last commits the cluster has lost, until an operator has decided.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<Lost>,
+    /// Whether a line has ever diverged from the one before. Only then can a new line rejoin one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_forked: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rejoined: Vec<Rejoined>,
+}
+
+/// The line `by` has the states of the older `line` up to `txid`, although a line between has not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rejoined {
+    pub(crate) by: u32,
+    pub(crate) line: u32,
+    pub(crate) txid: u64,
 }
 
 /// The end of a history with commits that the cluster lacks.
@@ -124,16 +138,27 @@ pub(crate) struct Claim {
     pub(crate) verified_ms: Option<i64>,
     pub(crate) faults: BTreeMap<String, String>,
     pub(crate) databases: BTreeMap<String, Listed>,
-    /// The generation with which the claim was last taken from a copy or another cluster. The
-    /// diverged uploads of earlier writers count as that one's.
+    /// The generation with which the claim was last taken from a copy or another cluster.
+    /// Without `stints`, the diverged uploads of earlier writers count as that one's.
     #[serde(default)]
     pub(crate) own_from: u32,
+    #[serde(default, skip_serializing_if = "Stints::is_empty")]
+    pub(crate) stints: Stints,
     /// The settings of the writer's cluster. This crate does not look into them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<serde_json::Value>,
 }
 
 impl Claim {
+    /// Returns whether the primary that took the claim with this generation was of the writer's
+    /// cluster, or of one that it has recovered.
+    pub(crate) fn is_own(&self, writer: u32) -> bool {
+        match self.stints.is_empty() {
+            true => writer >= self.own_from,
+            false => self.stints.is_own(writer),
+        }
+    }
+
     pub(crate) fn decode(key: &str, bytes: &[u8]) -> Result<Claim, Error> {
         #[derive(Deserialize)]
         struct Versioned {
@@ -265,8 +290,10 @@ impl Applicant {
                 holder.cluster, holder.url, holder.epoch
             )))
         };
+        // A barred copy of a volume has the id of its original, which may be the displaced cluster.
+        let is_outsider = !is_same_cluster && claim.displaced.as_ref() != Some(&me.cluster);
         let is_barred = claim.barred.as_ref().is_some_and(|barred| {
-            barred.process == me.process || barred.cluster == me.cluster && !is_same_cluster
+            barred.process == me.process || barred.cluster == me.cluster && is_outsider
         });
         let is_original = self.has_outlived_loss && is_same_cluster
             || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms
@@ -275,7 +302,9 @@ impl Applicant {
             true => me.epoch >= holder.epoch,
             false => self.origin.as_ref() == Some(&holder.cluster),
         };
-        if self.is_forced {
+        if self.is_forced && holder.process == me.process && !mutated!(DecisionUnbars) {
+            // The operator decides about lost commits. Those that were shut out stay so.
+        } else if self.is_forced {
             (claim.displaced, claim.barred) = (None, None);
             claim.dismissed = Some(holder.process.clone()).filter(|other| *other != me.process);
         } else if holder.process == me.process && holder.epoch <= me.epoch {

@@ -21,13 +21,16 @@ mod location;
 mod mutants;
 mod records;
 mod restore;
+mod stints;
 pub mod store;
 mod target;
 #[cfg(test)]
 mod tests;
 pub mod writer;
 
-pub use catalog::{Catalog, Change, Contents, History, Member, Plan, check_is_empty, private};
+pub use catalog::{
+    Catalog, Change, Contents, History, Listing, Member, Plan, check_is_empty, private,
+};
 pub use claim::{Identity, Private};
 pub use download::Pace;
 pub use error::Error;

@@ -30,10 +30,16 @@ thread_local! {
 pub(crate) enum Mutant {
     /// A new line does not say that it has diverged.
     DivergenceUnmarked,
-    /// A new line takes the time of the last state of the history before it.
+    /// A state that is older than the backup's end takes the time of that end.
     TimeBuried,
     /// A cluster that is behind its backup has no problem.
     LossUnreported,
+    /// A new line names the TXID at which it has left an older line, and not the line before it.
+    ForkOfOlderLine,
+    /// A cluster that gets its backup back does not get its earlier states back.
+    RejoinForgotten,
+    /// A position that two histories have reached counts as the other history's.
+    EqualPositionIgnored,
     /// A look finds no fault.
     LookIsBlind,
     /// A look reads no header of a snapshot, so it misses an archived one.
@@ -46,4 +52,6 @@ pub(crate) enum Mutant {
     ExpelledAdmitted,
     /// A copy may take the claim again after its original has taken it back.
     CopyUnbarred,
+    /// A take-over on the primary that has the claim forgets who was shut out.
+    DecisionUnbars,
 }

@@ -11,6 +11,7 @@ use ltx::Pos;
 
 use super::line::Line;
 use super::look::Looks;
+use super::seam::Seam;
 use crate::Error;
 use crate::layout::{File, Label, Number};
 
@@ -79,6 +80,8 @@ pub(super) struct Track {
     /// When its files were last looked at, and whether the next look must include them.
     pub(super) looked_at: Option<Instant>,
     pub(super) is_suspect: bool,
+    /// A look has yet to check it.
+    pub(super) seam: Option<Box<Seam>>,
     turn: Turn,
     began_at: Option<Instant>,
     waiting_since: Option<Instant>,
@@ -121,6 +124,8 @@ pub(super) struct Board {
     pub(super) standing: Standing,
     /// Why the claim could not be taken, and how often in a row.
     pub(super) claim_failure: Option<(u32, Error)>,
+    /// When a primary that was refused asks once more, because it may have read an outdated claim.
+    pub(super) ask_again_at: Option<Instant>,
     pub(super) tracks: HashMap<Arc<str>, Track, Order>,
     pub(super) looks: Looks,
     queue: BTreeSet<(Instant, Arc<str>)>,
@@ -139,6 +144,7 @@ impl Board {
                 has_lost: false,
             },
             claim_failure: None,
+            ask_again_at: None,
             tracks: HashMap::default(),
             looks: Looks::new(now),
             queue: BTreeSet::new(),
@@ -204,7 +210,7 @@ impl Board {
     pub(super) fn begin_writing(&mut self, writer: u32) {
         (self.standing, self.claim_failure) = (Standing::Writing(writer), None);
         for track in self.tracks.values_mut() {
-            (track.known, track.head) = (None, None);
+            (track.known, track.head, track.seam) = (None, None, None);
             (track.line, track.new_snapshot) = (None, None);
         }
     }

@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
-use ltx::{LtxError, Txid};
+use ltx::{LtxError, Pos, Txid};
 use txlog::Record;
 
 use super::agenda::Kind;
 use super::board::{Outcome, Standing, Ticket};
 use super::look;
+use super::owner::Parting;
 use super::port::Database;
 use super::snapshot::{Snapshot, write_empty};
 use super::term::{SMALL_LEN, Term};
@@ -45,6 +46,8 @@ pub(super) struct Line {
     end: Number,
     label: Label,
     health: Health,
+    /// The upload at which this writer has found the line, unless it has begun it.
+    found: Option<(Number, Pos)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -216,6 +219,7 @@ impl Job<'_> {
         Ok(Some(Line {
             files: chain.files,
             end: chain.end,
+            found: Some((chain.end, label.state.pos)),
             label,
             health,
         }))
@@ -260,8 +264,15 @@ impl Job<'_> {
             return;
         }
         self.db.hold(Some(line.label.state.pos.txid));
+        look::note_head(
+            self.term,
+            &mut board,
+            &self.folder.db,
+            (line.end, line.label),
+            line.found,
+        );
         let track = board.track(&self.folder.db);
-        (track.known, track.head) = (Some(line.label.state.pos), Some((line.end, line.label)));
+        track.known = Some(line.label.state.pos);
         if line.needs_snapshot(self.term.settings.retention) && track.new_snapshot.is_none() {
             let agenda = &mut self.term.figures.lock().agenda;
             agenda.add(Kind::Snapshot, &self.folder.db, threads::now());
@@ -444,8 +455,8 @@ impl Job<'_> {
             return Ok(Some(Outcome::Postponed));
         }
         let _turn = turn.filter(|_| end.file_len() > SMALL_LEN);
-        let (cause, lost) = self.break_from_line()?;
-        let line = term.new_line(self.ticket.writer, &name, above.unwrap_or(0), lost)?;
+        let (cause, parting) = self.break_from_line()?;
+        let line = term.new_line(self.ticket.writer, &name, above.unwrap_or(0), &parting)?;
         let (number, began_ms) = (Number::first_of(line), term.true_ms());
         if let Some(line) = self
             .ticket
@@ -472,7 +483,7 @@ impl Job<'_> {
         let label = |state| {
             let (mut label, last_ms) = (self.label(state, cause.note()), self.last_time_ms());
             // The last state of the history before must keep its time (INV-BACKUP-7).
-            let is_tied = label.state.time_ms == last_ms && !mutated!(TimeBuried);
+            let is_tied = label.state.time_ms <= last_ms + 1 && !mutated!(TimeBuried);
             if matches!(cause, Break::Diverged(_)) && is_tied {
                 label.state.time_ms = began_ms.max(last_ms + 1);
             }
@@ -496,9 +507,9 @@ impl Job<'_> {
         let Some(first) = records.first().filter(is_first) else {
             return Ok(false);
         };
-        let line = self
-            .term
-            .new_line(self.ticket.writer, &self.folder.db, 0, None)?;
+        let line =
+            self.term
+                .new_line(self.ticket.writer, &self.folder.db, 0, &Parting::default())?;
         let mut file = File::snapshot(Number::first_of(line));
         let label = self.label((&first.meta).into(), 0);
         let Ok(bytes) = merge(&[&first.ltx], &file, &label) else {
@@ -522,6 +533,7 @@ impl Job<'_> {
         self.ticket.line = Some(Box::new(Line {
             files: vec![snapshot],
             end: snapshot.max,
+            found: None,
             label,
             health: Health::Sound,
         }));
@@ -531,33 +543,41 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Finds out how a new line relates to the present one, and whether the cluster has lost
+    /// Finds out how a new line relates to the earlier ones, and whether the cluster has lost
     /// commits of its own.
-    fn break_from_line(&self) -> Result<(Break, Option<Lost>), Error> {
+    fn break_from_line(&self) -> Result<(Break, Parting), Error> {
         let Some(line) = &self.ticket.line else {
-            return Ok((Break::Unknown, None));
+            return Ok((Break::Unknown, Parting::default()));
         };
         let catalog = Catalog::open(&*self.term.store, &self.folder.db)?;
-        let is_diverged = |pos| self.db.has_passed(pos) == Some(false);
-        let first = match catalog.first_diverged(&is_diverged) {
-            // Without the earlier labels, no state is known to be in both histories.
-            Err(error) if error.is_unreadable() => u64::from(is_diverged(line.label.state.pos)),
-            first => first?,
+        let has_passed = |pos| self.db.has_passed(pos);
+        let is_own_writer = |writer| self.term.owner.lock().claim.is_own(writer);
+        // The new line follows the last one that the store has, which may have lost this job's.
+        let (history, last) = catalog
+            .last_state()?
+            .unwrap_or((line.end.line(), line.label.state));
+        let has_last = has_passed(last.pos);
+        let is_own = has_last == Some(true) || catalog.last_author()?.is_none_or(is_own_writer);
+        // A node may not know older positions. Those are its own unless another cluster wrote them.
+        let has_diverged = !has_last.unwrap_or(is_own) && !mutated!(DivergenceUnmarked);
+        let first = has_diverged.then(|| catalog.first_diverged(&has_passed, &is_own_writer));
+        let first = first.transpose()?;
+        let is_lost = has_diverged && is_own && !mutated!(LossUnreported);
+        let parting = Parting {
+            lost: is_lost.then(|| Lost::of(history, &last)),
+            rejoined: match has_diverged || self.term.has_forked(&self.folder.db) {
+                true => catalog.to_rejoin(first, &has_passed)?,
+                false => Vec::new(),
+            },
+            has_diverged,
         };
-        if first > 0 && !mutated!(DivergenceUnmarked) {
-            let is_own = match catalog.last_author() {
-                Err(error) if !error.is_unreadable() => return Err(error),
-                Ok(Some(author)) => author >= self.term.owner.lock().claim.own_from,
-                _ => true,
-            };
-            let lost = (is_own && !mutated!(LossUnreported))
-                .then(|| Lost::of(line.end.line(), &line.label.state));
-            return Ok((Break::Diverged(Txid(first)), lost));
+        if let Some(first) = first {
+            return Ok((Break::Diverged(first), parting));
         }
-        let txid = line.label.state.pos.txid;
+        let txid = last.pos.txid;
         let mut since_ms = self.db.reset_after(txid);
         self.correct(since_ms.as_mut().map(|ms| (txid.next(), ms)));
-        Ok((since_ms.map_or(Break::Unknown, Break::Since), None))
+        Ok((since_ms.map_or(Break::Unknown, Break::Since), parting))
     }
 
     /// Returns the newest state, once it is confirmed.

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::{HEADER_LEN, Txid};
+use ltx::{HEADER_LEN, Pos, Txid};
 
 use super::agenda::Kind;
 use super::board::{Board, Standing, pause_after};
+use super::seam::{LAG, Seam};
 use super::term::Term;
 use super::threads;
 use crate::claim::{Claim, Lost};
-use crate::layout::{File, Folder, Number};
+use crate::layout::{File, Folder, Label, Number};
 use crate::mutants::mutated;
 use crate::{Catalog, Error, Plan, Target};
 
@@ -32,9 +33,8 @@ const GLANCE_COUNT: u64 = 16;
 /// S3's lifecycle rules archive no smaller object by default (`TransitionDefaultMinimumObjectSize`
 /// in its API reference). Older objects go first.
 const ARCHIVED_LEN: u64 = 128 << 10;
-/// A store that lags between regions may show the former primary's last uploads only after the new
-/// one has written. Tigris documents a lag of usually under a second for its Global buckets.
-const LAG: Duration = Duration::from_secs(5);
+/// Uploads so long after a change of the primary may meet a late one of the former primary.
+const SEAM_TIME: Duration = Duration::from_secs(60);
 /// So many looks that fail in a row are a problem.
 const TOLERATED_COUNT: u32 = 3;
 
@@ -46,6 +46,8 @@ pub(super) struct Looks {
     has_looked: bool,
     /// When the databases that were uploaded need another look, because of [`LAG`].
     again_at: Option<Instant>,
+    /// Until when the first upload to a line is a [`Seam`].
+    seams_until: Option<Instant>,
     failure: Option<(u32, Error)>,
 }
 
@@ -56,10 +58,12 @@ impl Looks {
 
     /// `has_moved` says that another node had the claim before.
     pub(super) fn after_claim(now: Instant, has_moved: bool) -> Looks {
+        let has_moved = has_moved && !mutated!(LagIgnored);
         Looks {
+            seams_until: has_moved.then(|| now + SEAM_TIME),
             due: now,
             has_looked: false,
-            again_at: (has_moved && !mutated!(LagIgnored)).then(|| now + LAG),
+            again_at: has_moved.then(|| now + LAG),
             failure: None,
         }
     }
@@ -121,6 +125,11 @@ pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<
     next_due(board).filter(|due| *due <= now)?;
     if board.looks.again_at.take_if(|at| *at <= now).is_some() {
         (board.tracks.values_mut()).for_each(|track| track.is_suspect |= track.head.is_some());
+        let seams = board
+            .tracks
+            .values()
+            .filter_map(|track| track.seam.as_ref());
+        board.looks.again_at = seams.map(|seam| seam.due).filter(|due| *due > now).max();
     }
     board.looks.due = now + term.settings.look_interval;
     Some((writer, board.looks.has_looked))
@@ -139,6 +148,32 @@ fn wait_for_turn(term: &Term) -> Option<Turn> {
         }
     }
     None
+}
+
+/// Notes the new end of a database's backup, and plans a look at it if it is a seam.
+pub(super) fn note_head(
+    term: &Term,
+    board: &mut Board,
+    name: &str,
+    (number, label): (Number, Label),
+    found: Option<(Number, Pos)>,
+) {
+    let (now, until) = (threads::now(), board.looks.seams_until);
+    let track = board.track(name);
+    let before = track.head.replace((number, label));
+    if before.is_none_or(|(before, _)| before.line() != number.line()) {
+        let seam = Seam {
+            number,
+            label,
+            found,
+            due: now + LAG,
+        };
+        track.seam = until.filter(|until| now < *until).map(|_| Box::new(seam));
+        if track.seam.is_some() {
+            board.looks.again_at.get_or_insert(seam.due);
+            term.chores.notify_all();
+        }
+    }
 }
 
 /// Looks at one database, or at those that have waited longest.
@@ -246,6 +281,11 @@ fn inspect(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     let (catalog, plan) = newest_plan(term, writer, name)?;
+    let seam = term.board.lock().track(name).seam.clone();
+    if let Some(seam) = seam.filter(|seam| seam.due <= threads::now()) {
+        seam.check(&catalog, &plan.files)?;
+        term.board.lock().track(name).seam.take_if(|it| *it == seam);
+    }
     // The plan has read the header of the last file.
     let earlier = &plan.files[..plan.files.len() - 1];
     let large = (earlier.iter().skip(1)).find(|file| file.len >= ARCHIVED_LEN);
@@ -259,7 +299,10 @@ pub(super) fn newest_plan<'a>(
     writer: u32,
     name: &str,
 ) -> Result<(Catalog<'a>, Plan), Error> {
-    let uploaded = term.board.lock().known(name);
+    let (uploaded, head) = {
+        let mut board = term.board.lock();
+        (board.known(name), board.track(name).head)
+    };
     let db = term.node.database(name);
     let catalog = Catalog::open(&*term.store, name)?;
     if catalog.snapshots.is_empty() {
@@ -269,7 +312,10 @@ pub(super) fn newest_plan<'a>(
     let plan = catalog.plan(Target::Newest)?;
     let found = plan.state.pos;
     let is_foreign = db.is_some_and(|db| db.has_passed(found) == Some(false));
-    if uploaded.is_some_and(|pos| found.txid < pos.txid) || is_foreign {
+    // An upload without pages changes no position, but the next upload needs its number.
+    let last = plan.files[plan.files.len() - 1].max;
+    let is_short = head.is_some_and(|(number, _)| last < number);
+    if uploaded.is_some_and(|pos| found.txid < pos.txid) || is_short || is_foreign {
         term.confirm(writer)?;
         return Err(Error::NotKept(format!(
             "the backup ends at {found}, which is not where this cluster has left it"

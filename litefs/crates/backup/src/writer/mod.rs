@@ -13,6 +13,7 @@
 //! | `line` | uploads and merges the commits of one database |
 //! | `snapshot` | uploads all pages |
 //! | `look` | checks every few minutes that the store still has the files |
+//! | `seam` | checks that a store which lags has not mixed the uploads of two primaries |
 //! | `upkeep` | periodic snapshots, retention and the daily check |
 //!
 //! No program waits for any of this: the writer only reads the log and the files.
@@ -25,6 +26,7 @@ mod line;
 mod look;
 mod owner;
 mod port;
+mod seam;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod stepped;

@@ -17,7 +17,9 @@ use super::look::Looks;
 use super::term::Term;
 use super::threads;
 use crate::Error;
-use crate::claim::{self, Applicant, Claim, Listed, Lost, Private};
+use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
+use crate::mutants::mutated;
+use crate::stints::Past;
 
 /// A write that opens one database opens this share of all. So thousands of databases that wake up
 /// one by one cause few writes of a large claim.
@@ -37,7 +39,42 @@ pub(super) struct Owner {
     adopts_files: bool,
     /// The claim was refused only because this cluster has not committed since it lost it.
     pub(super) awaits_commit: bool,
+    /// The claim was another cluster's, and this primary has never had it.
+    pub(super) is_stranger: bool,
     clock: Option<Clock>,
+}
+
+impl Owner {
+    /// Notes in a claim that it goes to another cluster with a generation, if it does. `is_seized`
+    /// says that the new writer is no successor of the former one.
+    fn note_stint(&self, claim: &mut Claim, generation: u32, former: &Identity, is_seized: bool) {
+        let past = match is_seized {
+            true if self.generation > 0 => Past::Until(self.generation),
+            _ if former.cluster == claim.writer.cluster => return,
+            true => Past::Unknown,
+            false => Past::Recovered,
+        };
+        let former = (claim.own_from, &*former.cluster);
+        (claim.stints).begin(generation, &claim.writer.cluster, past, former);
+        if is_seized {
+            claim.own_from = generation;
+            // The other cluster's losses are not this one's, and its own are still undecided.
+            for (name, listed) in &mut claim.databases {
+                let own = self.claim.databases.get(name);
+                listed.lost = own.map(|own| own.lost.clone()).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// What the claim has to know of a new line.
+#[derive(Debug, Default)]
+pub(super) struct Parting {
+    pub(super) has_diverged: bool,
+    /// The commits of its own that the cluster leaves behind.
+    pub(super) lost: Option<Lost>,
+    /// The older lines whose states it has again, each up to a TXID.
+    pub(super) rejoined: Vec<(u32, Txid)>,
 }
 
 impl Term {
@@ -89,9 +126,11 @@ impl Term {
         owner.awaits_commit = applicant.has_outlived_displacement(&claim)
             && applicant.committed_ms <= claim.displaced_ms;
         let former = claim.writer.clone();
+        owner.is_stranger = owner.generation == 0 && former.cluster != applicant.me.cluster;
         applicant.take(&mut claim, |holder| self.node.is_alive(holder))?;
         let is_taken_back = claim.barred.as_ref() == Some(&former) && former != applicant.me;
-        if is_taken_back || is_forced && former != applicant.me {
+        let is_seized = is_taken_back || is_forced && former != applicant.me;
+        if is_seized {
             let foreign = claim
                 .databases
                 .iter_mut()
@@ -100,10 +139,7 @@ impl Term {
                 listed.dropped_ms = listed.dropped_ms.or(Some(applicant.now_ms))
             });
         }
-        if is_taken_back || is_forced && former.cluster != applicant.me.cluster {
-            claim.own_from = generation + 1;
-            (claim.databases.values_mut()).for_each(|listed| listed.lost.clear());
-        }
+        owner.note_stint(&mut claim, generation + 1, &former, is_seized);
         claim.settings = self.node.settings();
         if is_taken_back {
             tracing::warn!(
@@ -130,6 +166,7 @@ impl Term {
         let mut claim = Claim {
             writer: self.settings.identity.clone(),
             checked_ms: self.node.now_ms(),
+            stints: owner.claim.stints.clone(),
             ..Claim::default()
         };
         for (name, listed) in &owner.claim.databases {
@@ -314,6 +351,11 @@ impl Term {
         Ok(())
     }
 
+    /// Returns whether a line of a database has ever diverged from the one before.
+    pub(super) fn has_forked(&self, name: &str) -> bool {
+        (self.owner.lock().claim.databases.get(name)).is_some_and(|listed| listed.has_forked)
+    }
+
     /// Returns whether an earlier try may still deliver the snapshot of a line after `line`.
     pub(super) fn may_be_overtaken(&self, name: &str, line: u32) -> bool {
         let owner = self.owner.lock();
@@ -327,7 +369,7 @@ impl Term {
         writer: u32,
         name: &str,
         above: u32,
-        lost: Option<Lost>,
+        parting: &Parting,
     ) -> Result<u32, Error> {
         let mut owner = self.owner.lock();
         let listed = owner
@@ -346,8 +388,15 @@ impl Term {
                 let listed = claim.databases.entry(name.to_owned()).or_default();
                 (listed.line, listed.key) = (line, self.settings.key_id.clone());
                 let is_new = |lost: &Lost| listed.lost.iter().all(|it| it.history != lost.history);
-                let lost = lost.filter(is_new);
+                let lost = parting.lost.filter(is_new);
                 listed.lost.extend(lost);
+                listed.has_forked |= parting.has_diverged;
+                let rejoined = parting.rejoined.iter().map(|(older, txid)| Rejoined {
+                    by: line,
+                    line: *older,
+                    txid: txid.0,
+                });
+                listed.rejoined.extend(rejoined);
             },
         )?;
         Ok(owner.generation)
@@ -384,7 +433,8 @@ impl Term {
     }
 
     /// Corrects the times of a database's commits that follow each other. They never run backwards
-    /// along a backup, because Litestream would stop there without an error.
+    /// along a backup, because Litestream would stop there without an error. A commit that is older
+    /// than the backup's end gets a later time, so that the end keeps its own (INV-BACKUP-7).
     pub(super) fn correct<'a>(
         &self,
         name: &str,
@@ -392,12 +442,13 @@ impl Term {
         mut earliest_ms: i64,
     ) {
         let clock = self.owner.lock().clock;
-        let datings = self.datings.lock();
+        let (datings, end_ms) = (self.datings.lock(), earliest_ms);
         for (txid, time_ms) in commits {
             let date =
                 |(clock, dating): (_, &Dating)| dating.date(clock, txid, *time_ms, earliest_ms);
             let true_ms = clock.zip(datings.get(name)).map_or(*time_ms, date);
-            earliest_ms = earliest_ms.max(true_ms);
+            let is_older = true_ms < end_ms && !mutated!(TimeBuried);
+            earliest_ms = earliest_ms.max(if is_older { end_ms + 1 } else { true_ms });
             *time_ms = earliest_ms;
         }
     }

@@ -10,6 +10,7 @@ use ltx::Txid;
 use super::agenda::{Chore, Kind};
 use super::board::{Board, Outcome, Standing, pause_after};
 use super::look::{is_fault, mend, newest_plan, note_fault};
+use super::seam::LAG;
 use super::snapshot::Snapshot;
 use super::term::Term;
 use super::threads;
@@ -80,7 +81,17 @@ pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
             let (due, chore) = term.figures.lock().agenda.next()?;
             Some((due, Step::Do(writer, chore)))
         }
-        Standing::Refused { .. } | Standing::Over => None,
+        Standing::Refused { .. } => {
+            let (is_forced, has_lost) = (false, false);
+            Some((
+                board.ask_again_at?,
+                Step::Acquire {
+                    is_forced,
+                    has_lost,
+                },
+            ))
+        }
+        Standing::Over => None,
     }
 }
 
@@ -103,7 +114,10 @@ fn add(term: &Term, kind: Kind, name: &str, due: Instant) {
 fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
     let asked = term.board.lock().standing.clone();
     let result = term.attempt(|| term.acquire(is_forced, has_lost));
-    let awaits_commit = term.owner.lock().awaits_commit;
+    let (awaits_commit, is_stranger) = {
+        let owner = term.owner.lock();
+        (owner.awaits_commit, owner.is_stranger)
+    };
     let is_final = result
         .as_ref()
         .is_err_and(|error| matches!(error, Error::Refused(_)));
@@ -114,6 +128,9 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
         add(term, Kind::DailyCheck, "", first_check(term));
     }
     let mut board = term.board.lock();
+    // The claim with which this cluster has recovered the other one may not have arrived yet.
+    let is_first = matches!(asked, Standing::Asking { .. });
+    board.ask_again_at = (is_final && is_stranger && is_first).then(|| threads::now() + LAG);
     // An operator may have asked again meanwhile.
     if let (Err(error), true) = (result, board.standing == asked) {
         let count = board
@@ -211,6 +228,7 @@ fn prune(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
     term.amend(writer, |claim| {
         if let Some(listed) = claim.databases.get_mut(name) {
             listed.lost.retain(|lost| lost.history >= kept.max.line());
+            listed.rejoined.retain(|it| it.line >= kept.max.line());
         }
     })
 }

@@ -7,131 +7,19 @@
 //! backup as it was while that line was the newest. Without that number, a search gives no state
 //! that another cluster has made in this one's place.
 
+mod contents;
+mod lineage;
+
 use std::collections::VecDeque;
 
-use ltx::{Checksum, HEADER_LEN, Pos, Txid};
+use ltx::{HEADER_LEN, Txid};
 use txlog::Record;
 
-use crate::claim::{Listed, Private};
+pub use contents::{Contents, Listing, Member, check_is_empty, private};
+
 use crate::layout::{Break, File, Folder, Label, Number, SNAPSHOTS, State, TOP_LEVEL};
-use crate::store::{Files, PAGE_COUNT, Store, list_all};
-use crate::{Error, Target, claim, records, show_time};
-
-/// What the claim says about a backup.
-#[derive(Debug, Clone)]
-pub struct Contents {
-    /// The cluster that writes it.
-    pub cluster: String,
-    /// By name.
-    pub databases: Vec<Member>,
-    /// The settings of that cluster, as its node gave them.
-    pub settings: Option<serde_json::Value>,
-}
-
-/// A database of a backup.
-#[derive(Debug, Clone)]
-pub struct Member {
-    /// Its path in the mount.
-    pub name: String,
-    /// Its permissions, if it is private.
-    pub private: Option<Private>,
-    listed: Listed,
-}
-
-impl Contents {
-    /// Returns `None` if there is no backup.
-    ///
-    /// # Errors
-    /// The store fails, or the backup is of a later format.
-    pub fn read(files: &dyn Files) -> Result<Option<Contents>, Error> {
-        let member = |(name, listed): (String, Listed)| Member {
-            name,
-            private: listed.private,
-            listed,
-        };
-        Ok(claim::read(files)?.map(|(_, claim)| Contents {
-            cluster: claim.writer.cluster,
-            settings: claim.settings,
-            databases: claim.databases.into_iter().map(member).collect(),
-        }))
-    }
-}
-
-/// Returns the permissions that a backup has for a database, if it is private.
-///
-/// # Errors
-/// As [`Contents::read`].
-pub fn private(files: &dyn Files, db: &str) -> Result<Option<Private>, Error> {
-    Ok(claim::read(files)?.and_then(|(_, claim)| claim.databases.get(db)?.private))
-}
-
-/// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.
-///
-/// # Errors
-/// `Refused`; the store fails.
-pub fn check_is_empty(store: &dyn Store) -> Result<(), Error> {
-    const LOOKED_AT_COUNT: usize = 20;
-    for name in store.folders()?.iter().take(LOOKED_AT_COUNT) {
-        let snapshots = Folder::new(store, name).level(SNAPSHOTS);
-        if !store.list(&snapshots, "")?.is_empty() {
-            return Err(Error::Refused(format!(
-                "it has files of {name}, but not the folder .litefs that lists the databases. If \
-                 it is a copy, copy that folder too. If it is Litestream's, choose another URL"
-            )));
-        }
-    }
-    Ok(())
-}
-
-impl Member {
-    /// Returns whether it is of an earlier cluster, and only waits to expire.
-    #[must_use]
-    pub fn is_dropped(&self) -> bool {
-        self.listed.dropped_ms.is_some()
-    }
-
-    /// Plans the restore of the state in which the cluster has left the database. Returns `None` if
-    /// it is not the cluster's, or if its first upload was never finished.
-    ///
-    /// # Errors
-    /// As [`Catalog::plan`]; files are gone that the claim knows of.
-    pub fn last_state(&self, files: &dyn Files) -> Result<Option<Plan>, Error> {
-        let settled: Option<Pos> = self
-            .listed
-            .settled
-            .as_ref()
-            .and_then(|pos| pos.parse().ok());
-        if self.is_dropped() {
-            return Ok(None);
-        }
-        let catalog = Catalog::open(files, &self.name)?;
-        if catalog.snapshots.is_empty() {
-            let had_pages = match settled {
-                Some(pos) => pos.post_apply_checksum != Checksum::EMPTY,
-                None => {
-                    self.listed.is_begun || self.listed.verified > 0 || catalog.has_uploads()?
-                }
-            };
-            return match had_pages {
-                true => Err(Error::NotKept(format!(
-                    "files are missing: the backup of {} has lost its snapshots. Bring them back, \
-                     or leave the database out with backup.databases",
-                    self.name
-                ))),
-                false => Ok(None),
-            };
-        }
-        let plan = catalog.plan(Target::Newest)?;
-        match settled.filter(|pos| plan.state.pos.txid < pos.txid) {
-            None => Ok(Some(plan)),
-            Some(pos) => Err(Error::NotKept(format!(
-                "files are missing: the backup of {} had TXID {}, and now ends with TXID {}. \
-                 `litefs restore --from` restores what is left",
-                self.name, pos.txid, plan.state.pos.txid
-            ))),
-        }
-    }
-}
+use crate::store::{Files, PAGE_COUNT, list_all};
+use crate::{Error, Target, records, show_time};
 
 /// The files to read for one state.
 #[derive(Debug, Clone)]
@@ -200,7 +88,7 @@ impl Plan {
 pub struct History {
     /// Names it among the histories of its database.
     pub number: u32,
-    /// Its first transaction that the later history lacks.
+    /// Its first transaction that the history which was asked for lacks.
     pub first_txid: Txid,
 }
 
@@ -213,14 +101,6 @@ pub struct Change {
     pub range: Option<(Txid, u32)>,
     /// The number of the history that has the state, if the one that was asked for does not.
     pub history: Option<u32>,
-}
-
-impl History {
-    /// Returns the one of these histories that has a state of a line, if the newest does not.
-    fn of(histories: &[History], line: u32, state: &State) -> Option<History> {
-        let has_it = |it: &&History| it.number >= line && it.first_txid <= state.pos.txid;
-        histories.iter().find(has_it).copied()
-    }
 }
 
 /// The files from a snapshot on, as far as they follow each other.
@@ -247,6 +127,9 @@ enum Next {
     /// A new line begins. The commits before it are missing.
     Snapshot(Label),
 }
+
+/// An upload, the records on top of it, and the state after those, if any.
+type Located = (Spot, Vec<Record>, Option<Next>);
 
 /// Returns the last time at which the database is known to have had a line's last state.
 fn known_until(last: &State, next_line: &Label) -> i64 {
@@ -278,6 +161,14 @@ fn last_where(
         }
     }
     Ok(low)
+}
+
+/// Turns the error of a file that cannot be read into `None`.
+fn if_readable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.is_unreadable() => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// The listing of one level, read page by page from where a chain has arrived.
@@ -424,12 +315,12 @@ impl<'a> Catalog<'a> {
     }
 
     /// Finds the last upload whose state `holds`, among the snapshots `first..=last` and the
-    /// uploads after them. It must hold for the first snapshot. Also returns the next upload.
+    /// uploads after them. It must hold for the first snapshot. Also says if more follow.
     fn search(
         &self,
         (first, last): (usize, usize),
         holds: &dyn Fn(&State) -> bool,
-    ) -> Result<(Spot, Option<Label>), Error> {
+    ) -> Result<(Spot, bool), Error> {
         let as_index = |index: u64| usize::try_from(index).unwrap_or(usize::MAX);
         let of_snapshot = |index| Ok(holds(&self.label(&self.snapshots[as_index(index)])?.state));
         let index = as_index(last_where((first as u64, last as u64), of_snapshot)?);
@@ -439,56 +330,47 @@ impl<'a> Catalog<'a> {
             (self.snapshots[index].max.0, end.number.0),
             of_upload,
         )?);
-        let next =
-            (number < end.number || has_gap).then(|| self.label(&File::upload(number.next())));
-        Ok((Spot { index, number }, next.transpose()?))
+        Ok((Spot { index, number }, number < end.number || has_gap))
     }
 
-    /// Returns the first TXID of the backup that is not in the cluster's history, if there is one.
-    pub(crate) fn first_diverged(&self, is_diverged: &dyn Fn(Pos) -> bool) -> Result<u64, Error> {
-        // A node may not know older positions of its own history, so the last one decides.
-        let last = self.newest_chain()?.and_then(|mut chain| chain.files.pop());
-        if last
-            .map(|file| self.label(&file))
-            .transpose()?
-            .is_none_or(|l| !is_diverged(l.state.pos))
-        {
-            return Ok(0);
+    /// Goes on from the result of a search, through the records of the next upload that `holds`.
+    fn refine(
+        &self,
+        (spot, has_next): (Spot, bool),
+        holds: &dyn Fn(&State) -> bool,
+    ) -> Result<Located, Error> {
+        if !has_next {
+            return Ok((spot, Vec::new(), None));
         }
-        for line in self.lines() {
-            if !is_diverged(self.label(&self.snapshots[line.0])?.state.pos) {
-                let (spot, _) = self.search(line, &|state| !is_diverged(state.pos))?;
-                return Ok(self.label_at(spot)?.state.pos.txid.next().0);
-            }
-        }
-        Ok(1)
+        let next = self.label(&File::upload(spot.number.next()))?;
+        let mut records = self.records(spot.number.next(), &next)?;
+        let count = (records.iter())
+            .take_while(|r| holds(&(&r.meta).into()))
+            .count();
+        let after = records.get(count).map(|record| record.meta.max_txid);
+        records.truncate(count);
+        Ok((
+            spot,
+            records,
+            Some(Next::Range(after.unwrap_or(next.state.pos.txid))),
+        ))
     }
 
-    /// Returns the histories from a line on whose last commits the next line lacks, oldest first.
-    fn histories_from(&self, line: u32) -> Result<Vec<History>, Error> {
-        let mut found = Vec::new();
-        for pair in self.snapshots.windows(2) {
-            let number = pair[0].max.line();
-            if (line..pair[1].max.line()).contains(&number)
-                && let Break::Diverged(first_txid) = Break::of(&self.label(&pair[1])?)
-            {
-                found.push(History { number, first_txid });
-            }
+    /// Finds the last state of a line that `holds`, as far as its files can be read.
+    fn last_in(
+        &self,
+        line: (usize, usize),
+        holds: &dyn Fn(&State) -> bool,
+    ) -> Result<Option<(Located, State)>, Error> {
+        if !holds(&self.label(&self.snapshots[line.0])?.state) {
+            return Ok(None);
         }
-        Ok(found)
-    }
-
-    /// Returns the histories beside the newest, each with its last state, oldest first.
-    ///
-    /// # Errors
-    /// Damage; the store fails.
-    pub fn histories(&self) -> Result<Vec<(History, State)>, Error> {
-        let with_last = |history: History| {
-            let is_upto = |file: &File| file.max.line() <= history.number;
-            let (last, _) = self.end_after(self.snapshots.partition_point(is_upto) - 1)?;
-            Ok((history, self.label_at(last)?.state))
-        };
-        self.histories_from(0)?.into_iter().map(with_last).collect()
+        let (spot, has_next) = self.search(line, holds)?;
+        let state = self.label_at(spot)?.state;
+        let unread = (spot, Vec::new(), Some(Next::Range(state.pos.txid.next())));
+        let located = if_readable(self.refine((spot, has_next), holds))?.unwrap_or(unread);
+        let state = located.1.last().map_or(state, |last| (&last.meta).into());
+        Ok(Some((located, state)))
     }
 
     /// Returns the records that an upload joins, if there are several.
@@ -533,7 +415,7 @@ impl<'a> Catalog<'a> {
     }
 
     /// Finds the last state that is not after the target. Also returns the state after it, if any.
-    fn locate(&self, target: Target) -> Result<(Spot, Vec<Record>, Option<Next>), Error> {
+    fn locate(&self, target: Target) -> Result<Located, Error> {
         let holds = |state: &State| state.is_upto(target);
         let mut later = None;
         for line in self.lines() {
@@ -542,21 +424,8 @@ impl<'a> Catalog<'a> {
                 later = Some(Next::Snapshot(first));
                 continue;
             }
-            let (spot, next) = self.search(line, &holds)?;
-            let Some(next) = next else {
-                return Ok((spot, Vec::new(), later));
-            };
-            let mut records = self.records(spot.number.next(), &next)?;
-            let count = (records.iter())
-                .take_while(|r| holds(&(&r.meta).into()))
-                .count();
-            let after = records.get(count).map(|record| record.meta.max_txid);
-            records.truncate(count);
-            return Ok((
-                spot,
-                records,
-                Some(Next::Range(after.unwrap_or(next.state.pos.txid))),
-            ));
+            let (spot, records, next) = self.refine(self.search(line, &holds)?, &holds)?;
+            return Ok((spot, records, next.or(later)));
         }
         let oldest = self.oldest()?;
         Err(Error::NotKept(format!(
@@ -582,7 +451,32 @@ impl<'a> Catalog<'a> {
         }
     }
 
+    /// Refuses a chain that lacks an upload.
+    fn whole(&self, chain: Chain) -> Result<Chain, Error> {
+        match chain.has_gap {
+            true => Err(Error::Missing(
+                self.folder.key(&File::upload(chain.end.next())),
+            )),
+            false => Ok(chain),
+        }
+    }
+
     fn plan_once(&self, target: Target) -> Result<Plan, Error> {
+        if let Target::Txid(txid) = target
+            && let Some(((spot, records, next), state)) = self.find_own(txid)?
+        {
+            let is_last = next.is_none() && self.newest_history() == Some(spot.number.line());
+            return Ok(Plan {
+                files: self.whole(self.chain(spot.index, spot.number)?)?.files,
+                folder: self.folder.clone(),
+                history: self.history,
+                diverged: None,
+                state,
+                is_last,
+                target,
+                records,
+            });
+        }
         let (index, chain, records, next) = match (target, self.snapshots.len().checked_sub(1)) {
             (Target::Newest, Some(index)) => {
                 let upto = self.snapshots[index].max.end_of_line();
@@ -598,16 +492,13 @@ impl<'a> Catalog<'a> {
                 )
             }
         };
-        if chain.has_gap {
-            let missing = File::upload(chain.end.next());
-            return Err(Error::Missing(self.folder.key(&missing)));
-        }
+        let chain = self.whole(chain)?;
         let state = match (records.last(), chain.files.last()) {
             (Some(record), _) => State::from(&record.meta),
             (None, last) => self.label(last.unwrap_or(&self.snapshots[index]))?.state,
         };
         let line = self.snapshots[index].max.line();
-        let diverged = History::of(&self.histories_from(line)?, line, &state);
+        let diverged = self.history_of(line, state.pos)?;
         match (target, next, diverged) {
             (Target::Txid(txid), ..) => self.check_txid(txid, &state, next, diverged)?,
             (Target::Time(_), _, Some(history)) => {
@@ -633,40 +524,6 @@ impl<'a> Catalog<'a> {
             files: chain.files,
             records,
         })
-    }
-
-    /// Returns the writer that has uploaded a state. A later one may have added empty uploads.
-    fn author(&self, mut spot: Spot) -> Result<u32, Error> {
-        loop {
-            let label = self.label_at(spot)?;
-            if label.note > 0 || spot.number == self.snapshots[spot.index].max {
-                return Ok(label.writer);
-            }
-            spot.number = spot.number.prev();
-        }
-    }
-
-    /// Returns the writer that has uploaded the newest state, if there is one.
-    pub(crate) fn last_author(&self) -> Result<Option<u32>, Error> {
-        let last = self.snapshots.len().checked_sub(1);
-        (last.map(|index| self.author(self.end_after(index)?.0))).transpose()
-    }
-
-    /// Refuses a diverged state that a copy has made, while the cluster had another one.
-    fn check_was_own(&self, spot: Spot, state: &State, history: History) -> Result<(), Error> {
-        let own_from = claim::read(self.files)?.map_or(0, |(_, claim)| claim.own_from);
-        match history.first_txid == Txid(1) || self.author(spot)? >= own_from {
-            true => Ok(()),
-            false => Err(Error::NotKept(format!(
-                "another cluster wrote the backup of {} at that time. This cluster's last state \
-                 before that has TXID {}: choose it. `--history {}` gives the other cluster's TXID \
-                 {} instead",
-                self.folder.db,
-                history.first_txid.prev(),
-                history.number,
-                state.pos.txid
-            ))),
-        }
     }
 
     fn hole(&self, before: &State, after: &Label) -> Error {
@@ -759,11 +616,7 @@ impl<'a> Catalog<'a> {
             (spot, label) = (earlier, self.label_at(earlier)?);
         }
         changes.truncate(max_count);
-        let histories = self.histories_from(spot.number.line())?;
-        for change in &mut changes {
-            let of_line = |line| History::of(&histories, line, &change.state);
-            change.history = change.history.and_then(of_line).map(|it| it.number);
-        }
+        self.name_histories(&mut changes)?;
         Ok(changes)
     }
 

@@ -1,0 +1,156 @@
+//! The databases of a backup, as its claim lists them.
+
+use ltx::{Checksum, Pos, Txid};
+
+use super::{Catalog, History, Plan};
+use crate::claim::{self, Listed, Private};
+use crate::layout::{Folder, SNAPSHOTS, State};
+use crate::store::{Files, Store};
+use crate::{Error, Target};
+
+/// What the claim says about a backup.
+#[derive(Debug, Clone)]
+pub struct Contents {
+    /// The cluster that writes it.
+    pub cluster: String,
+    /// By name.
+    pub databases: Vec<Member>,
+    /// The settings of that cluster, as its node gave them.
+    pub settings: Option<serde_json::Value>,
+}
+
+/// A database of a backup.
+#[derive(Debug, Clone)]
+pub struct Member {
+    /// Its path in the mount.
+    pub name: String,
+    /// Its permissions, if it is private.
+    pub private: Option<Private>,
+    listed: Listed,
+}
+
+impl Contents {
+    /// Returns `None` if there is no backup.
+    ///
+    /// # Errors
+    /// The store fails, or the backup is of a later format.
+    pub fn read(files: &dyn Files) -> Result<Option<Contents>, Error> {
+        let member = |(name, listed): (String, Listed)| Member {
+            name,
+            private: listed.private,
+            listed,
+        };
+        Ok(claim::read(files)?.map(|(_, claim)| Contents {
+            cluster: claim.writer.cluster,
+            settings: claim.settings,
+            databases: claim.databases.into_iter().map(member).collect(),
+        }))
+    }
+}
+
+/// Returns the permissions that a backup has for a database, if it is private.
+///
+/// # Errors
+/// As [`Contents::read`].
+pub fn private(files: &dyn Files, db: &str) -> Result<Option<Private>, Error> {
+    Ok(claim::read(files)?.and_then(|(_, claim)| claim.databases.get(db)?.private))
+}
+
+/// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.
+///
+/// # Errors
+/// `Refused`; the store fails.
+pub fn check_is_empty(store: &dyn Store) -> Result<(), Error> {
+    const LOOKED_AT_COUNT: usize = 20;
+    for name in store.folders()?.iter().take(LOOKED_AT_COUNT) {
+        let snapshots = Folder::new(store, name).level(SNAPSHOTS);
+        if !store.list(&snapshots, "")?.is_empty() {
+            return Err(Error::Refused(format!(
+                "it has files of {name}, but not the folder .litefs that lists the databases. If \
+                 it is a copy, copy that folder too. If it is Litestream's, choose another URL"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The lines of one database in `litefs backup list`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing {
+    /// The oldest state of any history.
+    pub oldest: State,
+    /// The state that a recovery gives. `None` if the database is not the cluster's.
+    pub current: Option<State>,
+    /// The other histories, each with its last state, oldest first.
+    pub histories: Vec<(History, State)>,
+}
+
+impl Member {
+    /// Lists the histories. All those of a dropped database are beside the cluster's.
+    ///
+    /// # Errors
+    /// As [`Catalog::plan`].
+    pub fn listing(&self, files: &dyn Files) -> Result<Listing, Error> {
+        let catalog = Catalog::open(files, &self.name)?;
+        let (oldest, newest) = (catalog.oldest()?, catalog.plan(Target::Newest)?.state);
+        let mut histories = catalog.histories()?;
+        if let Some(number) = catalog.newest_history().filter(|_| self.is_dropped()) {
+            let first_txid = Txid(1);
+            histories.push((History { number, first_txid }, newest));
+        }
+        let current = (!self.is_dropped()).then_some(newest);
+        Ok(Listing {
+            oldest,
+            current,
+            histories,
+        })
+    }
+
+    /// Returns whether it is of an earlier cluster, and only waits to expire.
+    #[must_use]
+    pub fn is_dropped(&self) -> bool {
+        self.listed.dropped_ms.is_some()
+    }
+
+    /// Plans the restore of the state in which the cluster has left the database. Returns `None` if
+    /// it is not the cluster's, or if its first upload was never finished.
+    ///
+    /// # Errors
+    /// As [`Catalog::plan`]; files are gone that the claim knows of.
+    pub fn last_state(&self, files: &dyn Files) -> Result<Option<Plan>, Error> {
+        let settled: Option<Pos> = self
+            .listed
+            .settled
+            .as_ref()
+            .and_then(|pos| pos.parse().ok());
+        if self.is_dropped() {
+            return Ok(None);
+        }
+        let catalog = Catalog::open(files, &self.name)?;
+        if catalog.snapshots.is_empty() {
+            let had_pages = match settled {
+                Some(pos) => pos.post_apply_checksum != Checksum::EMPTY,
+                None => {
+                    self.listed.is_begun || self.listed.verified > 0 || catalog.has_uploads()?
+                }
+            };
+            return match had_pages {
+                true => Err(Error::NotKept(format!(
+                    "files are missing: the backup of {} has lost its snapshots. Bring them back, \
+                     or leave the database out with backup.databases",
+                    self.name
+                ))),
+                false => Ok(None),
+            };
+        }
+        let plan = catalog.plan(Target::Newest)?;
+        match settled.filter(|pos| plan.state.pos.txid < pos.txid) {
+            None => Ok(Some(plan)),
+            Some(pos) => Err(Error::NotKept(format!(
+                "files are missing: the backup of {} had TXID {}, and now ends with TXID {}. \
+                 `litefs restore --from` restores what is left",
+                self.name, pos.txid, plan.state.pos.txid
+            ))),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A random life of one backup, with the shipped claim, writer and catalog. A seed decides all.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `LITEFS_SIM_SEEDS`, `LITEFS_SIM_FIRST` | how many seeds are run, and from which one on |
+//! | `LITEFS_SIM_SEED` | the seed whose story `a_seed_replays` tells |
+//!
+//! docs/internals/backup-simulation.md says what holds, and what the model leaves out.
+
+mod bucket;
+mod checks;
+mod ledger;
+mod machine;
+mod rivals;
+mod steps;
+mod story;
+mod world;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::mutants::{self, Mutant};
+use crate::writer::stepped;
+use story::{EVENTS, Story};
+use world::World;
+
+const SEED_COUNT: u64 = 48;
+const STEP_COUNT: usize = 20;
+/// A mutant must be noticed within so many seeds.
+const SEARCHED_COUNT: u64 = 200;
+
+fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is no number")),
+    )
+}
+
+/// Returns the story of a seed, and the check that has failed, if one has.
+fn run(seed: u64) -> (Story, Option<String>) {
+    stepped::begin();
+    let story = Story::default();
+    let life = catch_unwind(AssertUnwindSafe(|| {
+        let mut world = World::new(seed, story.clone());
+        world.commit("a");
+        world.flush(false).unwrap();
+        for _ in 0..STEP_COUNT {
+            world.step();
+            world.check_reports();
+        }
+        world.rest_and_check();
+        world.check_reports();
+    }));
+    let failure = life.err().map(|panic| match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(panic) => format!("{:?}", panic.downcast_ref::<&str>()),
+    });
+    (story, failure)
+}
+
+#[test]
+fn each_reported_state_stays_restorable_through_a_random_life() {
+    let first = variable("LITEFS_SIM_FIRST").unwrap_or(0);
+    let count = variable("LITEFS_SIM_SEEDS").unwrap_or(SEED_COUNT);
+    let (mut counts, mut failures) = (BTreeMap::new(), Vec::new());
+    for seed in first..first + count {
+        let (story, failure) = run(seed);
+        failures.extend(failure.map(|text| format!("LITEFS_SIM_SEED={seed}: {text}")));
+        for (event, count) in story.counts() {
+            *counts.entry(event).or_insert(0) += count;
+        }
+    }
+    println!("{count} seeds: {counts:?}");
+    assert!(
+        failures.is_empty(),
+        "{} seeds fail:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
+    let missing = Vec::from_iter(EVENTS.iter().filter(|it| !counts.contains_key(it)));
+    assert!(
+        missing.is_empty() || count < SEED_COUNT,
+        "never happened: {missing:?}"
+    );
+}
+
+#[test]
+fn a_seed_replays() {
+    let seeds = variable("LITEFS_SIM_SEED").map_or(0..6, |seed| seed..seed + 1);
+    for seed in seeds {
+        let (story, failure) = run(seed);
+        println!("{}", story.text());
+        assert_eq!(failure, None);
+        assert!(
+            story.text() == run(seed).0.text(),
+            "seed {seed} has two stories"
+        );
+    }
+}
+
+/// Asserts that some seed fails a check of `rule` with the mutant, and passes without it.
+fn assert_noticed(mutant: Mutant, rule: &str) {
+    mutants::ON.set(Some(mutant));
+    let breaks_rule = |seed: &u64| run(*seed).1.is_some_and(|text| text.contains(rule));
+    let seed = (0..SEARCHED_COUNT).find(breaks_rule);
+    mutants::ON.set(None);
+    let seed = seed.unwrap_or_else(|| panic!("no seed notices {mutant:?}"));
+    println!("{mutant:?}: seed {seed}");
+    assert_eq!(run(seed).1, None);
+}
+
+#[test]
+fn a_mutant_that_hides_or_mistakes_a_history_is_noticed() {
+    use Mutant::*;
+    for mutant in [
+        DivergenceUnmarked,
+        TimeBuried,
+        LossUnreported,
+        ForkOfOlderLine,
+        RejoinForgotten,
+        EqualPositionIgnored,
+    ] {
+        assert_noticed(mutant, "rule 1");
+    }
+}
+
+#[test]
+fn a_mutant_that_reports_success_without_a_restorable_state_is_noticed() {
+    use Mutant::*;
+    for mutant in [LookIsBlind, SnapshotUnread, LagIgnored] {
+        assert_noticed(mutant, "rule 2");
+    }
+}
+
+#[test]
+fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
+    use Mutant::*;
+    for mutant in [
+        OldMachineIsOriginal,
+        ExpelledAdmitted,
+        CopyUnbarred,
+        DecisionUnbars,
+    ] {
+        assert_noticed(mutant, "rule 3");
+    }
+}
