@@ -295,7 +295,8 @@ impl Applicant {
         let is_barred = claim.barred.as_ref().is_some_and(|barred| {
             barred.process == me.process || barred.cluster == me.cluster && is_outsider
         });
-        let is_original = self.has_outlived_loss && is_same_cluster
+        // A writer of an earlier epoch is no copy, but a predecessor whose claim has arrived late.
+        let is_original = self.has_outlived_loss && is_same_cluster && holder.epoch >= me.epoch
             || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms
             || mutated!(OldMachineIsOriginal) && claim.displaced.as_ref() == Some(&me.cluster);
         let is_successor = match is_same_cluster {
@@ -448,6 +449,34 @@ mod tests {
         let (mut claim, mut old) = (production(), applicant("prod", 9, "old"));
         (claim.writer.expelled, old.me.node) = (vec!["n1".into()], "n1".into());
         assert!(!takes(&old, &mut claim));
+    }
+
+    /// Returns the claim that production has taken back from a copy of its volume, and that copy.
+    fn taken_back() -> (Claim, Applicant) {
+        let (mut claim, clone) = (production(), applicant("prod", 9, "clone"));
+        assert!(takes(&clone, &mut claim) && takes(&running_production(), &mut claim));
+        (claim, clone)
+    }
+
+    #[test]
+    fn a_take_over_on_the_writer_itself_lets_no_barred_copy_in() {
+        let ((mut claim, clone), mut writer) = (taken_back(), running_production());
+        writer.is_forced = true;
+        assert!(takes(&writer, &mut claim) && !takes(&clone, &mut claim));
+    }
+
+    #[test]
+    fn a_barred_copy_of_a_volume_does_not_bar_its_original() {
+        let ((mut claim, _), mut staging) = (taken_back(), applicant("staging", 1, "s"));
+        staging.origin = Some("prod".into());
+        assert!(takes(&staging, &mut claim) && takes(&running_production(), &mut claim));
+    }
+
+    #[test]
+    fn a_late_claim_of_a_predecessor_does_not_replace_the_barred_copy() {
+        let ((mut claim, clone), mut next) = (taken_back(), applicant("prod", 6, "b"));
+        next.has_outlived_loss = true;
+        assert!(takes(&next, &mut claim) && !takes(&clone, &mut claim));
     }
 
     #[test]

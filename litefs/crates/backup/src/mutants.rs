@@ -46,6 +46,8 @@ pub(crate) enum Mutant {
     SnapshotUnread,
     /// A new primary does not look again after the store's lag.
     LagIgnored,
+    /// That look reads only the last header, so it misses uploads of two primaries that are mixed.
+    SeamUnchecked,
     /// A cluster that was recovered elsewhere counts as the original when it starts.
     OldMachineIsOriginal,
     /// A node that `cluster recover` has shut out may take the claim.

@@ -8,8 +8,10 @@
 //! line 2         4' 5'            a copy; has diverged at 4
 //! line 3              6 7         production; has diverged at 4, and rejoins line 1 up to 5
 //! ```
-//! The first is in the label of the line's snapshot, and the second in the claim. Without the claim,
-//! fewer states count as the cluster's own, and never more.
+//! The first is in the label of the line's snapshot, and the second in the claim. Without the
+//! claim, fewer states count as the cluster's own, and never more.
+
+use std::collections::HashSet;
 
 use ltx::{Pos, Txid};
 
@@ -74,7 +76,10 @@ impl Link {
 impl Catalog<'_> {
     /// Returns the first TXID of the line before that the line with this first snapshot lacks.
     fn fork_of(&self, index: usize) -> Result<Txid, Error> {
-        let label = if_readable(self.label(&self.snapshots[index]))?;
+        let (snapshot, line) = (&self.snapshots[index], self.snapshots[index].max.line());
+        let label = if_readable(self.label(snapshot))?;
+        // Only the snapshot that has begun the line says it.
+        let label = label.filter(|_| snapshot.max == Number::first_of(line));
         Ok(match label.as_ref().map(Break::of) {
             Some(Break::Diverged(txid)) => txid,
             Some(_) => NEVER,
@@ -130,7 +135,7 @@ impl Catalog<'_> {
         Ok(None)
     }
 
-    /// Returns whether the newest line's past has a position. Two histories may both have reached it.
+    /// Returns whether the newest line's past has a position. Two histories may have reached it.
     fn has_own(&self, pos: Pos) -> Result<bool, Error> {
         let found = self.find_own(pos.txid)?;
         Ok(found.is_some_and(|(_, state)| state.pos == pos) && !mutated!(EqualPositionIgnored))
@@ -148,23 +153,31 @@ impl Catalog<'_> {
     pub(super) fn name_histories(&self, changes: &mut [Change]) -> Result<(), Error> {
         let oldest = changes.last().and_then(|change| change.history);
         let lineage = self.lineage(oldest.unwrap_or(u32::MAX))?;
+        let mut own = HashSet::new();
         for of_line in changes.chunk_by_mut(|a, b| a.history == b.history) {
             for change in &mut *of_line {
                 let of = |line| lineage.history_of(line, change.state.pos.txid);
                 change.history = change.history.and_then(of).map(|it| it.number);
             }
-            // The newest of a line are left first. The others of those may have been reached again.
+            // If the cluster has reached some of the left states again, it is the oldest of them.
             let count = of_line.partition_point(|change| change.history.is_some());
             let as_len = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-            let is_left = |no| Ok(!self.has_own(of_line[as_len(no) - 1].state.pos)?);
+            let is_own = |pos: Pos| Ok::<_, Error>(own.contains(&pos) || self.has_own(pos)?);
+            let is_left = |no| Ok(!is_own(of_line[as_len(no) - 1].state.pos)?);
             let left_count = as_len(last_where((0, count as u64), is_left)?);
-            (of_line[left_count..].iter_mut()).for_each(|change| change.history = None);
+            for change in &mut of_line[left_count..count] {
+                if is_own(change.state.pos)? {
+                    change.history = None;
+                }
+            }
+            let current = of_line.iter().filter(|change| change.history.is_none());
+            own.extend(current.map(|change| change.state.pos));
         }
         Ok(())
     }
 
-    /// Returns the histories beside the newest, each with its last state, oldest first. A history is
-    /// left out if neither its last upload nor its last snapshot can be read.
+    /// Returns the histories beside the newest, each with its last state, oldest first. A history
+    /// is left out if neither its last upload nor its last snapshot can be read.
     ///
     /// # Errors
     /// The store fails.
@@ -185,9 +198,9 @@ impl Catalog<'_> {
         Ok(found)
     }
 
-    /// Returns the first TXID of the newest history that is not in the cluster's. The history's last
-    /// state must not be in the cluster's. A position that the node does not know is the cluster's
-    /// if one of its own writers has uploaded it.
+    /// Returns the first TXID of the newest history that is not in the cluster's. Its last state
+    /// must not be in the cluster's. A position that the node does not know is the cluster's if
+    /// one of its own writers has uploaded it.
     pub(crate) fn first_diverged(
         &self,
         has_passed: &dyn Fn(Pos) -> Option<bool>,

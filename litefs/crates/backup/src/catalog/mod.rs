@@ -314,6 +314,27 @@ impl<'a> Catalog<'a> {
         lines
     }
 
+    /// Returns a line without its first snapshots that cannot be read, and the label of the next
+    /// one. Fails if that is not a state which `holds`, because the unread ones may be.
+    fn readable(
+        &self,
+        (first, last): (usize, usize),
+        holds: &dyn Fn(&State) -> bool,
+    ) -> Result<((usize, usize), Label), Error> {
+        let error = match self.label(&self.snapshots[first]) {
+            Err(error) if error.is_unreadable() => error,
+            label => return Ok(((first, last), label?)),
+        };
+        for index in first + 1..=last {
+            match if_readable(self.label(&self.snapshots[index]))? {
+                Some(label) if holds(&label.state) => return Ok(((index, last), label)),
+                Some(_) => break,
+                None => {}
+            }
+        }
+        Err(error)
+    }
+
     /// Finds the last upload whose state `holds`, among the snapshots `first..=last` and the
     /// uploads after them. It must hold for the first snapshot. Also says if more follow.
     fn search(
@@ -362,7 +383,8 @@ impl<'a> Catalog<'a> {
         line: (usize, usize),
         holds: &dyn Fn(&State) -> bool,
     ) -> Result<Option<(Located, State)>, Error> {
-        if !holds(&self.label(&self.snapshots[line.0])?.state) {
+        let (line, first) = self.readable(line, holds)?;
+        if !holds(&first.state) {
             return Ok(None);
         }
         let (spot, has_next) = self.search(line, holds)?;
@@ -386,7 +408,7 @@ impl<'a> Catalog<'a> {
         }
     }
 
-    /// Returns the oldest state.
+    /// Returns the oldest state that can be read.
     ///
     /// # Errors
     /// `NotKept` if the backup lacks the database; the store fails.
@@ -397,6 +419,11 @@ impl<'a> Catalog<'a> {
                 self.folder.db
             ))
         })?;
+        for snapshot in &self.snapshots {
+            if let Some(label) = if_readable(self.label(snapshot))? {
+                return Ok(label.state);
+            }
+        }
         Ok(self.label(first)?.state)
     }
 
@@ -419,7 +446,7 @@ impl<'a> Catalog<'a> {
         let holds = |state: &State| state.is_upto(target);
         let mut later = None;
         for line in self.lines() {
-            let first = self.label(&self.snapshots[line.0])?;
+            let (line, first) = self.readable(line, &holds)?;
             if !holds(&first.state) {
                 later = Some(Next::Snapshot(first));
                 continue;

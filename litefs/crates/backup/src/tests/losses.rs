@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use super::model::*;
-use crate::store::Files;
+use crate::store::{Files, Store};
 use crate::writer::{Backup, Settings};
 use crate::{Contents, Error, Target};
 
@@ -85,6 +85,46 @@ fn a_busy_writer_soon_notices_an_archived_snapshot() {
         restore(&*store, "a", Target::Newest).is_ok()
     });
     assert!(has_problem(&backup, "archived"));
+}
+
+#[test]
+fn a_look_finds_the_loss_of_an_upload_without_pages() {
+    let (_dir, store, node, backup) = backed_up(settings(1));
+    drop(backup);
+    let backup = start(store.clone(), &node, 2);
+    flush(&backup);
+    let fence = store.list("a/ltx/0", "").unwrap().pop().unwrap().name;
+    store.delete(&[format!("a/ltx/0/{fence}")]).unwrap();
+    flush(&backup);
+    node.commit("a", 5);
+    backup.upload(None, soon()).unwrap();
+    assert_newest(&*store, &node, "a");
+}
+
+#[test]
+fn an_archived_snapshot_hides_no_state_after_the_next_one() {
+    let (_dir, store, node, backup) = backed_up(Settings {
+        retention: Some(Duration::from_secs(2)),
+        ..settings(1)
+    });
+    let archived = store.list("a/ltx/9", "").unwrap().remove(0).name;
+    // A quarter of the retention after the first snapshot, a commit asks for another one.
+    eventually("a snapshot", || {
+        node.commit("a", 5);
+        flush(&backup);
+        store.list("a/ltx/9", "").unwrap().last().unwrap().name != archived
+    });
+    drop(backup);
+    store.hook(
+        move |kind, key| match kind == "read" && key.ends_with(&archived) {
+            true => Err(Error::Refused("archived".into())),
+            false => Ok(()),
+        },
+    );
+    let (newest, _) = restore(&*store, "a", Target::Newest).unwrap();
+    for target in [Target::Txid(newest.pos.txid), Target::Time(newest.time_ms)] {
+        assert_eq!(restore(&*store, "a", target).unwrap().0, newest);
+    }
 }
 
 #[test]

@@ -7,4 +7,5 @@ mod model;
 mod restores;
 mod rivals;
 mod simulation;
+mod take_overs;
 mod uploads;

@@ -282,7 +282,7 @@ fn inspect(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
     }
     let (catalog, plan) = newest_plan(term, writer, name)?;
     let seam = term.board.lock().track(name).seam.clone();
-    if let Some(seam) = seam.filter(|seam| seam.due <= threads::now()) {
+    if let Some(seam) = seam.filter(|seam| seam.due <= threads::now() && !mutated!(SeamUnchecked)) {
         seam.check(&catalog, &plan.files)?;
         term.board.lock().track(name).seam.take_if(|it| *it == seam);
     }

@@ -137,7 +137,10 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
             .claim_failure
             .as_ref()
             .map_or(1, |(count, _)| count + 1);
-        board.claim_failure = (error != Error::Superseded).then_some((count, error));
+        // The first refusal knew the cluster's origin, so its text is the better one.
+        if is_first || !is_final {
+            board.claim_failure = (error != Error::Superseded).then_some((count, error));
+        }
         let due = threads::now() + pause_after(count);
         let standing = match is_final {
             true => Standing::Refused { awaits_commit },

@@ -122,6 +122,7 @@ impl World {
     pub(super) fn rest_and_check(&mut self) {
         self.rest();
         self.expect_ownership();
+        self.lift_refusal_after_lag();
         if let Some(rival) = &self.rival {
             self.expect_refusal(rival);
         }
@@ -147,7 +148,7 @@ impl World {
         }
     }
 
-    /// Checks that the list and a recovery have exactly the owner's databases, in their last states.
+    /// Checks that the list and a recovery have the owner's databases, in their last states.
     fn check_members(&mut self) {
         let members = Contents::read(&self.files).unwrap().unwrap().databases;
         for name in NAMES {
@@ -173,7 +174,8 @@ impl World {
                 let current = match member.listing(&self.files) {
                     Ok(listing) => listing.current,
                     Err(Error::NotKept(_)) => None,
-                    Err(_) if !self.ledger.is_intact_since(name, 0) => last,
+                    // Nobody uploads a database again that the cluster does not have.
+                    Err(_) if end.is_none() && !self.ledger.is_intact_since(name, 0) => last,
                     Err(error) => panic!("rule 1: the list of {name}: {error}"),
                 };
                 assert_eq!(
@@ -232,7 +234,7 @@ impl World {
         }
     }
 
-    /// A cluster that has lost a reported commit of its own has a problem, until an operator decides.
+    /// A cluster that has lost a reported commit has a problem, until an operator decides.
     fn check_loss_is_known(&self, report: &Report) {
         let Report { db, state, .. } = report;
         let is_own = report.family == self.owner.family && !report.is_waived;

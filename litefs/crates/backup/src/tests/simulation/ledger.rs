@@ -41,6 +41,8 @@ pub(super) struct Ledger {
     /// How many writes the bucket had had when the reports were last checked.
     pub(super) checked_write_count: u64,
     pub(super) restored_inputs: RefCell<HashSet<Inputs>>,
+    /// Whether the store has lost or mixed up files since the world was last at rest.
+    pub(super) is_harmed: bool,
     /// The databases of which the store has lost files, or has had two versions of a file. What the
     /// backup says about their earlier states may be wrong.
     pub(super) scarred_ms: HashMap<String, i64>,
@@ -67,7 +69,7 @@ impl Ledger {
         }
     }
 
-    /// Returns a database as a restore leaves it: without a log, and with no earlier position known.
+    /// Returns a database as a restore leaves it: without a log or earlier positions.
     pub(super) fn restored(&self, db: &str, state: State) -> Content {
         let last = self.made(db, state.pos);
         let line = std::iter::successors(last, |made| self.made(db, made.parent));

@@ -39,6 +39,10 @@ fn variable(name: &str) -> Option<u64> {
 
 /// Returns the story of a seed, and the check that has failed, if one has.
 fn run(seed: u64) -> (Story, Option<String>) {
+    run_steps(seed, World::step)
+}
+
+fn run_steps(seed: u64, step: fn(&mut World)) -> (Story, Option<String>) {
     stepped::begin();
     let story = Story::default();
     let life = catch_unwind(AssertUnwindSafe(|| {
@@ -46,7 +50,7 @@ fn run(seed: u64) -> (Story, Option<String>) {
         world.commit("a");
         world.flush(false).unwrap();
         for _ in 0..STEP_COUNT {
-            world.step();
+            step(&mut world);
             world.check_reports();
         }
         world.rest_and_check();
@@ -144,4 +148,33 @@ fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
     ] {
         assert_noticed(mutant, "rule 3");
     }
+}
+
+/// The files are seldom mixed so that the last header looks right, so these lives do nothing else.
+#[test]
+fn uploads_that_a_lagging_store_has_mixed_are_uploaded_again() {
+    let failure = |seed| run_steps(seed, World::cross_regions).1;
+    let mut lagging = (2..SEARCHED_COUNT).step_by(3);
+    mutants::ON.set(Some(Mutant::SeamUnchecked));
+    let seed = lagging.find(|seed| failure(*seed).is_some_and(|text| text.contains("rule 2")));
+    mutants::ON.set(None);
+    println!("SeamUnchecked: seed {seed:?}");
+    assert_eq!(failure(seed.expect("no seed notices the mutant")), None);
+}
+
+#[test]
+fn a_recovered_cluster_that_reads_an_outdated_claim_gets_its_backup_after_the_lag() {
+    stepped::begin();
+    let mut world = World::new(2, Story::default());
+    world.bucket.lock().lag_ms = 3000;
+    world.commit("a");
+    world.rest();
+    world.recover();
+    world.flush(false).unwrap();
+    let mut volume = world.owner.volume();
+    volume.region = 1 - volume.region;
+    world.succeed_in_region(volume);
+    assert!(matches!(world.flush(false), Err(crate::Error::Refused(_))));
+    world.pass(10_000);
+    world.expect_ownership();
 }

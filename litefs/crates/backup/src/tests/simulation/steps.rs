@@ -13,7 +13,7 @@ const LATE_MS: i64 = 3000;
 
 impl World {
     pub(super) fn step(&mut self) {
-        match self.dice.random_range(0..24) {
+        match self.dice.random_range(0..26) {
             0..=4 => self.work(),
             5..=7 => self.change_weather(),
             8..=11 => self.move_role(),
@@ -25,6 +25,7 @@ impl World {
             18 => self.start_replaced_machine(),
             19 | 20 => self.start_copy(),
             21 | 22 => self.take_over(),
+            23 | 24 => self.cross_regions(),
             _ => self.pass(3_600_000),
         }
     }
@@ -55,13 +56,17 @@ impl World {
     /// Ends the owner, and starts its successor on a volume, perhaps in the other region.
     fn succeed(&mut self, mut volume: Volume) {
         volume.region = self.dice.random_range(0..2);
+        self.succeed_in_region(volume);
+    }
+
+    pub(super) fn succeed_in_region(&mut self, volume: Volume) {
         let lag_ms = self.bucket.lock().lag_ms;
         if lag_ms > 0 && volume.region != self.owner.region {
             // The successor may write over files that it cannot see yet.
             let since_ms = now_ms() - lag_ms;
             self.ledger.reports.retain(|it| it.reported_ms < since_ms);
             self.lags_until_ms = now_ms() + lag_ms + LATE_MS + 6000;
-            self.is_harmed = true;
+            self.ledger.is_harmed = true;
             for name in NAMES {
                 self.ledger
                     .scarred_ms
@@ -96,6 +101,43 @@ impl World {
         self.succeed(volume);
         if self.one_in(2) {
             self.work();
+        }
+    }
+
+    /// Fails over to the other region in the midst of uploads. Whatever the store makes of that,
+    /// a database that is written must be right within seconds. The others wait for their looks.
+    pub(super) fn cross_regions(&mut self) {
+        self.rest_and_check();
+        self.story.note(Event::RegionChange, "");
+        let mut volume = self.owner.volume();
+        for _ in 0..self.dice.random_range(2..5) {
+            if self.one_in(2) {
+                volume = self.owner.volume();
+            }
+            self.commit_some();
+            self.flush(false).unwrap();
+        }
+        volume.region = 1 - self.owner.region;
+        volume.identity.node = format!("node {}", self.new_number());
+        self.succeed_in_region(volume);
+        let before = NAMES.map(|name| self.owner.end(name));
+        self.work();
+        self.pass(20_000);
+        self.lift_refusal_after_lag();
+        for (name, before) in NAMES.into_iter().zip(before) {
+            if (self.owner.end(name)).is_some_and(|end| Some(end) != before && end.page_count > 0) {
+                self.report(name);
+            }
+        }
+    }
+
+    /// A store that lags may lose the version of the claim that lists a new database. Its files
+    /// then look like those of another backup, which is a problem until an operator lifts it.
+    pub(super) fn lift_refusal_after_lag(&mut self) {
+        let problem = self.owner.backup.health().problem;
+        if self.bucket.lock().lag_ms > 0 && problem.is_some_and(|it| it.contains("has a backup of"))
+        {
+            self.flush(true).unwrap();
         }
     }
 
@@ -151,8 +193,8 @@ impl World {
     }
 
     /// Loses all disks, and begins a new cluster from the backup.
-    fn recover(&mut self) {
-        if self.is_harmed {
+    pub(super) fn recover(&mut self) {
+        if self.ledger.is_harmed {
             self.rest_and_check();
         }
         self.work();
@@ -215,7 +257,7 @@ impl World {
         }
         drop(bucket);
         self.story.note(event, &prefix);
-        self.is_harmed = true;
+        self.ledger.is_harmed = true;
         if event == Event::LostBucket {
             // Nothing says any more whose backup it was, or which machines were shut out.
             self.rival = None;

@@ -38,8 +38,8 @@ events! {
     Outage FailedRequest LostResponse LateWrite Throttled StaleListing CreatedTwice
     Archived LostFile LostFolder LostBucket Expired
     Commit EqualCommit Removal LogReset Reported
-    Handoff Failover LossyFailover OldVolume Recovery SecondRecovery RoleMovesAfterRecovery
-    Expulsion OldMachineRefused
+    Handoff Failover LossyFailover RegionChange OldVolume Recovery SecondRecovery
+    RoleMovesAfterRecovery Expulsion OldMachineRefused
     VolumeClone FilledClone Stranger CopyRefused CopyWrites TakenBack TakeOver TakeOverBack
     BehindReported DamageReported OtherHistory Dropped ForeignTimeRefused
 }

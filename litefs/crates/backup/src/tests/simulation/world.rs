@@ -34,8 +34,6 @@ pub(super) struct World {
     /// The volumes of machines that a recovery has replaced.
     pub(super) replaced: Vec<Volume>,
     pub(super) ledger: Ledger,
-    /// Whether the store has lost or mixed up files since the world was last at rest.
-    pub(super) is_harmed: bool,
     /// Until when the owner may not see all that a primary in the other region has written.
     pub(super) lags_until_ms: i64,
     pub(super) recovery_count: u32,
@@ -71,7 +69,6 @@ impl World {
             volumes: Vec::new(),
             replaced: Vec::new(),
             ledger: Ledger::default(),
-            is_harmed: false,
             lags_until_ms: 0,
             recovery_count: 0,
             name_count: 0,
@@ -141,7 +138,7 @@ impl World {
         *self.owner.client.weather.lock() = Weather::Fine;
         self.story.tell("rest");
         self.pass(2 * LOOK_INTERVAL_MS + 60_000);
-        self.is_harmed = false;
+        self.ledger.is_harmed = false;
     }
 
     /// Makes one of two commits that the database's state allows, so clusters often make the same.
