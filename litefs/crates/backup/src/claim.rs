@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::mutants::mutated;
+use crate::stints::Stints;
 use crate::store::{Files, Store};
 use crate::{Error, State, show_time};
 
@@ -73,6 +75,19 @@ pub(crate) struct Listed {
     /// The histories whose last commits the cluster has lost, until an operator has decided.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<Lost>,
+    /// Whether a line has ever diverged from the one before. Only then can a new line rejoin one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_forked: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rejoined: Vec<Rejoined>,
+}
+
+/// The line `by` has the states of the older `line` up to `txid`, although a line between has not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rejoined {
+    pub(crate) by: u32,
+    pub(crate) line: u32,
+    pub(crate) txid: u64,
 }
 
 /// The end of a history with commits that the cluster lacks.
@@ -123,16 +138,27 @@ pub(crate) struct Claim {
     pub(crate) verified_ms: Option<i64>,
     pub(crate) faults: BTreeMap<String, String>,
     pub(crate) databases: BTreeMap<String, Listed>,
-    /// The generation with which the claim was last taken from a copy or another cluster. The
-    /// diverged uploads of earlier writers count as that one's.
+    /// The generation with which the claim was last taken from a copy or another cluster.
+    /// Without `stints`, the diverged uploads of earlier writers count as that one's.
     #[serde(default)]
     pub(crate) own_from: u32,
+    #[serde(default, skip_serializing_if = "Stints::is_empty")]
+    pub(crate) stints: Stints,
     /// The settings of the writer's cluster. This crate does not look into them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<serde_json::Value>,
 }
 
 impl Claim {
+    /// Returns whether the primary that took the claim with this generation was of the writer's
+    /// cluster, or of one that it has recovered.
+    pub(crate) fn is_own(&self, writer: u32) -> bool {
+        match self.stints.is_empty() {
+            true => writer >= self.own_from,
+            false => self.stints.is_own(writer),
+        }
+    }
+
     pub(crate) fn decode(key: &str, bytes: &[u8]) -> Result<Claim, Error> {
         #[derive(Deserialize)]
         struct Versioned {
@@ -265,23 +291,34 @@ impl Applicant {
                 holder.cluster, holder.url, holder.epoch
             )))
         };
+        // A barred copy of a volume has the id of its original, which may be the displaced cluster.
+        let is_outsider = !is_same_cluster && claim.displaced.as_ref() != Some(&me.cluster);
         let is_barred = claim.barred.as_ref().is_some_and(|barred| {
-            barred.process == me.process || barred.cluster == me.cluster && !is_same_cluster
+            barred.process == me.process || barred.cluster == me.cluster && is_outsider
         });
-        let is_original = self.has_outlived_loss && is_same_cluster
-            || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms;
+        // A writer of an earlier epoch is no copy, but a predecessor whose claim has arrived late.
+        let is_original = self.has_outlived_loss && is_same_cluster && holder.epoch >= me.epoch
+            || self.has_outlived_displacement(claim) && self.committed_ms > claim.displaced_ms
+            || mutated!(OldMachineIsOriginal) && claim.displaced.as_ref() == Some(&me.cluster);
         let is_successor = match is_same_cluster {
             true => me.epoch >= holder.epoch,
             false => self.origin.as_ref() == Some(&holder.cluster),
         };
-        if self.is_forced {
+        if self.is_forced && holder.process == me.process && !mutated!(DecisionUnbars) {
+            // The operator decides about lost commits. Those that were shut out stay so.
+        } else if self.is_forced {
             (claim.displaced, claim.barred) = (None, None);
             claim.dismissed = Some(holder.process.clone()).filter(|other| *other != me.process);
         } else if holder.process == me.process && holder.epoch <= me.epoch {
             // This process has the claim already.
-        } else if is_barred || claim.dismissed.as_ref() == Some(&me.process) {
+        } else if is_barred && !mutated!(CopyUnbarred)
+            || claim.dismissed.as_ref() == Some(&me.process)
+        {
             return refuse("which has taken it from this one");
-        } else if is_same_cluster && holder.expelled.contains(&me.node) {
+        } else if is_same_cluster
+            && holder.expelled.contains(&me.node)
+            && !mutated!(ExpelledAdmitted)
+        {
             return refuse("which has gone on without this node (litefs cluster recover)");
         } else if !is_same_cluster && claim.databases.is_empty() {
             // The other cluster has nothing to lose.
@@ -413,6 +450,34 @@ mod tests {
         let (mut claim, mut old) = (production(), applicant("prod", 9, "old"));
         (claim.writer.expelled, old.me.node) = (vec!["n1".into()], "n1".into());
         assert!(!takes(&old, &mut claim));
+    }
+
+    /// Returns the claim that production has taken back from a copy of its volume, and that copy.
+    fn taken_back() -> (Claim, Applicant) {
+        let (mut claim, clone) = (production(), applicant("prod", 9, "clone"));
+        assert!(takes(&clone, &mut claim) && takes(&running_production(), &mut claim));
+        (claim, clone)
+    }
+
+    #[test]
+    fn a_take_over_on_the_writer_itself_lets_no_barred_copy_in() {
+        let ((mut claim, clone), mut writer) = (taken_back(), running_production());
+        writer.is_forced = true;
+        assert!(takes(&writer, &mut claim) && !takes(&clone, &mut claim));
+    }
+
+    #[test]
+    fn a_barred_copy_of_a_volume_does_not_bar_its_original() {
+        let ((mut claim, _), mut staging) = (taken_back(), applicant("staging", 1, "s"));
+        staging.origin = Some("prod".into());
+        assert!(takes(&staging, &mut claim) && takes(&running_production(), &mut claim));
+    }
+
+    #[test]
+    fn a_late_claim_of_a_predecessor_does_not_replace_the_barred_copy() {
+        let ((mut claim, clone), mut next) = (taken_back(), applicant("prod", 6, "b"));
+        next.has_outlived_loss = true;
+        assert!(takes(&next, &mut claim) && !takes(&clone, &mut claim));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! restore    reads the pages of one state, into a file or only to check them
 //! catalog    finds the files that make up a state
 //! claim      says which primary may write
+//! stints     says which cluster has written when
 //! layout     the names of the files, and the labels in their headers
 //! store      S3, Google Cloud Storage, Azure, a directory; encryption on top
 //! ```
@@ -18,15 +19,19 @@ mod download;
 mod error;
 mod layout;
 mod location;
+mod mutants;
 mod records;
 mod restore;
+mod stints;
 pub mod store;
 mod target;
 #[cfg(test)]
 mod tests;
 pub mod writer;
 
-pub use catalog::{Catalog, Change, Contents, History, Member, Plan, check_is_empty, private};
+pub use catalog::{
+    Catalog, Change, Contents, History, Listing, Member, Plan, check_is_empty, private,
+};
 pub use claim::{Identity, Private};
 pub use download::Pace;
 pub use error::Error;

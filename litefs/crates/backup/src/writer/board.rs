@@ -11,6 +11,7 @@ use ltx::Pos;
 
 use super::line::Line;
 use super::look::Looks;
+use super::seam::Seam;
 use crate::Error;
 use crate::layout::{File, Label, Number};
 
@@ -21,6 +22,12 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(20);
 /// A failure on this machine is a problem when it has happened so often in a row. A snapshot may
 /// fail once or twice because the database changes under it.
 const TOLERATED_COUNT: u32 = 3;
+
+/// The order of the databases is random, except in tests, where a seed must replay.
+#[cfg(not(test))]
+type Order = std::hash::RandomState;
+#[cfg(test)]
+type Order = std::hash::BuildHasherDefault<std::hash::DefaultHasher>;
 
 /// Returns the pause after so many failures in a row.
 pub(super) fn pause_after(failure_count: u32) -> Duration {
@@ -73,6 +80,8 @@ pub(super) struct Track {
     /// When its files were last looked at, and whether the next look must include them.
     pub(super) looked_at: Option<Instant>,
     pub(super) is_suspect: bool,
+    /// A look has yet to check it.
+    pub(super) seam: Option<Box<Seam>>,
     turn: Turn,
     began_at: Option<Instant>,
     waiting_since: Option<Instant>,
@@ -115,7 +124,9 @@ pub(super) struct Board {
     pub(super) standing: Standing,
     /// Why the claim could not be taken, and how often in a row.
     pub(super) claim_failure: Option<(u32, Error)>,
-    pub(super) tracks: HashMap<Arc<str>, Track>,
+    /// When a primary that was refused asks once more, because it may have read an outdated claim.
+    pub(super) ask_again_at: Option<Instant>,
+    pub(super) tracks: HashMap<Arc<str>, Track, Order>,
     pub(super) looks: Looks,
     queue: BTreeSet<(Instant, Arc<str>)>,
     interval: Duration,
@@ -133,7 +144,8 @@ impl Board {
                 has_lost: false,
             },
             claim_failure: None,
-            tracks: HashMap::new(),
+            ask_again_at: None,
+            tracks: HashMap::default(),
             looks: Looks::new(now),
             queue: BTreeSet::new(),
             interval,
@@ -198,7 +210,7 @@ impl Board {
     pub(super) fn begin_writing(&mut self, writer: u32) {
         (self.standing, self.claim_failure) = (Standing::Writing(writer), None);
         for track in self.tracks.values_mut() {
-            (track.known, track.head) = (None, None);
+            (track.known, track.head, track.seam) = (None, None, None);
             (track.line, track.new_snapshot) = (None, None);
         }
     }
