@@ -53,7 +53,7 @@ pub(crate) fn read(cluster: &mut Cluster, databases: &[&String]) -> Result<Backu
         cluster,
         primary,
         dir,
-        litestream: litestream(),
+        litestream: os::find_tool("litestream", "bin"),
     };
     let mut backup = Backup {
         primary,
@@ -84,17 +84,6 @@ pub(crate) fn read(cluster: &mut Cluster, databases: &[&String]) -> Result<Backu
     Ok(backup)
 }
 
-/// Finds Litestream in `$LITESTREAM`, on the `PATH`, or where `make tools` puts it.
-fn litestream() -> Option<PathBuf> {
-    let named = std::env::var_os("LITESTREAM").map(PathBuf::from);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let suite = std::env::current_exe().ok();
-    let tools = suite.map(|suite| suite.with_file_name("../tools/bin"));
-    let dirs = std::env::split_paths(&path).chain(tools);
-    let mut all = named.into_iter().chain(dirs.map(|d| d.join("litestream")));
-    all.find(|path| path.is_file())
-}
-
 /// Runs the commands.
 struct Operator<'a> {
     cluster: &'a Cluster,
@@ -117,8 +106,8 @@ impl Operator<'_> {
     /// Returns a command of litefs that reads the backup of a database without a node.
     fn on_backup(&self, args: &[&str], db: &str) -> Command {
         let settings = &self.cluster.settings;
-        let mut command = Command::new(&settings.daemon.litefs);
-        let url = settings.backup_url();
+        let mut command = self.cluster.beside_store(&settings.daemon.litefs);
+        let url = settings.backup_url("");
         (command.args(args)).args(["--from", &url, "--db", db, "--json"]);
         command
     }
@@ -179,9 +168,9 @@ impl Operator<'_> {
 
     fn restore_by(&self, litestream: &Path, db: &str) -> Result<Pages> {
         let file = self.dir.join(format!("litestream-{db}"));
-        let mut command = Command::new(litestream);
+        let mut command = self.cluster.beside_store(litestream);
         command.args(["restore", "-o"]).arg(&file);
-        let url = format!("{}/{db}", self.cluster.settings.backup_url());
+        let url = self.cluster.settings.backup_url(&format!("/{db}"));
         output(command.arg(url), &file)?;
         pages(&file)
     }

@@ -11,10 +11,10 @@ use rusqlite::{Connection, OpenFlags};
 use crate::cluster::Daemon;
 use crate::distance::Links;
 use crate::durability::Durability;
-use crate::options::Asked;
+use crate::options::{Asked, Backup};
 use crate::run::{self, Plan};
 use crate::workload::{self, Workloads};
-use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced};
+use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced, store};
 
 /// Breaks clusters of litefs nodes, and checks what clients saw.
 #[derive(Debug, Parser)]
@@ -60,8 +60,8 @@ struct Common {
     #[arg(long, value_name = "on|off", value_parser = on_or_off)]
     write_forwarding: Option<bool>,
     /// Whether the nodes make a backup, which is then checked. By default the seed decides.
-    #[arg(long, value_name = "on|off", value_parser = on_or_off)]
-    backup: Option<bool>,
+    #[arg(long)]
+    backup: Option<Backup>,
     /// Puts the nodes into these regions, as iad,fra,sin, with real round trips between them.
     #[arg(long, value_delimiter = ',')]
     regions: Vec<wan::Region>,
@@ -439,6 +439,9 @@ fn prepare(plan: &Plan) -> anyhow::Result<Option<String>> {
     }
     if let Some(why) = plan.cannot_run() {
         return Ok(Some(why));
+    }
+    if plan.asked.backup == Some(Backup::S3) {
+        store::program()?;
     }
     interrupt::listen();
     os::own_mounts()?;

@@ -38,6 +38,7 @@ pub mod replaced;
 mod report;
 mod roles;
 mod run;
+mod store;
 mod syncs;
 mod workload;
 

@@ -8,12 +8,23 @@ use crate::distance::{Distance, Links};
 use crate::durability::Durability;
 use crate::nemesis::Fault;
 
+/// The values of `--backup`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Backup {
+    /// The nodes make no backup.
+    Off,
+    /// The backup is in a directory.
+    On,
+    /// The backup is in a real S3 server.
+    S3,
+}
+
 /// The choices from the command line. The seed decides the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Asked {
     pub(crate) passthrough: Option<bool>,
     pub(crate) forwarding: Option<bool>,
-    pub(crate) backup: Option<bool>,
+    pub(crate) backup: Option<Backup>,
     /// Without any, the nodes are in one place.
     pub(crate) regions: Vec<Region>,
     pub(crate) links: Option<Links>,
@@ -32,6 +43,8 @@ pub(crate) struct Options {
     pub(crate) forwards_writes: bool,
     /// The value of `backup.interval`, if the nodes make a backup.
     pub(crate) backup_interval: Option<&'static str>,
+    /// The backup is in an S3 server (`store`).
+    pub(crate) has_s3: bool,
     pub(crate) distance: Option<Distance>,
     /// Each machine has a control group (`group`), and a small disk.
     pub(crate) is_small: bool,
@@ -56,6 +69,7 @@ impl Options {
             has_passthrough: asked.passthrough.unwrap_or(!is_off),
             forwards_writes: asked.forwarding.unwrap_or(forwards && may_forward),
             backup_interval: draw_backup(seed, asked, faults),
+            has_s3: asked.backup == Some(Backup::S3),
             distance: (!asked.regions.is_empty()).then(|| Distance {
                 regions: asked.regions.clone(),
                 links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
@@ -89,7 +103,7 @@ fn draw_backup(seed: u64, asked: &Asked, faults: &[Fault]) -> Option<&'static st
     let mut dice = Dice::new(seed ^ 0xbac0);
     let is_drawn = dice.below(4) != 0 && faults.iter().all(|f| f.name != "versions");
     let interval = dice.one(&["100ms", "300ms", "1s"]);
-    interval.filter(|_| asked.backup.unwrap_or(is_drawn))
+    interval.filter(|_| asked.backup.map_or(is_drawn, |it| it != Backup::Off))
 }
 
 impl std::fmt::Display for Options {
@@ -97,7 +111,10 @@ impl std::fmt::Display for Options {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let word = |is_on| if is_on { "on" } else { "off" };
         let [passthrough, forwarding] = [self.has_passthrough, self.forwards_writes].map(word);
-        let backup = word(self.backup_interval.is_some());
+        let backup = match self.has_s3 {
+            true => "s3",
+            false => word(self.backup_interval.is_some()),
+        };
         write!(
             f,
             "--passthrough {passthrough} --write-forwarding {forwarding} --backup {backup}"

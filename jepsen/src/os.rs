@@ -52,6 +52,18 @@ pub(crate) fn cannot_run() -> Option<String> {
         .map(|e| format!("network namespaces cannot be made: {e}"))
 }
 
+/// Finds a program: in the variable with its name in capitals, on the `PATH`, or in a folder of
+/// `target/tools`.
+pub(crate) fn find_tool(name: &str, folder: &str) -> Option<PathBuf> {
+    let named = std::env::var_os(name.to_uppercase()).map(PathBuf::from);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let suite = std::env::current_exe().ok();
+    let tools = suite.map(|suite| suite.with_file_name("../tools").join(folder));
+    let dirs = std::env::split_paths(&path).chain(tools);
+    let mut all = named.into_iter().chain(dirs.map(|dir| dir.join(name)));
+    all.find(|path| path.is_file())?.canonicalize().ok()
+}
+
 /// Moves this process into a mount namespace of its own. Before any thread is started.
 pub(crate) fn own_mounts() -> Result<()> {
     // SAFETY: no memory is touched.
@@ -138,7 +150,7 @@ pub(crate) fn lose_packets(net: &Namespace, one_in: Option<u64>) -> Result<()> {
 }
 
 /// Puts a rule for packets that come in into a table of that name, in place of what was there.
-fn filter(net: &Namespace, table: &str, rule: Option<String>) -> Result<()> {
+pub(crate) fn filter(net: &Namespace, table: &str, rule: Option<String>) -> Result<()> {
     let mut rules = format!("table inet {table} {{}}\ndelete table inet {table}\n");
     if let Some(rule) = rule {
         rules += &format!(

@@ -23,7 +23,7 @@ use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::platform::ARCHIVE;
 use crate::nemesis::{self, Fault};
-use crate::options::{Asked, Options};
+use crate::options::{Asked, Backup, Options};
 use crate::report::Report;
 use crate::workload::{self, Workloads};
 
@@ -112,7 +112,7 @@ impl Plan {
         let mut asked = self.asked.clone();
         // A restore into the cluster needs a backup.
         if self.workload.has(&workload::shop::OPERATOR) {
-            asked.backup.get_or_insert(true);
+            asked.backup.get_or_insert(Backup::On);
         }
         Ok(Options::draw(self.seed, &asked, self.durability, &faults))
     }
@@ -201,6 +201,7 @@ impl Plan {
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
             has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
+            store: None,
         };
         let result = self.run_in(&dir, settings, &faults);
         if let Some(runs) = &self.record

@@ -8,6 +8,8 @@ mod settings;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use self::node::Overview;
 use crate::history::{Event, Micros, now};
 use crate::relay::{self, Delays};
 use crate::roles::{self, Roles};
+use crate::store::{self, Store};
 
 pub(crate) use machines::Front;
 pub(crate) use node::{Node, Peers, faketime};
@@ -48,6 +51,8 @@ pub(crate) struct Cluster {
     pub(crate) machines: Machines,
     /// It is next to every node; clients of the proxy are there.
     pub(crate) hub: Namespace,
+    /// The S3 server, if the backup is not in a directory.
+    pub(crate) store: Option<Arc<Store>>,
     /// Carries the packets of a run across regions.
     _network: Option<Network>,
     pub(crate) delays: Arc<Delays>,
@@ -74,6 +79,7 @@ pub(crate) fn address(index: usize) -> String {
 /// Makes a bridge, and a network for each node on it. The kernel alone carries their packets.
 fn bridged(node_count: usize) -> std::io::Result<(Namespace, Vec<Namespace>)> {
     let hub = Namespace::new()?;
+    hub.run("ip link set lo up")?;
     hub.run("ip link add br0 type bridge")?;
     hub.run("ip link set br0 up")?;
     hub.run(&format!("ip addr add {}/24 dev br0", address(node_count)))?;
@@ -95,7 +101,7 @@ fn bridged(node_count: usize) -> std::io::Result<(Namespace, Vec<Namespace>)> {
 
 impl Cluster {
     /// Starts all nodes, and returns once all of them vote.
-    pub(crate) fn start(settings: Settings, hosts_of_a_place: usize) -> Result<Cluster> {
+    pub(crate) fn start(mut settings: Settings, hosts_of_a_place: usize) -> Result<Cluster> {
         let host_count = settings.nodes * hosts_of_a_place;
         let (hub, nets, network) = match &settings.options.distance {
             Some(distance) => {
@@ -112,6 +118,10 @@ impl Cluster {
                 (hub, nets, None)
             }
         };
+        let store_dir = settings.dir.join("store");
+        let start_store = || Store::start(&hub, wan::address(host_count), &store_dir).map(Arc::new);
+        let store = settings.options.has_s3.then(start_store).transpose()?;
+        settings.store = store.as_deref().map(Store::address);
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         let mut nodes = Vec::new();
@@ -138,6 +148,7 @@ impl Cluster {
             settings,
             nodes,
             hub,
+            store,
             _network: network,
             delays,
             roles,
@@ -157,6 +168,13 @@ impl Cluster {
         }
         cluster.wait("all nodes to vote", READY, Cluster::all_vote)?;
         Ok(cluster)
+    }
+
+    /// Returns a program that can read the backup without a node.
+    pub(crate) fn beside_store(&self, program: &Path) -> Command {
+        let mut command = self.hub.command(program);
+        store::give_keys(&mut command);
+        command
     }
 
     pub(crate) fn note(&mut self, what: impl Into<String>) {

@@ -19,7 +19,7 @@ use crate::group::Group;
 use crate::history::{Micros, now};
 use crate::os::{self, Disk};
 use crate::syncs::Syncs;
-use crate::{http, workload};
+use crate::{http, store, workload};
 
 const DISK_BYTES: u64 = 512 << 20;
 const SMALL_DISK_BYTES: u64 = 256 << 20;
@@ -290,8 +290,9 @@ impl Node {
             false => String::new(),
         };
         let backup = settings.options.backup_interval.map(|interval| {
-            let url = settings.backup_url();
-            format!("backup: {{url: \"{url}\", interval: {interval}}}\n")
+            let url = settings.backup_url("");
+            let restore = settings.store.map_or("", |_| ", restore: if-empty");
+            format!("backup: {{url: \"{url}\", interval: {interval}{restore}}}\n")
         });
         let backup = backup.unwrap_or_default();
         let ttl = settings.daemon.lease_ttl.as_ref();
@@ -327,6 +328,7 @@ impl Node {
             command.arg("-debug");
         }
         command.env("NO_COLOR", "1").env("RUST_BACKTRACE", "1");
+        store::give_keys(&mut command);
         if let Some(mutant) = &settings.daemon.mutant {
             command.env("LITEFS_MUTANTS", mutant);
         }

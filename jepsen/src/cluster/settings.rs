@@ -1,11 +1,13 @@
 //! The settings that all nodes of a run share.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{PORT, RELAY_PORT};
 use crate::durability::Durability;
 use crate::options::Options;
+use crate::store;
 use crate::workload::{self, Workloads};
 
 /// A node under a quota of CPU asks for a longer lease, and a failover waits for its end.
@@ -46,6 +48,8 @@ pub(crate) struct Settings {
     /// Nodes use TLS.
     pub(crate) has_secret: bool,
     pub(crate) options: Options,
+    /// The address of the S3 server, once it runs.
+    pub(crate) store: Option<SocketAddr>,
 }
 
 impl Settings {
@@ -80,8 +84,12 @@ impl Settings {
         self.dir.join("template.db")
     }
 
-    pub(crate) fn backup_url(&self) -> String {
-        format!("file://{}", self.backup_dir().display())
+    /// Returns the URL of the backup, with `suffix` at the end of its path.
+    pub(crate) fn backup_url(&self, suffix: &str) -> String {
+        match self.store {
+            Some(address) => store::url(address, &format!("app{suffix}")),
+            None => format!("file://{}{suffix}", self.backup_dir().display()),
+        }
     }
 
     /// Where nodes reach each other.
