@@ -14,6 +14,7 @@
 # make jepsen        every workload under every fault: hours (jepsen/README.md)
 # make jepsen-regions  thirty runs of 60 s across regions, four at a time
 # make jepsen-gated  sixty runs of 60 s across regions with `durability: gated`
+# make jepsen-backups  thirty runs of 60 s with a backup in a real S3 server, and two recoveries each
 # make jepsen-upgrade  rolling upgrades from the release before, with `gated` under load
 # make jepsen-incidents  each fault alone, against the records of incidents
 # make jepsen-platform  fifty runs of 60 s in which a platform clones, restores and replaces machines
@@ -39,7 +40,7 @@ FUZZ_SECONDS := 60
 AUDIT := licenses bans sources advisories
 JEPSEN := --seconds 60
 BENCH := all --floor
-.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
+.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-backups jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
 RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
 
 setup:
@@ -198,7 +199,7 @@ test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 kernels: setup
 	@scripts/kernels
 
-test jepsen jepsen-regions jepsen-gated jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test jepsen jepsen-regions jepsen-gated jepsen-backups jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	@rm -f target/jepsen-runs.tsv
@@ -213,6 +214,10 @@ jepsen-regions: setup
 jepsen-gated: setup
 	cargo build --release -p litefs -p litefs-jepsen
 	target/release/litefs-jepsen --litefs target/release/litefs gated --seconds 60 --jobs 5 --pace-ms 100
+
+jepsen-backups: setup $(STORES)
+	cargo build --release -p litefs -p litefs-jepsen
+	target/release/litefs-jepsen --litefs target/release/litefs backups --seconds 60 --jobs 5 --pace-ms 100
 
 jepsen-upgrade: setup
 	cargo build --release -p litefs -p litefs-jepsen

@@ -151,6 +151,17 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// Runs with `gated` across regions whose backup is in a real S3 server. Each ends with the
+    /// loss of the cluster, and two recoveries.
+    Backups {
+        /// How many runs; 15 are each once.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Each fault alone. The records of incidents must agree with what the clients saw.
     Incidents {
         /// Only those whose "WORKLOAD FAULT DURABILITY" contains this.
@@ -291,6 +302,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
         | Command::Gated { runs, jobs, common }
+        | Command::Backups { runs, jobs, common }
         | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
@@ -301,6 +313,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
                 Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
+                Command::Backups { .. } => matrix::backups(base, *runs, jobs.jobs),
                 Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
                 Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),
                 _ => matrix::everyday(&base, *runs, jobs.jobs),
@@ -395,6 +408,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             debug: common.debug,
             mutant: common.mutant.clone(),
             lease_ttl: common.lease_ttl.clone(),
+            store: None,
         },
         work: std::path::absolute(&cli.work)?,
         fault: "none".into(),

@@ -4,6 +4,7 @@
 //! cli -> matrix -> run -> nemesis -> cluster -> os      what is built and broken
 //!                   |                   '-> client -> workload     a process on each node
 //!                   |-> backup                          restores, after healing
+//!                   |-> drill                           with S3: uploads on demand, and recoveries
 //!                   '-> history -> checker              what is judged, by nothing but what clients saw
 //! ```
 
@@ -21,6 +22,7 @@ mod client;
 mod cluster;
 mod dice;
 mod distance;
+mod drill;
 mod durability;
 mod feed;
 mod group;

@@ -12,6 +12,7 @@ use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
 use crate::durability::Durability::{self, Async, Gated, Quorum};
 use crate::nemesis::FAULTS;
 use crate::nemesis::platform::MOVES;
+use crate::options::Backup;
 use crate::run::{self, Outcomes, Plan};
 
 /// What meets all faults, pairs of them, and both durabilities.
@@ -237,6 +238,27 @@ const GATED: [Cell; 20] = [
     cell("large+schema+vacuum", "partition-primary", Gated),
     cell("http", "rolling", Gated).across(APART, Clean),
     cell("exclusive+mapped+journals", "handoff", Gated),
+];
+
+/// The runs with a backup in S3. All have rows, which the drill needs. Few have `operator` or
+/// `tenants`, because their many databases make each recovery slow.
+#[rustfmt::skip]
+const BACKUPS: [Cell; 15] = [
+    cell("http+operator", "kill-primary", Gated).across(THREE, Clean),
+    cell("http+tenants", BRIEFLY, Gated).across(NEAR, Clean),
+    cell("http", "clone", Gated).across(NEAR, Clean),
+    cell("http", "power-primary", Gated).across(THREE, Jitter),
+    cell("http+numbers", "partition-primary", Gated).across(THREE, Lossy),
+    cell("http", "restore", Gated).across(NEAR, Jitter),
+    cell("http+operator", "pause-primary", Gated).across(NEAR, Jitter),
+    cell("http+numbers", "power-all", Gated).across(NEAR, Clean),
+    cell("http+operator", "handoff", Gated).across(THREE, Lossy),
+    cell("http", "oneway-from-primary", Gated).across(THREE, Narrow),
+    cell("http+numbers", "disk-lost", Gated).across(THREE, Clean),
+    cell("http+large-reports", BRIEFLY, Gated).across(NEAR, Clean),
+    cell("http", "rolling", Gated).across(APART, Clean),
+    cell("http", "flap+kill-primary", Gated).across(THREE, Jitter),
+    cell("http+operator", "suspend-primary", Gated).across(NEAR, Lossy),
 ];
 
 /// The moves of a platform. The first fourteen runs are each move once.
@@ -624,6 +646,15 @@ pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
+/// Runs so many with a backup in S3, and repeats a run as the slice does. Returns whether all was
+/// well.
+pub(crate) fn backups(mut base: Plan, runs: usize, jobs: u8) -> Result<bool> {
+    crate::store::program()?;
+    base.asked.backup = Some(Backup::S3);
+    let cells = BACKUPS.into_iter().cycle().take(runs);
+    run_all(&base, (0..).zip(cells).collect(), jobs, true)
+}
+
 /// Runs so many with the moves of a platform. Returns whether all was well.
 pub(crate) fn platform(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = PLATFORM.into_iter().cycle().take(runs);
@@ -714,6 +745,7 @@ mod tests {
             .chain(own_lists)
             .chain(GATED)
             .chain(GATED_FAR)
+            .chain(BACKUPS)
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));

@@ -15,6 +15,7 @@ use crate::checker::{
 };
 use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
+use crate::drill::{self, Routine};
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::shop::{self, Shop};
@@ -201,7 +202,6 @@ impl Plan {
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
             has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
-            store: None,
         };
         let result = self.run_in(&dir, settings, &faults);
         if let Some(runs) = &self.record
@@ -230,7 +230,8 @@ impl Plan {
         let hosts = if faults[0].is_platform {
             HOSTS_OF_A_PLACE
         } else {
-            1
+            // The drill recovers the cluster on other machines.
+            1 + usize::from(settings.has_drill())
         };
         let mut cluster = Cluster::start(settings, hosts).context("the cluster does not start")?;
         let evidence = self.gather(&mut cluster, faults);
@@ -274,6 +275,7 @@ impl Plan {
                         .iter()
                         .map(|it| format!("incidents: {it}")),
                 )
+                .chain((evidence.watched.drill.iter()).map(|it| format!("drill: {it}")))
                 .chain(checker::gaps_compared(&evidence))
                 .chain(checker::shown_and_lost(&evidence))
                 .chain(receipts.summary())
@@ -323,6 +325,7 @@ impl Plan {
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
         let shop = Shop::start(cluster, &self.setup(cluster))?;
+        let routine = (cluster.settings.has_drill()).then(|| Routine::start(cluster));
         cluster.sleep(WARM_UP)?;
         let mut dice = Dice::new(self.seed);
         let mut windows = nemesis::run(
@@ -333,6 +336,7 @@ impl Plan {
         )?;
         windows.append(&mut cluster.injected.windows);
         cluster.heal()?;
+        routine.iter().for_each(Routine::wind_down);
         let healed = now();
         cluster.note("healed for good");
         cluster.settled("after healing")?;
@@ -357,6 +361,7 @@ impl Plan {
         });
         cluster.note("clients stop");
         let mut receipts = shop.stop();
+        let drill = routine.map(|it| it.stop(cluster)).transpose()?;
         databases.extend(shop::reported_databases(&receipts));
         let watched = watchers.map(Watchers::stop);
         if let Some(sessions) = sessions {
@@ -375,6 +380,10 @@ impl Plan {
         (evidence.faults.small, evidence.watched.rows) = (small, watched);
         shop::read_finals(cluster, &mut receipts)?;
         evidence.watched.receipts = receipts;
+        if let Some(drill) = drill.filter(|_| cluster.injected.lost_majority.is_none()) {
+            evidence.watched.drill = Some(drill::finish(cluster, drill)?);
+            evidence.troubles = troubles(cluster);
+        }
         Ok(evidence)
     }
 
@@ -410,28 +419,12 @@ impl Plan {
             )?),
             None => None,
         };
-        let mut troubles = cluster.troubles.clone();
-        let (agreed_count, misses) = crate::feed::findings(cluster);
-        troubles.extend(misses);
-        let is_followed = self
-            .workload
-            .databases()
-            .iter()
-            .any(|db| db.workload.is_followed());
-        if is_followed && agreed_count == 0 {
-            troubles.push("no copy was compared with the feed's table".to_owned());
-        }
-        for node in cluster.ever() {
-            let logs = node.logs();
-            let panics = logs.lines().filter(|line| line.contains("panicked at"));
-            let panics = panics.map(|line| format!("n{}: {line}", node.host));
-            troubles.extend(panics);
-        }
         let events = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         Ok(Evidence {
             operations: history::operations(&events).map_err(anyhow::Error::msg)?,
             watched: crate::checker::Watched {
                 rows: None,
+                drill: None,
                 receipts: checker::Receipts::default(),
                 claims: (cluster.roles.lock().ok())
                     .filter(|_| faults[0].is_platform)
@@ -471,9 +464,32 @@ impl Plan {
                 vanished: cluster.replaced.vanished.clone(),
             },
             healed,
-            troubles,
+            troubles: troubles(cluster),
         })
     }
+}
+
+/// Returns what the suite itself has seen going wrong.
+fn troubles(cluster: &Cluster) -> Vec<String> {
+    let mut troubles = cluster.troubles.clone();
+    let (agreed_count, misses) = crate::feed::findings(cluster);
+    troubles.extend(misses);
+    let is_followed = cluster
+        .settings
+        .workload
+        .databases()
+        .iter()
+        .any(|db| db.workload.is_followed());
+    if is_followed && agreed_count == 0 {
+        troubles.push("no copy was compared with the feed's table".to_owned());
+    }
+    for node in cluster.ever() {
+        let logs = node.logs();
+        let panics = logs.lines().filter(|line| line.contains("panicked at"));
+        let panics = panics.map(|line| format!("n{}: {line}", node.host));
+        troubles.extend(panics);
+    }
+    troubles
 }
 
 /// Reads the counters and the changes of the role, in a run on small machines.

@@ -1,8 +1,8 @@
 //! Checkers: each names a guarantee, and reads only the history and the final state.
 //!
-//! Only `backup`, `gaps`, `one_primary`, `recorded` and `small` ask litefs about events. A checker
-//! excuses nothing that it cannot see: a missing acknowledged row is lost, unless a rule in this
-//! module accounts for it.
+//! Only `backup`, `drill`, `gaps`, `one_primary`, `recorded` and `small` ask litefs about events. A
+//! checker excuses nothing that it cannot see: a missing acknowledged row is lost, unless a rule in
+//! this module accounts for it.
 
 pub(crate) mod alive;
 mod backup;
@@ -11,6 +11,7 @@ mod counter;
 mod cycles;
 mod dependencies;
 mod dirty;
+mod drill;
 mod durable;
 mod fenced;
 mod gaps;
@@ -49,6 +50,7 @@ pub use counter::counters;
 pub use cycles::{anomalies, serializable};
 pub use dependencies::{Dependencies, Flaw, infer};
 pub use dirty::dirty;
+pub use drill::{Contents, Disaster, Drill, Positions, State, Upload, drill};
 pub use durable::{durable, missing};
 pub use fenced::fenced;
 pub use gaps::{gaps, gaps_compared};
@@ -161,6 +163,8 @@ pub struct Watched {
     pub receipts: Receipts,
     /// When machines said that they were the primary, in a run with the moves of a platform.
     pub claims: Vec<Claim>,
+    /// The results of the drill, in a run with S3.
+    pub drill: Option<Drill>,
 }
 
 /// A database that was replaced as a file.
@@ -236,6 +240,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
         all.extend(kept(evidence, restored));
         return all;
     }
+    all.extend(drill(evidence));
     all.extend(recorded(evidence));
     all.extend(gaps(evidence));
     all.extend(durable(evidence));

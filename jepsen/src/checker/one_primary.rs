@@ -61,6 +61,7 @@ mod tests {
         };
         Evidence {
             watched: crate::checker::Watched {
+                drill: None,
                 rows: None,
                 receipts: crate::checker::Receipts::default(),
                 claims: claims.iter().map(claim).collect(),

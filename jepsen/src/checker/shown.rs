@@ -59,7 +59,7 @@ pub struct Shown {
     pub time: Micros,
 }
 
-fn shown_by(operation: &Operation) -> Option<Shown> {
+pub(super) fn shown_by(operation: &Operation) -> Option<Shown> {
     let (id, output) = match operation.op {
         Op::Write(id) => (id, Output::Write),
         Op::Read => (operation.seen?.latest, Output::Read),

@@ -45,6 +45,17 @@ impl Machines {
     pub(crate) fn host_count(&self) -> usize {
         self.nets.len()
     }
+
+    /// Returns a function that names the host which then has a place, and its network.
+    pub(crate) fn follow(&self, place: usize) -> impl Fn() -> (usize, Namespace) + use<> {
+        let (nets, front) = (self.nets.clone(), self.front.clone());
+        move || {
+            let front = front.lock().unwrap_or_else(PoisonError::into_inner);
+            let host = (0..nets.len()).find(|host| address(*host) == front[place]);
+            let host = host.unwrap_or(place);
+            (host, nets[host].clone())
+        }
+    }
 }
 
 impl Cluster {
@@ -95,6 +106,17 @@ impl Cluster {
         front.unwrap_or_else(PoisonError::into_inner)[place] = address(host);
         self.note(format!("n{host} has place {place}"));
         self.start_node(place)
+    }
+
+    /// Gives their places to the extras at these hosts. The machines that had them become extras.
+    pub(crate) fn swap_places(&mut self, hosts: &[usize]) -> Result<()> {
+        for host in hosts {
+            let new = self.take_extra(*host)?;
+            let place = new.index;
+            let old = std::mem::replace(&mut self.nodes[place], new);
+            self.machines.extras.push(old);
+        }
+        Ok(())
     }
 
     /// Destroys an extra.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use wan::{Namespace, Network};
+use wan::{Link, Namespace, Network};
 
 use self::faults::{Injected, Replacements};
 use self::machines::Machines;
@@ -54,7 +54,7 @@ pub(crate) struct Cluster {
     /// The S3 server, if the backup is not in a directory.
     pub(crate) store: Option<Arc<Store>>,
     /// Carries the packets of a run across regions.
-    _network: Option<Network>,
+    network: Option<Network>,
     pub(crate) delays: Arc<Delays>,
     pub(crate) roles: Roles,
     /// Ends relays and watchers.
@@ -121,7 +121,7 @@ impl Cluster {
         let store_dir = settings.dir.join("store");
         let start_store = || Store::start(&hub, wan::address(host_count), &store_dir).map(Arc::new);
         let store = settings.options.has_s3.then(start_store).transpose()?;
-        settings.store = store.as_deref().map(Store::address);
+        settings.daemon.store = store.as_deref().map(Store::address);
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         let mut nodes = Vec::new();
@@ -149,7 +149,7 @@ impl Cluster {
             nodes,
             hub,
             store,
-            _network: network,
+            network,
             delays,
             roles,
             is_over,
@@ -175,6 +175,16 @@ impl Cluster {
         let mut command = self.hub.command(program);
         store::give_keys(&mut command);
         command
+    }
+
+    /// Moves all hosts into one place.
+    pub(crate) fn remove_distance(&self) {
+        let Some(network) = &self.network else {
+            return;
+        };
+        for a in 0..self.machines.host_count() {
+            (0..a).for_each(|b| network.set_link(a, b, Link::default()));
+        }
     }
 
     pub(crate) fn note(&mut self, what: impl Into<String>) {

@@ -291,7 +291,7 @@ impl Node {
         };
         let backup = settings.options.backup_interval.map(|interval| {
             let url = settings.backup_url("");
-            let restore = settings.store.map_or("", |_| ", restore: if-empty");
+            let restore = settings.daemon.store.map_or("", |_| ", restore: if-empty");
             format!("backup: {{url: \"{url}\", interval: {interval}{restore}}}\n")
         });
         let backup = backup.unwrap_or_default();
@@ -390,7 +390,7 @@ impl Node {
         })
     }
 
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_running() && self.last_log().contains(": ready ")
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct Daemon {
     pub(crate) mutant: Option<String>,
     /// The value of `lease.ttl`, if the key is set.
     pub(crate) lease_ttl: Option<String>,
+    /// The S3 server of its backup, once that runs.
+    pub(crate) store: Option<SocketAddr>,
 }
 
 /// What all nodes of a run have in common.
@@ -48,8 +50,6 @@ pub(crate) struct Settings {
     /// Nodes use TLS.
     pub(crate) has_secret: bool,
     pub(crate) options: Options,
-    /// The address of the S3 server, once it runs.
-    pub(crate) store: Option<SocketAddr>,
 }
 
 impl Settings {
@@ -69,6 +69,13 @@ impl Settings {
             + SMALL_ALLOWANCE * u32::from(self.options.is_small)
     }
 
+    /// Returns whether the run has the drill. It needs S3, rows, and a cluster that keeps them.
+    pub(crate) fn has_drill(&self) -> bool {
+        self.options.has_s3
+            && self.durability.keeps_acknowledged(self.workload.is_http())
+            && !self.workload.names().is_empty()
+    }
+
     /// Returns whether transactions have megabytes.
     pub(crate) fn is_large(&self) -> bool {
         self.workload.to_string().contains("large")
@@ -86,7 +93,7 @@ impl Settings {
 
     /// Returns the URL of the backup, with `suffix` at the end of its path.
     pub(crate) fn backup_url(&self, suffix: &str) -> String {
-        match self.store {
+        match self.daemon.store {
             Some(address) => store::url(address, &format!("app{suffix}")),
             None => format!("file://{}{suffix}", self.backup_dir().display()),
         }
