@@ -49,7 +49,8 @@ impl<'a> Disasters<'a> {
 
     /// Loses and recovers the cluster twice. The old machines return between the recoveries.
     pub(super) fn lose_twice(&mut self, dice: &mut Dice) -> Result<()> {
-        let [is_copy, is_lost_first] = [dice.below(4) == 0, dice.below(2) == 0];
+        let is_copy = self.cluster.settings.seed.is_multiple_of(4);
+        let is_lost_first = dice.below(2) == 0;
         let old_hosts = self.hosts();
         let lost = self.lose()?;
         let new_hosts = self
