@@ -246,10 +246,10 @@ const GATED: [Cell; 20] = [
 const BACKUPS: [Cell; 15] = [
     cell("http+operator", "kill-primary", Gated).across(THREE, Clean),
     cell("http+tenants", BRIEFLY, Gated).across(NEAR, Clean),
-    cell("http", "clone", Gated).across(NEAR, Clean),
+    cell("http", "clone", Gated).across(THREE, Clean),
     cell("http", "power-primary", Gated).across(THREE, Jitter),
     cell("http+numbers", "partition-primary", Gated).across(THREE, Lossy),
-    cell("http", "restore", Gated).across(NEAR, Jitter),
+    cell("http", "restore", Gated).across(THREE, Jitter),
     cell("http+operator", "pause-primary", Gated).across(NEAR, Jitter),
     cell("http+numbers", "power-all", Gated).across(NEAR, Clean),
     cell("http+operator", "handoff", Gated).across(THREE, Lossy),

@@ -184,7 +184,11 @@ impl Plan {
             std::process::id()
         );
         // Paths are written into YAML.
-        let dir = self.work.join(name.replace([':', ','], "-"));
+        let mut dir = self.work.join(name.replace([':', ','], "-"));
+        // A second try must not find the backup of the first.
+        while dir.exists() {
+            dir.as_mut_os_string().push("-again");
+        }
         fs::create_dir_all(&dir)?;
         // Across regions, nodes have a secret as in the README, and distance makes replicas late.
         let is_far = !self.asked.regions.is_empty();
