@@ -11,10 +11,10 @@ use rusqlite::{Connection, OpenFlags};
 use crate::cluster::Daemon;
 use crate::distance::Links;
 use crate::durability::Durability;
-use crate::options::Asked;
+use crate::options::{Asked, Backup};
 use crate::run::{self, Plan};
 use crate::workload::{self, Workloads};
-use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced};
+use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced, store};
 
 /// Breaks clusters of litefs nodes, and checks what clients saw.
 #[derive(Debug, Parser)]
@@ -60,8 +60,8 @@ struct Common {
     #[arg(long, value_name = "on|off", value_parser = on_or_off)]
     write_forwarding: Option<bool>,
     /// Whether the nodes make a backup, which is then checked. By default the seed decides.
-    #[arg(long, value_name = "on|off", value_parser = on_or_off)]
-    backup: Option<bool>,
+    #[arg(long)]
+    backup: Option<Backup>,
     /// Puts the nodes into these regions, as iad,fra,sin, with real round trips between them.
     #[arg(long, value_delimiter = ',')]
     regions: Vec<wan::Region>,
@@ -145,6 +145,17 @@ enum Command {
     Gated {
         /// How many runs; the first 60 are across regions, and 100 more have each fault.
         #[arg(long, default_value_t = 60)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Runs with `gated` across regions whose backup is in a real S3 server. Each ends with the
+    /// loss of the cluster, and two recoveries.
+    Backups {
+        /// How many runs; 15 are each once.
+        #[arg(long, default_value_t = 30)]
         runs: usize,
         #[command(flatten)]
         jobs: Jobs,
@@ -291,6 +302,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
         | Command::Gated { runs, jobs, common }
+        | Command::Backups { runs, jobs, common }
         | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
@@ -301,6 +313,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
                 Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
+                Command::Backups { .. } => matrix::backups(base, *runs, jobs.jobs),
                 Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
                 Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),
                 _ => matrix::everyday(&base, *runs, jobs.jobs),
@@ -395,6 +408,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             debug: common.debug,
             mutant: common.mutant.clone(),
             lease_ttl: common.lease_ttl.clone(),
+            store: None,
         },
         work: std::path::absolute(&cli.work)?,
         fault: "none".into(),
@@ -439,6 +453,9 @@ fn prepare(plan: &Plan) -> anyhow::Result<Option<String>> {
     }
     if let Some(why) = plan.cannot_run() {
         return Ok(Some(why));
+    }
+    if plan.asked.backup == Some(Backup::S3) {
+        store::program()?;
     }
     interrupt::listen();
     os::own_mounts()?;

@@ -15,6 +15,7 @@ use crate::checker::{
 };
 use crate::cluster::{Cluster, Daemon, Node, READY, Settings};
 use crate::dice::Dice;
+use crate::drill::{self, Routine};
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::shop::{self, Shop};
@@ -23,7 +24,7 @@ use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::platform::ARCHIVE;
 use crate::nemesis::{self, Fault};
-use crate::options::{Asked, Options};
+use crate::options::{Asked, Backup, Options};
 use crate::report::Report;
 use crate::workload::{self, Workloads};
 
@@ -112,7 +113,7 @@ impl Plan {
         let mut asked = self.asked.clone();
         // A restore into the cluster needs a backup.
         if self.workload.has(&workload::shop::OPERATOR) {
-            asked.backup.get_or_insert(true);
+            asked.backup.get_or_insert(Backup::On);
         }
         Ok(Options::draw(self.seed, &asked, self.durability, &faults))
     }
@@ -183,7 +184,11 @@ impl Plan {
             std::process::id()
         );
         // Paths are written into YAML.
-        let dir = self.work.join(name.replace([':', ','], "-"));
+        let mut dir = self.work.join(name.replace([':', ','], "-"));
+        // A second try must not find the backup of the first.
+        while dir.exists() {
+            dir.as_mut_os_string().push("-again");
+        }
         fs::create_dir_all(&dir)?;
         // Across regions, nodes have a secret as in the README, and distance makes replicas late.
         let is_far = !self.asked.regions.is_empty();
@@ -229,7 +234,8 @@ impl Plan {
         let hosts = if faults[0].is_platform {
             HOSTS_OF_A_PLACE
         } else {
-            1
+            // The drill recovers the cluster on other machines.
+            1 + usize::from(settings.has_drill())
         };
         let mut cluster = Cluster::start(settings, hosts).context("the cluster does not start")?;
         let evidence = self.gather(&mut cluster, faults);
@@ -273,6 +279,7 @@ impl Plan {
                         .iter()
                         .map(|it| format!("incidents: {it}")),
                 )
+                .chain((evidence.watched.drill.iter()).map(|it| format!("drill: {it}")))
                 .chain(checker::gaps_compared(&evidence))
                 .chain(checker::shown_and_lost(&evidence))
                 .chain(receipts.summary())
@@ -322,6 +329,7 @@ impl Plan {
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
         let shop = Shop::start(cluster, &self.setup(cluster))?;
+        let routine = (cluster.settings.has_drill()).then(|| Routine::start(cluster));
         cluster.sleep(WARM_UP)?;
         let mut dice = Dice::new(self.seed);
         let mut windows = nemesis::run(
@@ -332,6 +340,7 @@ impl Plan {
         )?;
         windows.append(&mut cluster.injected.windows);
         cluster.heal()?;
+        routine.iter().for_each(Routine::wind_down);
         let healed = now();
         cluster.note("healed for good");
         cluster.settled("after healing")?;
@@ -356,6 +365,7 @@ impl Plan {
         });
         cluster.note("clients stop");
         let mut receipts = shop.stop();
+        let drill = routine.map(|it| it.stop(cluster)).transpose()?;
         databases.extend(shop::reported_databases(&receipts));
         let watched = watchers.map(Watchers::stop);
         if let Some(sessions) = sessions {
@@ -374,6 +384,10 @@ impl Plan {
         (evidence.faults.small, evidence.watched.rows) = (small, watched);
         shop::read_finals(cluster, &mut receipts)?;
         evidence.watched.receipts = receipts;
+        if let Some(drill) = drill.filter(|_| cluster.injected.lost_majority.is_none()) {
+            evidence.watched.drill = Some(drill::finish(cluster, drill)?);
+            evidence.troubles = troubles(cluster);
+        }
         Ok(evidence)
     }
 
@@ -409,28 +423,12 @@ impl Plan {
             )?),
             None => None,
         };
-        let mut troubles = cluster.troubles.clone();
-        let (agreed_count, misses) = crate::feed::findings(cluster);
-        troubles.extend(misses);
-        let is_followed = self
-            .workload
-            .databases()
-            .iter()
-            .any(|db| db.workload.is_followed());
-        if is_followed && agreed_count == 0 {
-            troubles.push("no copy was compared with the feed's table".to_owned());
-        }
-        for node in cluster.ever() {
-            let logs = node.logs();
-            let panics = logs.lines().filter(|line| line.contains("panicked at"));
-            let panics = panics.map(|line| format!("n{}: {line}", node.host));
-            troubles.extend(panics);
-        }
         let events = cluster.events.lock().map(|e| e.clone()).unwrap_or_default();
         Ok(Evidence {
             operations: history::operations(&events).map_err(anyhow::Error::msg)?,
             watched: crate::checker::Watched {
                 rows: None,
+                drill: None,
                 receipts: checker::Receipts::default(),
                 claims: (cluster.roles.lock().ok())
                     .filter(|_| faults[0].is_platform)
@@ -470,9 +468,32 @@ impl Plan {
                 vanished: cluster.replaced.vanished.clone(),
             },
             healed,
-            troubles,
+            troubles: troubles(cluster),
         })
     }
+}
+
+/// Returns what the suite itself has seen going wrong.
+fn troubles(cluster: &Cluster) -> Vec<String> {
+    let mut troubles = cluster.troubles.clone();
+    let (agreed_count, misses) = crate::feed::findings(cluster);
+    troubles.extend(misses);
+    let is_followed = cluster
+        .settings
+        .workload
+        .databases()
+        .iter()
+        .any(|db| db.workload.is_followed());
+    if is_followed && agreed_count == 0 {
+        troubles.push("no copy was compared with the feed's table".to_owned());
+    }
+    for node in cluster.ever() {
+        let logs = node.logs();
+        let panics = logs.lines().filter(|line| line.contains("panicked at"));
+        let panics = panics.map(|line| format!("n{}: {line}", node.host));
+        troubles.extend(panics);
+    }
+    troubles
 }
 
 /// Reads the counters and the changes of the role, in a run on small machines.

@@ -1,11 +1,13 @@
 //! The settings that all nodes of a run share.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{PORT, RELAY_PORT};
 use crate::durability::Durability;
 use crate::options::Options;
+use crate::store;
 use crate::workload::{self, Workloads};
 
 /// A node under a quota of CPU asks for a longer lease, and a failover waits for its end.
@@ -25,6 +27,8 @@ pub(crate) struct Daemon {
     pub(crate) mutant: Option<String>,
     /// The value of `lease.ttl`, if the key is set.
     pub(crate) lease_ttl: Option<String>,
+    /// The S3 server of its backup, once that runs.
+    pub(crate) store: Option<SocketAddr>,
 }
 
 /// What all nodes of a run have in common.
@@ -65,6 +69,13 @@ impl Settings {
             + SMALL_ALLOWANCE * u32::from(self.options.is_small)
     }
 
+    /// Returns whether the run has the drill. It needs S3, rows, and a cluster that keeps them.
+    pub(crate) fn has_drill(&self) -> bool {
+        self.options.has_s3
+            && self.durability.keeps_acknowledged(self.workload.is_http())
+            && !self.workload.names().is_empty()
+    }
+
     /// Returns whether transactions have megabytes.
     pub(crate) fn is_large(&self) -> bool {
         self.workload.to_string().contains("large")
@@ -80,8 +91,12 @@ impl Settings {
         self.dir.join("template.db")
     }
 
-    pub(crate) fn backup_url(&self) -> String {
-        format!("file://{}", self.backup_dir().display())
+    /// Returns the URL of the backup, with `suffix` at the end of its path.
+    pub(crate) fn backup_url(&self, suffix: &str) -> String {
+        match self.daemon.store {
+            Some(address) => store::url(address, &format!("app{suffix}")),
+            None => format!("file://{}{suffix}", self.backup_dir().display()),
+        }
     }
 
     /// Where nodes reach each other.
