@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from .databases import Database, writing
-from .nodes import Cluster, Node, output, run, until
+from .nodes import Cluster, Node, attempt, output, run, until
 from .relay import Fault
 from .scene import DB, Scene, expect, expect_refusal, quick
 
@@ -189,3 +189,51 @@ def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> No
     old.start()
     until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
     expect_refusal(old.attempt("cluster", "recover", "--yes"), "has gone on without", "--force")
+
+
+@quick
+def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(scene: Scene) -> None:
+    old, db = scene.single()
+    old.cli("backup", "now")
+    old.pause()
+    paused_at = time.monotonic()
+    new = scene.start(scene.cluster(1, IF_EMPTY)).primary()
+    state = Database(new, DB).insert()
+    new.cli("backup", "now")
+    new.crash()
+    until("a standstill of some seconds", lambda: time.monotonic() - paused_at > 3)
+    old.resume()
+    until("the old primary", old.is_primary)
+    db.insert()
+    expect_refusal(old.attempt("backup", "now"), "was filled from it")
+    expect(scene.restore() == state.key(), "the newest state is not the recovered cluster's")
+
+
+@quick
+def the_past_of_a_private_database_stays_private_when_its_name_is_used_again(scene: Scene) -> None:
+    node, db = scene.single()
+    (node.mount / DB).chmod(0o600)
+    state = db.insert()
+    node.cli("backup", "now")
+    for path in node.mount.glob(f"{DB}*"):
+        if not path.name.endswith("-pos"):
+            path.unlink(missing_ok=True)
+    Database(node, DB).create()
+    node.cli("backup", "now")
+    node.cli("branch", DB, "past.db", "--at", state.txid)
+    node.cli("branch", DB, "present.db")
+    modes = [(node.mount / name).stat().st_mode & 0o004 for name in ["past.db", "present.db"]]
+    expect(modes == [0, 4], f"others may read the past and the present: {modes}")
+
+
+@quick
+def a_lost_upload_fails_the_commands_that_read_the_backup_without_a_node(scene: Scene) -> None:
+    directory = scene.use_directory()
+    node, db = scene.single()
+    node.cli("backup", "now")
+    db.insert()
+    node.stop()
+    max(directory.glob(f"**/{DB}/ltx/0/*")).unlink()
+    for command in ["verify", "list"]:
+        done = attempt(scene.litefs, "backup", command, "--from", scene.url)
+        expect_refusal(done, "files are missing")

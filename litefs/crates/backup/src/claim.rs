@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use ltx::Txid;
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::mutated;
@@ -65,6 +66,8 @@ pub(crate) struct Listed {
     /// The permissions of a database that is private.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) private: Option<Private>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) was_private: Option<WasPrivate>,
     /// Since when the database is none of the writer's cluster. Its files are
     /// deleted once that has expired, and no new cluster is filled with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,6 +83,30 @@ pub(crate) struct Listed {
     pub(crate) has_forked: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejoined: Vec<Rejoined>,
+}
+
+impl Listed {
+    /// Notes the permissions of the database, whose last transaction is `end`.
+    pub(crate) fn set_private(&mut self, now: Option<Private>, end: Txid) {
+        if let (Some(private), None) = (std::mem::replace(&mut self.private, now), now) {
+            let txid = end.0.max(self.was_private.map_or(0, |it| it.txid));
+            self.was_private = Some(WasPrivate { private, txid });
+        }
+    }
+}
+
+/// The states up to `txid` are private, although the database is not any more. A program may have
+/// created it again after its removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WasPrivate {
+    private: Private,
+    txid: u64,
+}
+
+impl WasPrivate {
+    pub(crate) fn at(self, txid: Txid) -> Option<Private> {
+        (txid.0 <= self.txid).then_some(self.private)
+    }
 }
 
 /// The line `by` has the states of the older `line` up to `txid`, although a line between has not.
@@ -258,7 +285,7 @@ pub(crate) struct Applicant {
     pub(crate) has_outlived_loss: bool,
     /// When its cluster has last committed.
     pub(crate) committed_ms: i64,
-    /// When the store has last failed this primary.
+    /// When the store has last failed this primary, or this primary has last stood still.
     pub(crate) cut_off_ms: Option<i64>,
     pub(crate) now_ms: i64,
 }

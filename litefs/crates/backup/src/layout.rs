@@ -207,15 +207,17 @@ pub(crate) struct Label {
 /// How a line relates to the lines before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Break {
-    /// It continues their history, after commits whose times are not known.
+    /// It is the first line, or continues their history after commits whose times are not known.
     Unknown,
-    /// The same, and the first of those commits was made at this time.
+    /// It continues their history, after commits of which none was made before this time.
     Since(i64),
     /// Their history is not this line's from this TXID on.
     Diverged(Txid),
 }
 
 impl Break {
+    /// Says no more than that the line is not the first. The earlier ones may get lost.
+    pub(crate) const AGAIN: Break = Break::Since(0);
     const IS_TIME: u64 = 1 << 62;
 
     pub(crate) fn note(self) -> u64 {

@@ -99,10 +99,14 @@ impl Restores {
         let count = if purpose == Purpose::Restore { 2 } else { 1 };
         let (db, destination) = (self.database(name), backups.destination());
         // The log knows nothing of the commits that the cluster has lost.
-        let is_ahead = || backups.writer().is_ok_and(|it| it.is_ahead(name.as_str()));
+        let has_forked = || {
+            backups
+                .writer()
+                .is_ok_and(|it| it.has_forked(name.as_str()))
+        };
         let from_log = match wanted.target {
             _ if wanted.history.is_some() => Ok(None),
-            Target::Time(_) if is_ahead() => Ok(None),
+            Target::Time(_) if has_forked() => Ok(None),
             target => self.copy_from_log(name, target, &file, count),
         };
         let from_log = match from_log {
@@ -127,7 +131,7 @@ impl Restores {
                     (plan, Purpose::Branch) => plan,
                 };
                 if db.is_none() {
-                    private = backup::private(files, name.as_str())?;
+                    private = backup::private(files, name.as_str(), plan.state.pos.txid)?;
                 }
                 file.set_len(0)
                     .map_err(|error| NodeError::io("empty a file", error))?;
@@ -138,6 +142,10 @@ impl Restores {
                 (state, "backup", plan.diverged.is_some())
             }
         };
+        if private.is_none() && db.is_some_and(|db| db.pos() != state.pos) {
+            let writer = backups.writer().ok();
+            private = writer.and_then(|it| it.was_private(name.as_str(), state.pos.txid));
+        }
         Ok(Copy {
             path,
             file,
@@ -218,11 +226,11 @@ impl Restores {
     }
 
     /// Ends the problem that the cluster is behind its backup, after a restore of what it lacked.
-    fn accept(&self, name: &DbName) {
+    fn accept(&self, name: &DbName, history: Option<u32>) {
         let (only, until) = (Some(name.as_str()), Instant::now() + UPLOAD_PATIENCE);
         let accepted = self.api.backups.writer().and_then(|writer| {
             writer.upload(only, until)?;
-            writer.accept(only, until)
+            writer.accept(only, history, until)
         });
         if let Err(error) = accepted {
             tracing::warn!(db = %name, %error, "the backup has yet to get the restored state");
@@ -308,7 +316,7 @@ impl BackupApi for Restores {
         keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
         if is_new || wanted.history.is_some() {
-            self.accept(name);
+            self.accept(name, wanted.history);
         }
         let undo_txid = undo.map(|txid| txid.to_string());
         tracing::info!(db = %name, state = %copy.state.pos.txid, before = undo_txid, %pos, "restored");

@@ -14,13 +14,11 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use litefs_base::ChangeHub;
-use litefs_base::{Changes, DatabaseFilter, DbName, Permissions};
-use litefs_decide::epoch_table::EpochTable;
+use litefs_base::{Changes, DatabaseFilter, DbName};
 use litefs_ranges::range::RangeMeta;
-use litefs_ranges::range::{Applied, LtxRange, Origin, SnapshotStart, Upstream, Wants};
+use litefs_ranges::range::{Applied, LtxRange, SnapshotStart, Wants};
 use litefs_replication::*;
 use ltx::{Pgno, Pos};
-use std::io;
 
 pub(super) const PAGE: usize = 512;
 const PAGE_SIZE: u32 = 512;

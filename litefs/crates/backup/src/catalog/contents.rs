@@ -51,12 +51,13 @@ impl Contents {
     }
 }
 
-/// Returns the permissions that a backup has for a database, if it is private.
+/// Returns the permissions that a backup has for a state of a database, if it is private.
 ///
 /// # Errors
 /// As [`Contents::read`].
-pub fn private(files: &dyn Files, db: &str) -> Result<Option<Private>, Error> {
-    Ok(claim::read(files)?.and_then(|(_, claim)| claim.databases.get(db)?.private))
+pub fn private(files: &dyn Files, db: &str, txid: Txid) -> Result<Option<Private>, Error> {
+    let listed = claim::read(files)?.and_then(|(_, mut claim)| claim.databases.remove(db));
+    Ok(listed.and_then(|it| it.private.or_else(|| it.was_private?.at(txid))))
 }
 
 /// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.

@@ -18,7 +18,7 @@ use ltx::{Pos, Txid};
 use super::{Catalog, Change, History, Located, Spot, if_readable, last_where};
 use crate::Error;
 use crate::claim::{self, Rejoined};
-use crate::layout::{Break, Number, State};
+use crate::layout::{Break, Label, Number, State};
 use crate::mutants::mutated;
 
 const NEVER: Txid = Txid(u64::MAX);
@@ -239,7 +239,7 @@ impl Catalog<'_> {
             index: self.snapshots.partition_point(|it| it.max.0 <= number) - 1,
             number: Number(number),
         };
-        let holds = |number| Ok(is_own(self.author(spot_of(number))?));
+        let holds = |number| Ok(is_own(self.author(spot_of(number))?.writer));
         let is_within = self.label_at(spot)?.state != state;
         let (low, high) = (
             self.snapshots[first].max.0,
@@ -281,12 +281,12 @@ impl Catalog<'_> {
         Ok(found)
     }
 
-    /// Returns the writer that has uploaded a state. A later one may have added empty uploads.
-    fn author(&self, mut spot: Spot) -> Result<u32, Error> {
+    /// Returns the label with which a state was uploaded. A later writer may have added empty uploads.
+    fn author(&self, mut spot: Spot) -> Result<Label, Error> {
         loop {
             let label = self.label_at(spot)?;
             if label.note > 0 || spot.number == self.snapshots[spot.index].max {
-                return Ok(label.writer);
+                return Ok(label);
             }
             spot.number = spot.number.prev();
         }
@@ -300,8 +300,8 @@ impl Catalog<'_> {
         Ok(if_readable(self.label(&last))?.map(|label| (last.max.line(), label.state)))
     }
 
-    /// Returns the writer that has uploaded the newest state, if that can be read.
-    pub(crate) fn last_author(&self) -> Result<Option<u32>, Error> {
+    /// Returns the label with which the newest state was uploaded, if that can be read.
+    pub(crate) fn last_author(&self) -> Result<Option<Label>, Error> {
         let last = self.snapshots.len().checked_sub(1);
         let author = last.map(|index| self.author(self.end_after(index)?.0));
         Ok(if_readable(author.transpose())?.flatten())
@@ -315,7 +315,7 @@ impl Catalog<'_> {
         history: History,
     ) -> Result<(), Error> {
         let claim = claim::read(self.files)?.unwrap_or_default().1;
-        match history.first_txid == Txid(1) || claim.is_own(self.author(spot)?) {
+        match history.first_txid == Txid(1) || claim.is_own(self.author(spot)?.writer) {
             true => Ok(()),
             false => Err(Error::NotKept(format!(
                 "another cluster wrote the backup of {} at that time. This cluster's last state \

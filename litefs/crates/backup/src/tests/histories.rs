@@ -121,5 +121,5 @@ fn the_claim_has_the_settings_and_keeps_a_removed_database_private() {
     });
     node.commit("a", 0);
     flush(&backup);
-    assert_eq!(crate::private(&*store, "a"), Ok(private));
+    assert_eq!(crate::private(&*store, "a", Txid(1)), Ok(private));
 }

@@ -203,3 +203,20 @@ fn a_panic_while_the_claim_is_taken_ends_no_thread() {
         restore(&*reader, "a", Target::Newest).is_ok()
     });
 }
+
+#[test]
+fn a_database_whose_files_were_lost_does_not_pass_for_a_new_one() {
+    let (dir, store, node, backup) = backed_up(settings(1));
+    let before = Target::Time(node.db("a").content.lock().end().time_ms);
+    node.commit("a", 5);
+    flush(&backup);
+    node.db("a").content.lock().log.clear();
+    lose(&dir, &["a"]);
+    node.commit("new", 5);
+    flush(&backup);
+    let began_after = |db| crate::Catalog::open(&*store, db)?.began_after(before);
+    assert_eq!(
+        (began_after("a"), began_after("new")),
+        (Ok(false), Ok(true))
+    );
+}

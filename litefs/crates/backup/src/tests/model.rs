@@ -41,6 +41,8 @@ pub(super) struct Content {
     pub(super) private: Option<Private>,
     /// The node does not know its positions before this TXID.
     pub(super) known_from: Txid,
+    /// The epoch of all its commits.
+    pub(super) epoch: Option<u64>,
 }
 
 impl Content {
@@ -142,6 +144,10 @@ impl Database for Db {
         let content = self.content.lock();
         let has_it = content.states.iter().any(|(state, _)| state.pos == pos);
         (pos.txid >= content.known_from).then_some(has_it)
+    }
+
+    fn epoch_at(&self, _: Txid) -> Option<u64> {
+        self.content.lock().epoch
     }
 
     fn len_after(&self, txid: Txid) -> u64 {

@@ -147,3 +147,71 @@ fn a_state_of_a_copy_stays_the_copys_when_the_store_loses_the_next_snapshot() {
     assert_newest(&*store, &production, "a");
     assert!(plan(&store, Target::Txid(foreign.pos.txid)).is_err());
 }
+
+#[test]
+fn a_take_over_that_has_failed_is_not_made_later() {
+    let (dir, old) = (scratch(), Arc::<Primary>::default());
+    let (old_store, store) = (Watched::open(dir.path()), Watched::open(dir.path()));
+    let old_backup = start(old_store.clone(), &old, 1);
+    old.commit("a", 5);
+    flush(&old_backup);
+    old_store.hook(|_, _| Err(Error::Store("down".into())));
+    old_backup.flush(None, true, soon()).unwrap_err();
+    let new = old.replica();
+    let backup = start_other(&store, &new);
+    new.commit("a", 5);
+    take_over(&backup);
+    old_store.hook(|_, _| Ok(()));
+    eventually("the refusal", || {
+        has_problem(&old_backup, "belongs to cluster")
+    });
+    flush(&backup);
+    assert_newest(&*store, &new, "a");
+}
+
+#[test]
+fn a_position_that_a_snapshot_has_skipped_is_lost_only_if_a_later_epoch_has_its_txid() {
+    for (epoch, is_lost) in [(None, false), (Some(1), false), (Some(2), true)] {
+        let (dir, old) = (scratch(), Arc::<Primary>::default());
+        let store = Watched::open(dir.path());
+        let old_backup = start(store.clone(), &old, 1);
+        let uploaded = old.commit("a", 5);
+        flush(&old_backup);
+        old_backup.stop();
+        let (new, end) = (old.replica(), uploaded.pos.txid.next());
+        new.commit("a", 5);
+        let db = new.db("a");
+        let mut content = db.content.lock();
+        (content.log, content.known_from, content.epoch) = (Vec::new(), end, epoch);
+        drop(content);
+        let backup = start(store.clone(), &new, 3);
+        flush(&backup);
+        assert_eq!(has_problem(&backup, "behind its backup"), is_lost);
+        assert_eq!(
+            plan(&store, Target::Txid(uploaded.pos.txid)).is_err(),
+            is_lost
+        );
+    }
+}
+
+#[test]
+fn of_two_lost_histories_the_newer_is_named_until_it_is_decided() {
+    let (dir, volume) = (scratch(), Arc::<Primary>::default());
+    let store = Watched::open(dir.path());
+    volume.commit("a", 5);
+    let mut backups = (1..=3).map(|epoch| {
+        let node = volume.replica();
+        node.commit("a", 5);
+        let backup = start(store.clone(), &node, epoch);
+        flush(&backup);
+        backup
+    });
+    let backup = backups.nth(2).unwrap();
+    let histories = Catalog::open(&*store, "a").unwrap().histories().unwrap();
+    let [older, newer] = [0, 1].map(|index| histories[index].0.number);
+    backup.accept(Some("a"), Some(older), soon()).unwrap();
+    assert!(has_problem(&backup, &format!("--history {newer} ")));
+    backup.accept(Some("a"), Some(newer), soon()).unwrap();
+    assert_eq!(backup.health().problem, None);
+    assert!(backup.has_forked("a"));
+}

@@ -150,7 +150,7 @@ pub(super) fn upload(term: &Term, ticket: &mut Ticket) -> Result<Outcome, Error>
         )));
     }
     let private = db.private(term.private(&ticket.name));
-    term.open(ticket.writer, &ticket.name, private)?;
+    term.open(ticket.writer, &ticket.name, (private, end.txid))?;
     let mut job = Job {
         term,
         ticket,
@@ -547,17 +547,31 @@ impl Job<'_> {
     /// commits of its own.
     fn break_from_line(&self) -> Result<(Break, Parting), Error> {
         let Some(line) = &self.ticket.line else {
-            return Ok((Break::Unknown, Parting::default()));
+            let cause = if self.ticket.is_broken {
+                Break::AGAIN
+            } else {
+                Break::Unknown
+            };
+            return Ok((cause, Parting::default()));
         };
         let catalog = Catalog::open(&*self.term.store, &self.folder.db)?;
-        let has_passed = |pos| self.db.has_passed(pos);
+        let author = catalog.last_author()?;
+        // No primary has uploaded a commit of an epoch after its own.
+        let is_later = |txid| {
+            let epoch = self.db.epoch_at(txid).and_then(|it| u32::try_from(it).ok());
+            epoch
+                .zip(author)
+                .is_some_and(|(epoch, by)| epoch > by.epoch)
+        };
+        let has_passed =
+            |pos: Pos| (self.db.has_passed(pos)).or_else(|| is_later(pos.txid).then_some(false));
         let is_own_writer = |writer| self.term.owner.lock().claim.is_own(writer);
         // The new line follows the last one that the store has, which may have lost this job's.
         let (history, last) = catalog
             .last_state()?
             .unwrap_or((line.end.line(), line.label.state));
         let has_last = has_passed(last.pos);
-        let is_own = has_last == Some(true) || catalog.last_author()?.is_none_or(is_own_writer);
+        let is_own = has_last == Some(true) || author.is_none_or(|by| is_own_writer(by.writer));
         // A node may not know older positions. Those are its own unless another cluster wrote them.
         let has_diverged = !has_last.unwrap_or(is_own) && !mutated!(DivergenceUnmarked);
         let first = has_diverged.then(|| catalog.first_diverged(&has_passed, &is_own_writer));
@@ -577,7 +591,7 @@ impl Job<'_> {
         let txid = last.pos.txid;
         let mut since_ms = self.db.reset_after(txid);
         self.correct(since_ms.as_mut().map(|ms| (txid.next(), ms)));
-        Ok((since_ms.map_or(Break::Unknown, Break::Since), parting))
+        Ok((since_ms.map_or(Break::AGAIN, Break::Since), parting))
     }
 
     /// Returns the newest state, once it is confirmed.

@@ -354,16 +354,18 @@ fn describe(
 ) -> Result<(), Error> {
     let names = only.map_or_else(|| term.node.names(), |name| vec![name.to_owned()]);
     let found = Vec::from_iter(names.into_iter().filter_map(|name| {
-        let private = term.node.database(&name)?.private(term.private(&name));
+        let db = term.node.database(&name)?;
+        let private = (db.private(term.private(&name)), db.end().pos.txid);
         let is_begun = term.board.lock().tracks.get(&*name)?.head.is_some();
         Some((name, private, is_begun))
     }));
     let mut unproven = Vec::new();
     term.amend(writer, |claim| {
         claim.settings = term.node.settings();
-        for (name, private, is_begun) in found {
+        for (name, (private, end), is_begun) in found {
             if let Some(listed) = claim.databases.get_mut(&name) {
-                (listed.private, listed.is_begun) = (private, listed.is_begun || is_begun);
+                listed.set_private(private, end);
+                listed.is_begun |= is_begun;
             }
         }
         (faults.iter()).for_each(|(name, error)| note_fault(claim, name, error));

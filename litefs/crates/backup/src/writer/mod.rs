@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use port::{Database, Node, Pages};
 
 use crate::store::Store;
-use crate::{Error, Identity, State, show_time};
+use crate::{Error, Identity, Private, State, show_time};
 use board::Standing;
 use term::Term;
 
@@ -219,6 +219,9 @@ impl Backup {
                 _ => {}
             }
             if !threads::await_progress(term, &mut board, until) {
+                if let Standing::Asking { is_forced, .. } = &mut board.standing {
+                    *is_forced = false;
+                }
                 return Err(Error::Store("the store does not respond".into()));
             }
         }
@@ -257,7 +260,7 @@ impl Backup {
             ends = self.upload(only, until)?;
         }
         if takes_over {
-            self.accept(only, until)?;
+            self.accept(only, None, until)?;
         }
         Ok(ends)
     }
@@ -308,11 +311,16 @@ impl Backup {
     }
 
     /// Notes an operator's decision that one database or all go on without the commits that only
-    /// the backup has. Those stay until they expire.
+    /// the backup has. Those stay until they expire. The histories after `upto` stay undecided.
     ///
     /// # Errors
     /// The claim cannot be written.
-    pub fn accept(&self, only: Option<&str>, until: Instant) -> Result<(), Error> {
+    pub fn accept(
+        &self,
+        only: Option<&str>,
+        upto: Option<u32>,
+        until: Instant,
+    ) -> Result<(), Error> {
         let (term, now_ms) = (&self.term, self.term.node.now_ms());
         let is_meant = |name: &str| only.is_none_or(|only| only == name);
         term.amend(self.ask_now(false, until)?, |claim| {
@@ -321,7 +329,7 @@ impl Backup {
                 .iter_mut()
                 .filter(|(name, _)| is_meant(name))
             {
-                listed.lost.clear();
+                (listed.lost).retain(|lost| upto.is_some_and(|upto| lost.history > upto));
                 if look::is_lacked(term, name) {
                     listed.dropped_ms.get_or_insert(now_ms);
                 }
@@ -364,6 +372,18 @@ impl Backup {
     #[must_use]
     pub fn is_ahead(&self, name: &str) -> bool {
         self.term.figures.lock().lost.contains_key(name)
+    }
+
+    /// Returns whether the backup has states of a database that the cluster has left.
+    #[must_use]
+    pub fn has_forked(&self, name: &str) -> bool {
+        self.term.figures.lock().forked.contains(name)
+    }
+
+    /// Returns the permissions of a state that was private, of a database that is not any more.
+    #[must_use]
+    pub fn was_private(&self, name: &str, txid: Txid) -> Option<Private> {
+        self.term.figures.lock().were_private.get(name)?.at(txid)
     }
 
     /// Describes the commits that the backup has and the cluster lacks.

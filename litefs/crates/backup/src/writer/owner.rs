@@ -86,9 +86,14 @@ impl Term {
         let mut figures = self.figures.lock();
         figures.verified_ms = claim.verified_ms;
         figures.fault = claim.faults.clone().pop_first();
-        let lost = |(name, listed): (&String, &Listed)| Some((*listed.lost.first()?, name.clone()));
+        let lost = |(name, listed): (&String, &Listed)| Some((*listed.lost.last()?, name.clone()));
         let lost = claim.databases.iter().filter_map(lost);
         figures.lost = lost.map(|(lost, name)| (name, lost)).collect();
+        let forked = claim.databases.iter().filter(|(_, it)| it.has_forked);
+        figures.forked = forked.map(|(name, _)| name.clone()).collect();
+        let was_private =
+            |(name, it): (&String, &Listed)| it.was_private.map(|it| (name.clone(), it));
+        figures.were_private = claim.databases.iter().filter_map(was_private).collect();
         (owner.claim, owner.generation, owner.is_in_doubt) = (claim, generation, false);
         owner.clock = Some(Clock::new(now, store_ms, owner.clock));
         Ok(())
@@ -113,7 +118,7 @@ impl Term {
         let (generation, mut claim) =
             found.unwrap_or_else(|| (owner.generation, self.first_claim(&owner)));
         let ends = (self.node.names().into_iter()).filter_map(|name| self.node.database(&name));
-        let cut_off_ms = self.figures.lock().cut_off_ms;
+        let cut_off_ms = self.node.woke_ms().max(self.figures.lock().cut_off_ms);
         let applicant = Applicant {
             me: self.settings.identity.clone(),
             origin: self.node.origin(),
@@ -291,7 +296,7 @@ impl Term {
         &self,
         writer: u32,
         name: &str,
-        private: Option<Private>,
+        (private, end): (Option<Private>, Txid),
     ) -> Result<(), Error> {
         let mut owner = self.owner.lock();
         let is_open = |listed: &Listed| {
@@ -324,7 +329,8 @@ impl Term {
                 });
                 listed.settled = None;
                 if is_this {
-                    (listed.private, listed.dropped_ms) = (private, None);
+                    listed.set_private(private, end);
+                    listed.dropped_ms = None;
                 }
             }
         })?;

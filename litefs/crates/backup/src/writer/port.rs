@@ -33,6 +33,10 @@ pub trait Node: Send + Sync {
     fn now_ms(&self) -> i64;
     /// Returns the milliseconds of a clock that never jumps, such as since the boot.
     fn boot_ms(&self) -> i64;
+    /// Returns when this process last woke up after it had stood still, as on a paused machine.
+    fn woke_ms(&self) -> Option<i64> {
+        None
+    }
     /// Learns that the backup may have a new problem, or none any more.
     fn look_at_status(&self);
 }
@@ -53,6 +57,11 @@ pub trait Database: Send + Sync {
 
     /// Returns whether the database has been at a position, or `None` if that is not known.
     fn has_passed(&self, pos: Pos) -> Option<bool>;
+
+    /// Returns the epoch in which a transaction was committed, if that is known.
+    fn epoch_at(&self, _: Txid) -> Option<u64> {
+        None
+    }
 
     /// Returns how many bytes the log has after a transaction.
     fn len_after(&self, txid: Txid) -> u64;

@@ -144,9 +144,10 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
         let due = threads::now() + pause_after(count);
         let standing = match is_final {
             true => Standing::Refused { awaits_commit },
+            // The operator has heard of the failure, and may have recovered the cluster elsewhere.
             false => Standing::Asking {
                 due,
-                is_forced,
+                is_forced: false,
                 has_lost,
             },
         };

@@ -1,7 +1,7 @@
 //! `litefs backup list`: the databases of a backup, or the last changes of one.
 
 use backup::store::Files;
-use backup::{Catalog, Change, Contents, Error, Target, show_time};
+use backup::{Catalog, Change, Contents, Error, Listing, show_time};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -98,47 +98,42 @@ pub(super) fn contents(url: &str, files: &dyn Files) -> anyhow::Result<Contents>
     })
 }
 
-pub(super) fn names(url: &str, files: &dyn Files) -> anyhow::Result<Vec<String>> {
-    let databases = contents(url, files)?.databases;
-    Ok(databases.into_iter().map(|db| db.name).collect())
-}
-
 fn databases(url: &str, files: &dyn Files, output: Output) -> anyhow::Result<i32> {
-    let names = names(url, files)?;
-    let ends = parallel::map(&names, |name| {
-        let catalog = Catalog::open(files, name)?;
-        let (oldest, newest) = (catalog.oldest()?, catalog.plan(Target::Newest)?.state);
-        Ok::<_, Error>((oldest, newest, catalog.histories()))
+    let members = contents(url, files)?.databases;
+    let listings = parallel::map(&members, |member| {
+        (member.listing(files), member.last_state(files).err())
     });
     let (mut rows, mut listed, mut code) = (Vec::new(), Vec::<Value>::new(), 0);
-    for (name, ends) in names.into_iter().zip(ends) {
-        match ends {
-            Ok((oldest, newest, others)) => {
-                let others = others.unwrap_or_else(|error| {
-                    eprintln!("litefs: {name}: its other histories cannot be listed: {error}");
-                    code = crate::exit::RUNTIME;
-                    Vec::new()
-                });
-                let histories = Vec::from_iter(others.iter().map(|(history, last)| {
-                    let (first, last) = (history.first_txid.to_string(), when::json(last));
-                    json!({"history": history.number, "firstTxid": first, "newest": last})
-                }));
-                let (from, to) = (when::json(&oldest), when::json(&newest));
-                listed.push(
-                    json!({"name": name, "oldest": from, "newest": to, "histories": histories}),
-                );
-                let others = others.iter().map(|(it, last)| (*last, Some(it.number)));
-                for (last, history) in [(newest, None)].into_iter().chain(others) {
-                    let [from, to] = [oldest, last].map(|state| show_time(state.time_ms));
-                    let txid = last.pos.txid.to_string();
-                    rows.push(([name.clone(), from, to, txid, size(&last)], history));
-                }
-            }
-            Err(Error::NotKept(_)) => {}
-            Err(error) => {
-                eprintln!("litefs: {name}: {error}");
-                code = crate::exit::RUNTIME;
-            }
+    for (member, (listing, loss)) in members.iter().zip(listings) {
+        let name = &member.name;
+        // A database whose first upload is not finished has no states, and has lost none.
+        let failure = (listing.as_ref().err()).filter(|it| !matches!(it, Error::NotKept(_)));
+        if let Some(error) = loss.as_ref().or(failure) {
+            eprintln!("litefs: {name}: {error}");
+            code = crate::exit::RUNTIME;
+        }
+        let Ok(Listing {
+            oldest,
+            current,
+            histories,
+        }) = listing
+        else {
+            continue;
+        };
+        let others = Vec::from_iter(histories.iter().map(|(history, last)| {
+            let (first, last) = (history.first_txid.to_string(), when::json(last));
+            json!({"history": history.number, "firstTxid": first, "newest": last})
+        }));
+        let newest = current.or(histories.last().map(|(_, last)| *last));
+        listed.push(json!({
+            "name": name, "oldest": when::json(&oldest), "newest": newest.as_ref().map(when::json),
+            "isCurrent": current.is_some(), "histories": others,
+        }));
+        let others = histories.iter().map(|(it, last)| (*last, Some(it.number)));
+        for (last, history) in current.map(|it| (it, None)).into_iter().chain(others) {
+            let [from, to] = [oldest, last].map(|state| show_time(state.time_ms));
+            let txid = last.pos.txid.to_string();
+            rows.push(([name.clone(), from, to, txid, size(&last)], history));
         }
     }
     let text = with_histories(["DATABASE", "OLDEST", "NEWEST", "TXID", "SIZE"], &rows);

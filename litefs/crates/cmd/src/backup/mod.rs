@@ -138,18 +138,31 @@ fn report(done: &BackedUp, what: &str, output: Output) -> i32 {
 
 fn verify_here(source: &SourceArgs, db: Option<&DbName>) -> anyhow::Result<BackedUp> {
     let Source { url, files, .. } = source.open(First::Nothing)?;
-    let names = db.map_or_else(|| list::names(&url, &*files), |db| Ok(vec![db.to_string()]))?;
+    let members = list::contents(&url, &*files)?.databases;
+    let all = || Vec::from_iter(members.iter().map(|member| member.name.clone()));
+    let names = db.map_or_else(all, |db| vec![db.to_string()]);
     let _spinner = progress::spinner("restoring");
     let verify = |name: &str| {
-        let plan = Catalog::open(&*files, name)?.plan(Target::Newest)?;
+        // The claim knows of files that may be gone. A recovery asks it too.
+        let member = members.binary_search_by(|member| member.name.as_str().cmp(name));
+        let plan = match member.map(|index| &members[index]) {
+            Ok(member) if !member.is_dropped() => member.last_state(&*files)?,
+            _ => None,
+        };
+        let plan = match plan.map_or_else(|| Catalog::open(&*files, name)?.plan(Target::Newest), Ok)
+        {
+            // Its first upload was never finished.
+            Err(Error::NotKept(_)) if db.is_none() => return Ok(None),
+            plan => plan?,
+        };
         plan.check(&*files, Pace::FAST, &|| Ok(()))?;
-        Ok::<_, Error>(plan.state.pos.to_string())
+        Ok::<_, Error>(Some(plan.state.pos.to_string()))
     };
-    let databases = Vec::from_iter(names.into_iter().map(|name| {
-        let result = verify(&name);
+    let databases = Vec::from_iter(names.into_iter().filter_map(|name| {
+        let result = verify(&name).transpose()?;
         let error = result.as_ref().err().map(ToString::to_string);
         let pos = result.ok();
-        BackedUpDb { name, pos, error }
+        Some(BackedUpDb { name, pos, error })
     }));
     Ok(BackedUp { databases })
 }

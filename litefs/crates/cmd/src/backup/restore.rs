@@ -300,7 +300,7 @@ fn import_into_cluster(
     plan: &Plan,
 ) -> anyhow::Result<Done> {
     let (node, name) = (&args.source.node, db.as_str());
-    let private = backup::private(files, name)?;
+    let private = backup::private(files, name, plan.state.pos.txid)?;
     let path = std::env::temp_dir().join(format!("litefs-restore-{:016x}", rand::random::<u64>()));
     let import = || {
         let state = write_file(files, plan, &path)?.state;

@@ -128,14 +128,19 @@ impl History {
     /// Returns whether the ancestors reach back to the TXID of `pos`, and lack that position.
     #[must_use]
     pub fn has_passed_by(&self, pos: Pos) -> bool {
-        self.has_been_at(pos) == Some(false)
+        let nearest = self.ancestors_before(pos.txid, 1);
+        nearest.first().is_some_and(|nearest| *nearest != pos)
     }
 
-    /// Returns whether the ancestors have `pos`, or `None` if they do not reach back to its TXID.
+    /// Returns whether a range of this history has ended at `pos`, or `None` if that is not known.
+    ///
+    /// A snapshot or a compacted range leads a replica past positions that it never sees. The
+    /// primary of `own_epoch` has seen the ends of all ranges of that epoch.
     #[must_use]
-    pub fn has_been_at(&self, pos: Pos) -> Option<bool> {
-        let nearest = self.ancestors_before(pos.txid, 1);
-        nearest.first().map(|nearest| *nearest == pos)
+    pub fn has_been_at(&self, pos: Pos, own_epoch: u64) -> Option<bool> {
+        let nearest = *self.ancestors_before(pos.txid, 1).first()?;
+        let is_known = nearest.txid == pos.txid || self.epoch_at(pos.txid) == Some(own_epoch);
+        is_known.then_some(nearest == pos)
     }
 
     /// Returns the last ancestors up to a TXID, newest first. Returns none if the file fails.

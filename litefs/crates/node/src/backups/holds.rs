@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use litefs_api::status::Detail;
 use litefs_cluster::peers::Peers;
@@ -32,11 +33,21 @@ pub(super) async fn follow(
     let mut changed = HashSet::<_>::from_iter(store.all().iter().map(|db| db.name().clone()));
     let (mut noted, mut noted_at) = (Vec::new(), Instant::now());
     let mut epoch = 0;
+    let mut remembering = None::<JoinHandle<()>>;
+    // The directory may be a share that hangs, so nothing waits for this.
+    let mut remember_directory = || {
+        if remembering.as_ref().is_none_or(JoinHandle::is_finished) {
+            let destination = destination.clone();
+            remembering = Some(spawn_blocking(move || destination.remember_directory()));
+        }
+    };
     loop {
+        remember_directory();
         let news = match changed.is_empty() && noted.is_empty() {
             true => changes.recv().await,
             false => changes.recv().now_or_never().flatten(),
         };
+        remember_directory();
         changed.extend(news.into_iter().flatten());
         changed.retain(|name| destination.takes(name));
         let dbs = Vec::from_iter(changed.iter().filter_map(|name| store.get(name.as_str())));
@@ -63,9 +74,6 @@ pub(super) async fn follow(
             for (db, txid) in noted.drain(..) {
                 (db.upgrade()).inspect(|db| db.history().hold_for_backup(Some(txid)));
             }
-            let destination = destination.clone();
-            // The directory may be a share that hangs, so nothing waits for this.
-            tokio::task::spawn_blocking(move || destination.remember_directory());
         }
     }
 }

@@ -4,6 +4,7 @@
 //! the logs of a replica for the time when it is the primary.
 
 mod holds;
+mod pulse;
 mod source;
 mod uncaptured;
 
@@ -136,7 +137,7 @@ impl Backups {
     async fn write(&self, destination: &Arc<Destination>, seat: &Seat, identity: Identity) {
         let (mut changes, news) = (self.ports.node.hub.subscribe(), Arc::new(Notify::new()));
         let source = Source::new(&self.ports, destination, seat, &identity, news.clone());
-        let decided = source.decided.subscribe();
+        let (decided, pulse) = (source.decided.subscribe(), source.pulse.clone());
         let settings = Settings {
             identity,
             key_id: destination.key_id.clone().unwrap_or_default(),
@@ -165,7 +166,12 @@ impl Backups {
                 follow_state(election, writer, decided).await;
             }
         };
-        tokio::join!(forward, follow, self.report(&seat.events, &news));
+        tokio::join!(
+            forward,
+            follow,
+            pulse.run(),
+            self.report(&seat.events, &news)
+        );
     }
 
     /// Logs and announces the beginning and the end of each problem.

@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::Seat;
+use super::pulse::Pulse;
 use litefs_api::status::Detail;
 use litefs_base::{DbName, Permissions, chain, clock};
 use litefs_cluster::election::Election;
@@ -34,6 +35,7 @@ pub(super) struct Source {
     news: Arc<Notify>,
     /// Whether the backup has been taken or refused.
     pub(super) decided: watch::Sender<bool>,
+    pub(super) pulse: Arc<Pulse>,
     runtime: Handle,
 }
 
@@ -53,6 +55,7 @@ impl Source {
             me: me.clone(),
             news,
             decided: watch::Sender::new(false),
+            pulse: Arc::new(Pulse::new()),
             runtime: Handle::current(),
         }
     }
@@ -81,7 +84,10 @@ impl Node for Source {
             .ok()
             .filter(|name| self.destination.takes(name))?;
         Some(match self.ports.store.get(name.as_str()) {
-            Some(db) => Box::new(Open { db }),
+            Some(db) => Box::new(Open {
+                db,
+                epoch: self.me.epoch,
+            }),
             None => Box::new(Removed(self.ports.store.ended(&name)?)),
         })
     }
@@ -137,6 +143,10 @@ impl Node for Source {
         clock::boot_ms()
     }
 
+    fn woke_ms(&self) -> Option<i64> {
+        self.pulse.woke_ms()
+    }
+
     fn look_at_status(&self) {
         self.news.notify_one();
     }
@@ -158,6 +168,8 @@ fn if_private(found: Permissions) -> Option<Private> {
 
 struct Open {
     db: Arc<Db>,
+    /// The epoch in which this node is the primary.
+    epoch: u64,
 }
 
 impl Database for Open {
@@ -187,9 +199,13 @@ impl Database for Open {
     fn has_passed(&self, pos: Pos) -> Option<bool> {
         let end = self.db.log().end_pos();
         match pos.txid < end.txid {
-            true => self.db.history().has_been_at(pos),
+            true => self.db.history().has_been_at(pos, self.epoch),
             false => Some(pos == end),
         }
+    }
+
+    fn epoch_at(&self, txid: Txid) -> Option<u64> {
+        self.db.history().epoch_at(txid)
     }
 
     fn len_after(&self, txid: Txid) -> u64 {
