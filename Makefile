@@ -1,47 +1,176 @@
-# make demo          a shared board in six regions on this machine (litefs dev)
-# make test          everything that CI runs
-# make test-long     the same, with the tests that take a minute or more
-# make lint          rustfmt, clippy, ruff, mypy, shellcheck, biome, tsc and scripts/shape
-# make check         the linters, and the tests that need no mount
-# make it T=name     integration tests by name
-# make sim SEED=n    replays one seed of the cluster simulation
-# make fuzz          every parser under libFuzzer, for FUZZ_SECONDS
-# make audit         licences, sources and advisories of dependencies; needs the network
-# make bench         the tables of docs/reference/benchmarks.md; some of them: make bench BENCH='peers -n 1'
-# make bench-regions  only those across regions, which need no other system; the chat: ROWS=chat
-# make bench-deploys  ten blue-green deploys and twenty rolling replacements across regions
-# make conformance   test suites, drivers and applications of others, on a primary and on replicas
-# make jepsen        every workload under every fault: hours (jepsen/README.md)
-# make jepsen-regions  thirty runs of 60 s across regions, four at a time
-# make jepsen-gated  sixty runs of 60 s across regions with `durability: gated`
-# make jepsen-backups  thirty runs of 60 s with a backup in a real S3 server, and two recoveries each
-# make jepsen-upgrade  rolling upgrades from the release before, with `gated` under load
-# make jepsen-incidents  each fault alone, against the records of incidents
-# make jepsen-platform  fifty runs of 60 s in which a platform clones, restores and replaces machines
-# make jepsen-small  24 runs of 60 s on small machines: 128 MiB of memory, a sixteenth of a core
-# make kernels       integration tests on Linux 5.10, 6.1, 6.12 and the newest, in QEMU: an hour
-# make dist          the binary, a deb, an rpm and a container image in target/dist (docs/start/install.md)
-# make check-deploy  runs those under systemd and in containers, and checks the files of `litefs init`
-# make check-dashboard  the dashboard in Chromium; to measure it: make check-dashboard SCALE='50 1000'
-# make check-board   the example board in two Chromiums, and how long an edit takes
-# make check-backup  backups and restores under faults, with real stores and Litestream
-# make check-monitoring  the alert rules and the dashboard of examples/monitoring, in a real Prometheus
-# make check-traces  the traces of a cluster, read with OpenTelemetry's Protobuf definitions
-# make check-openapi schemathesis against the OpenAPI document of running nodes
-# Each installs what it needs. Debian packages need root; other users are told what to install.
+define HELP
+make demo               a shared board in six regions on this machine
+make test               everything that CI runs
+make test-long          the same, with the tests that take a minute or more
+make lint               the formatter, the linters and the type checkers
+make check [C=crate]    the linters and the tests that need no mount; or only the tests of a crate
+make it T=name          the integration tests whose name contains that
+make sim SEED=n         replays one seed of the cluster's simulation
+make jepsen SUITE=name  a suite of chaos runs: $(SUITES)
+make e2e PART=name      a check with real programs:
+                        $(PARTS)
+make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BENCH='peers -n 1'
+make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
+make audit              licences, sources and advisories of dependencies; needs the network
+make dist               the binary, a deb, an rpm and a container image in target/dist
+make tools              Litestream, and the packages of the example applications
+
+Each installs what it needs. Debian packages need root; other users are told what to install.
+jepsen, e2e and bench use a quick optimised build. PROFILE=release takes the one that ships.
+docs/internals/testing.md says what each target runs.
+endef
+
 SHELL := /bin/bash
 PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
+PROFILE := measure
+BIN = target/$(PROFILE)
+BUILD = cargo build --profile $(PROFILE)
+RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
+SUITES := matrix regions gated backups upgrade incidents platform small
+PARTS := backup board conformance dashboard deploy kernels monitoring openapi traces
+
 LITESTREAM := target/tools/bin/litestream
 STORES := target/tools/stores/bin/weed
 PROMETHEUS := target/tools/prometheus
+MONITORING := target/tools/monitoring
 APPS := target/tools/apps
 LINTERS := target/tools/lint/installed
+WEB_LINTERS := target/tools/web/installed
+PLAYWRIGHT := target/tools/browser/installed
+
+.PHONY: help demo test test-long lint check it sim jepsen e2e bench fuzz audit dist tools setup $(PARTS:%=e2e-%)
+
+help:
+	@:$(info $(HELP))
+
+demo: setup $(APPS)/python
+	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
+	cargo build --profile demo -p litefs
+	@scripts/demo
+
+# Tests
+
+test it: PACKAGES += curl iproute2
+test: PACKAGES += valgrind
+test: tools $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
+	@scripts/test $(TEST)
+
+test-long: TEST := --long
+test-long: test
+
+test lint: PACKAGES += shellcheck $(if $(shell command -v npm),,npm)
+lint: $(LINTERS) $(WEB_LINTERS)
+	@scripts/lint
+
+check: $(if $(C),setup,lint)
+	$(RUN_TESTS) $(if $(C),--package $(C),--workspace) --lib
+
+it: setup
+	$(RUN_TESTS) --package litefs --test it $(T)
+
+sim:
+	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
+
 FUZZ_SECONDS := 60
+fuzz: PACKAGES += g++
+fuzz: setup
+	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
+	@scripts/fuzz $(FUZZ_SECONDS)
+
 AUDIT := licenses bans sources advisories
-JEPSEN := --seconds 60
+audit:
+	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
+	cargo deny check --hide-inclusion-graph $(AUDIT)
+
+test dist e2e-deploy: PACKAGES += binutils buildah rpm
+dist: setup
+	@scripts/dist
+
+# The chaos suite (jepsen/README.md). JEPSEN replaces the options of a suite.
+
+SUITE := matrix
+JEPSEN = $(JEPSEN_$(SUITE))
+JEPSEN_matrix := --seconds 60
+JEPSEN_regions := --seconds 60 --jobs 4 --pace-ms 40
+JEPSEN_gated := --seconds 60 --jobs 5 --pace-ms 100
+JEPSEN_backups := --seconds 60 --jobs 5 --pace-ms 100
+JEPSEN_upgrade := --workload http+large-reports+tenants+operator --regions iad,fra,sin --links jitter \
+  --seconds 20 --pace-ms 20 --times 3
+JEPSEN_incidents := --jobs 3 --pace-ms 100
+JEPSEN_platform := --seconds 60 --jobs 3 --pace-ms 40
+JEPSEN_small := --seconds 60 --jobs 4 --pace-ms 200
+CHAOS = $(BIN)/litefs-jepsen --litefs $(BIN)/litefs
+
+test jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+jepsen: setup $(if $(filter backups,$(SUITE)),$(STORES))
+	$(if $(filter $(SUITES),$(SUITE)),,$(error SUITE is one of: $(SUITES)))
+	$(BUILD) -p litefs -p litefs-jepsen
+ifeq ($(SUITE),matrix)
+	@rm -f target/jepsen-runs.tsv
+	@other=$$(scripts/other-version) && other="--other $$other"; \
+	$(CHAOS) $$other --record target/jepsen-runs.tsv matrix $(JEPSEN); \
+	status=$$?; $(BIN)/litefs-jepsen summary && exit $$status
+else ifeq ($(SUITE),upgrade)
+	other=$${OTHER:-$$(scripts/other-version)} && \
+	$(CHAOS) --other "$$other" run --fault upgrade --durability gated $(JEPSEN)
+else
+	$(CHAOS) $(SUITE) $(JEPSEN)
+endif
+
+# Checks with real programs
+
+e2e: $(addprefix e2e-,$(filter $(PARTS),$(PART)))
+	@:$(if $^,,$(error PART is one of: $(PARTS)))
+
+e2e-backup: PACKAGES += iproute2 e2fsprogs libfaketime xfsprogs
+e2e-backup: setup $(LITESTREAM) $(STORES)
+	$(BUILD) -p litefs
+	@scripts/check-backup $(BIN)/litefs all
+
+test e2e-board e2e-dashboard: PACKAGES += chromium iproute2
+e2e-board: setup $(PLAYWRIGHT) $(APPS)/python
+	$(BUILD) -p litefs
+	@target/tools/browser/bin/python scripts/check-board $(BIN)/litefs
+
+# SCALE='50 1000' measures it with so many nodes and databases.
+e2e-dashboard: setup $(PLAYWRIGHT)
+	cargo build -p litefs
+	@target/tools/browser/bin/python scripts/check-dashboard target/debug/litefs $(if $(SCALE),--scale $(SCALE))
+
+e2e-conformance: setup
+	$(BUILD) -p litefs --bin litefs --example rebuild
+	@set -e; for script in conformance conformance-programs conformance-replicas; do \
+	  scripts/$$script --litefs $(BIN)/litefs; scripts/$$script --litefs $(BIN)/litefs --user-space; done
+
+e2e-deploy: PACKAGES += lintian e2fsprogs busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
+e2e-deploy: dist
+	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
+	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
+
+test e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
+e2e-kernels: setup
+	@scripts/kernels
+
+e2e-monitoring e2e-openapi e2e-traces: PACKAGES += iproute2 e2fsprogs
+e2e-monitoring: setup $(PROMETHEUS)
+	$(BUILD) -p litefs
+	@PATH="$(abspath $(PROMETHEUS))/usr/bin:$$PATH" scripts/check-monitoring $(BIN)/litefs
+
+e2e-openapi e2e-traces: setup $(MONITORING)
+	$(BUILD) -p litefs
+	@PATH="$(abspath $(MONITORING))/bin:$$PATH" scripts/$(@:e2e-%=check-%) $(BIN)/litefs
+
+# Benchmarks. Only `all` and `peers` need the other systems.
+
 BENCH := all --floor
-.PHONY: test test-long demo bench bench-regions bench-deploys bench-tools conformance jepsen jepsen-regions jepsen-gated jepsen-backups jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small kernels lint tools setup check it sim fuzz audit
-RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
+HAS_PEERS = $(filter all peers,$(BENCH))
+bench: PACKAGES += linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
+bench: setup $(LITESTREAM) $(APPS)/python
+	$(BUILD) -p litefs -p wan
+	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)
+	@scripts/bench $(BENCH) --litefs $(BIN)/litefs
+
+# What the targets above install
 
 setup:
 	@missing=; for p in $(PACKAGES); do dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
@@ -74,77 +203,12 @@ $(APPS)/node: examples/apps/node/package.json
 $(LINTERS): scripts/lint-requirements.txt examples/apps/chat/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install $(^:%=-r %) && touch $@
 
-WEB_LINTERS := target/tools/web/installed
 $(WEB_LINTERS): litefs/dashboard/package.json
 	@command -v npm >/dev/null || { echo "please install Node.js and npm, which lint the dashboard"; exit 1; }
 	@rm -rf $(@D) && mkdir -p $(@D) && cp $^ $(@D) && npm install --silent --no-package-lock --prefix $(@D) && touch $@
 
-PLAYWRIGHT := target/tools/browser/installed
 $(PLAYWRIGHT): scripts/dashboard/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install -r $^ && touch $@
-
-.PHONY: check-dashboard check-board
-test check-dashboard check-board: PACKAGES += chromium iproute2
-test lint: PACKAGES += $(if $(shell command -v npm),,npm)
-test: $(WEB_LINTERS) $(PLAYWRIGHT)
-check-dashboard: setup $(PLAYWRIGHT)
-	cargo build -p litefs
-	@target/tools/browser/bin/python scripts/check-dashboard target/debug/litefs $(if $(SCALE),--scale $(SCALE))
-
-check-board: setup $(PLAYWRIGHT) $(APPS)/python
-	cargo build --release -p litefs
-	@target/tools/browser/bin/python scripts/check-board target/release/litefs
-
-test lint: PACKAGES += shellcheck
-lint: $(LINTERS) $(WEB_LINTERS)
-	@scripts/lint
-
-check: lint
-	$(RUN_TESTS) --workspace --lib
-
-it: setup
-	$(RUN_TESTS) --workspace --test it $(T)
-
-sim:
-	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
-
-test it: PACKAGES += curl iproute2
-test: PACKAGES += valgrind
-test: tools $(LINTERS) $(STORES)
-	@scripts/test $(TEST)
-
-test-long: TEST := --long
-test-long: test
-
-fuzz: PACKAGES += g++
-fuzz: setup
-	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
-	@scripts/fuzz $(FUZZ_SECONDS)
-
-audit:
-	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
-	cargo deny check --hide-inclusion-graph $(AUDIT)
-
-demo: setup $(APPS)/python
-	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
-	cargo build --profile demo -p litefs
-	@scripts/demo
-
-.PHONY: dist check-deploy
-test dist check-deploy: PACKAGES += binutils buildah rpm
-dist: setup
-	@scripts/dist
-
-check-deploy: PACKAGES += lintian e2fsprogs busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
-check-deploy: dist
-	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
-	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
-
-.PHONY: check-backup
-check-backup: PACKAGES += iproute2 e2fsprogs libfaketime xfsprogs
-check-backup: setup $(LITESTREAM) $(STORES)
-	cargo build --release -p litefs
-	@scripts/check-backup target/release/litefs all
 
 # Debian's package would start a service. So it is only unpacked, which needs no root.
 $(PROMETHEUS):
@@ -152,87 +216,5 @@ $(PROMETHEUS):
 	  { apt-get -qq download prometheus || { apt-get update -qq && apt-get -qq download prometheus; }; } && \
 	  dpkg -x prometheus_*.deb . && rm prometheus_*.deb || { rm -rf $(abspath $@); exit 1; }
 
-.PHONY: check-monitoring
-check-monitoring: PACKAGES += iproute2 e2fsprogs
-check-monitoring: setup $(PROMETHEUS)
-	cargo build --release -p litefs
-	@PATH="$(abspath $(PROMETHEUS))/usr/bin:$$PATH" scripts/check-monitoring target/release/litefs
-
-target/tools/monitoring: scripts/monitoring/requirements.txt | setup
+$(MONITORING): scripts/monitoring/requirements.txt | setup
 	@rm -rf $@ && python3 -m venv $@ && $@/bin/pip -q install -r $< || { rm -rf $@; exit 1; }
-
-.PHONY: check-traces check-openapi
-check-traces check-openapi: PACKAGES += iproute2 e2fsprogs
-check-traces: target/tools/monitoring
-check-openapi: target/tools/monitoring
-check-traces check-openapi: setup
-	cargo build --release -p litefs
-	@PATH="$(abspath target/tools/monitoring/bin):$$PATH" scripts/$@ target/release/litefs
-
-bench-tools: PACKAGES += libdqlite-dev pkg-config linux-perf iproute2
-bench-tools: setup $(LITESTREAM) $(APPS)/python
-	cargo build --release -p litefs -p wan
-	cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite
-
-bench: bench-tools
-	@scripts/bench $(BENCH)
-
-bench-regions bench-deploys: PACKAGES += iproute2 e2fsprogs
-bench-regions: setup $(APPS)/python
-	cargo build --release -p litefs -p wan
-	@scripts/bench regions $(ROWS:%=--rows %)
-
-bench-deploys: setup
-	cargo build --release -p litefs -p wan
-	@scripts/bench deploys
-
-conformance: setup
-	cargo build --release -p litefs --bin litefs --example rebuild
-	@scripts/conformance
-	@scripts/conformance --user-space
-	@scripts/conformance-programs
-	@scripts/conformance-programs --user-space
-	@scripts/conformance-replicas
-	@scripts/conformance-replicas --user-space
-
-test kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
-kernels: setup
-	@scripts/kernels
-
-test jepsen jepsen-regions jepsen-gated jepsen-backups jepsen-upgrade jepsen-incidents jepsen-platform jepsen-small: PACKAGES += iproute2 nftables e2fsprogs libfaketime
-jepsen: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	@rm -f target/jepsen-runs.tsv
-	@other=$$(scripts/other-version) && other="--other $$other"; \
-	target/release/litefs-jepsen --litefs target/release/litefs $$other --record target/jepsen-runs.tsv matrix $(JEPSEN); \
-	status=$$?; target/release/litefs-jepsen summary && exit $$status
-
-jepsen-regions: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs regions --seconds 60 --jobs 4 --pace-ms 40
-
-jepsen-gated: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs gated --seconds 60 --jobs 5 --pace-ms 100
-
-jepsen-backups: setup $(STORES)
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs backups --seconds 60 --jobs 5 --pace-ms 100
-
-jepsen-upgrade: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	other=$${OTHER:-$$(scripts/other-version)} && \
-	target/release/litefs-jepsen --litefs target/release/litefs --other "$$other" run --fault upgrade --durability gated \
-	  --workload http+large-reports+tenants+operator --regions iad,fra,sin --links jitter --seconds 20 --pace-ms 20 --times 3
-
-jepsen-incidents: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs incidents --jobs 3 --pace-ms 100
-
-jepsen-platform: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs platform --seconds 60 --jobs 3 --pace-ms 40
-
-jepsen-small: setup
-	cargo build --release -p litefs -p litefs-jepsen
-	target/release/litefs-jepsen --litefs target/release/litefs small --seconds 60 --jobs 4 --pace-ms 200

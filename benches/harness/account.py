@@ -39,7 +39,7 @@ class Event(NamedTuple):
 
 def run(options: Options) -> None:
     if not shutil.which("perf"):
-        raise Failure("perf is missing; run: make bench-tools")
+        raise Failure("perf is missing; run: make bench")
     with ExitStack() as stack:
         top = stack.enter_context(scratch())
         names = options.directories

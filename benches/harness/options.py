@@ -117,7 +117,7 @@ def parser() -> argparse.ArgumentParser:
     add("-s", type=float, default=2, metavar="SECONDS", help="of each run (2)")
     add("-w", type=words, default=sqlbench.WORKLOADS, metavar="WORKLOAD,...", help="see sqlbench.c")
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
-    add("--litefs", type=Path, default=TARGET / "release/litefs", metavar="PROGRAM")
+    add("--litefs", type=Path, default=TARGET / "measure/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
     add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")

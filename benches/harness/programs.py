@@ -14,7 +14,7 @@ HIQLITE = TARGET / "hiqlite/release/hiqlite-node"
 
 def need(program: Path) -> Path:
     if not os.access(program, os.X_OK):
-        raise Failure(f"{program} is missing; run: make bench-tools")
+        raise Failure(f"{program} is missing; run: make bench")
     return program
 
 
@@ -25,7 +25,7 @@ def compiled(name: str, *flags: str) -> Path:
     if not program.exists() or program.stat().st_mtime < changed:
         program.parent.mkdir(parents=True, exist_ok=True)
         if subprocess.run(["cc", "-O2", "-pthread", "-o", program, source, *flags]).returncode:
-            raise Failure(f"cannot compile {source}; run: make bench-tools")
+            raise Failure(f"cannot compile {source}; run: make bench")
     return program
 
 

@@ -212,11 +212,11 @@ class Site:
 
 
 def wan_program(options: Options) -> Path:
-    places = [options.litefs.parent, TARGET / "release", TARGET / "debug"]
+    places = [options.litefs.parent, TARGET / "measure", TARGET / "debug"]
     for place in places:
         if (place / "wan").exists():
             return place / "wan"
-    raise Failure("the program wan is missing; run: cargo build --release -p wan")
+    raise Failure("the program wan is missing; run: cargo build --profile measure -p wan")
 
 
 @contextmanager

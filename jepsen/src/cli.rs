@@ -21,7 +21,7 @@ use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, repla
 #[command(name = "litefs-jepsen", version)]
 struct Cli {
     /// The program under test.
-    #[arg(long, global = true, default_value = "target/release/litefs")]
+    #[arg(long, global = true, default_value = "target/measure/litefs")]
     litefs: PathBuf,
     /// Another version of it, for the faults `versions` and `upgrade`.
     #[arg(long, global = true)]
@@ -472,9 +472,9 @@ mod tests {
         for line in include_str!("../README.md").lines() {
             let line = line.replace(
                 "make jepsen JEPSEN=",
-                "target/release/litefs-jepsen matrix ",
+                "target/measure/litefs-jepsen matrix ",
             );
-            if line.starts_with("target/release/litefs-jepsen ") {
+            if line.starts_with("target/measure/litefs-jepsen ") {
                 let words = line.split_whitespace().take_while(|word| *word != "#");
                 let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
                 assert!(parsed.is_ok(), "{line}: {parsed:?}");
