@@ -80,6 +80,10 @@ pub(crate) struct Listed {
     pub(crate) has_forked: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejoined: Vec<Rejoined>,
+    /// Each pair has a line, and the generation of a writer that has found it to be the last. The
+    /// snapshot of a line between them may arrive late, and is in no later line's past.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) skipped: Vec<(u32, u32)>,
 }
 
 /// The line `by` has the states of the older `line` up to `txid`, although a line between has not.

@@ -8,8 +8,8 @@
 //! line 2         4' 5'            a copy; has diverged at 4
 //! line 3              6 7         production; has diverged at 4, and rejoins line 1 up to 5
 //! ```
-//! The first is in the label of the line's snapshot, and the second in the claim. Without the
-//! claim, fewer states count as the cluster's own, and never more.
+//! The first is in the label of the line's snapshot, and the second in the claim. So is the
+//! note that a line has arrived too late to be the past of the next one.
 
 use std::collections::HashSet;
 
@@ -17,7 +17,7 @@ use ltx::{Pos, Txid};
 
 use super::{Catalog, Change, History, Located, Spot, if_readable, last_where};
 use crate::Error;
-use crate::claim::{self, Rejoined};
+use crate::claim::{self, Listed, Rejoined};
 use crate::layout::{Break, Number, State};
 use crate::mutants::mutated;
 
@@ -32,6 +32,8 @@ struct Link {
     left_at: Txid,
     /// The first TXID that the newest line lacks.
     lacked_from: Txid,
+    /// Its snapshot has arrived after the next line had begun.
+    is_stray: bool,
 }
 
 /// The lines from some line on, oldest first.
@@ -39,7 +41,8 @@ pub(super) struct Lineage(Vec<Link>);
 
 impl Lineage {
     /// Passes what each line has on to the lines from which it has it.
-    fn new(mut links: Vec<Link>, rejoined: &[Rejoined]) -> Lineage {
+    fn new(mut links: Vec<Link>, listed: &Listed) -> Lineage {
+        let newest = links.last().map_or(0, |link| link.line);
         let mut next = NEVER;
         for index in (0..links.len()).rev() {
             let Link { line, left_at, .. } = links[index];
@@ -47,18 +50,33 @@ impl Lineage {
                 let later = links[index + 1..].iter().find(|link| link.line == it.by)?;
                 Some(later.lacked_from.min(Txid(it.txid.saturating_add(1))))
             };
-            let others = rejoined.iter().filter(|it| it.line == line);
-            next = others
-                .filter_map(through)
-                .fold(next.min(left_at), Txid::max);
-            links[index].lacked_from = next;
+            let others = listed.rejoined.iter().filter(|it| it.line == line);
+            let rejoined = others.filter_map(through).fold(Txid(1), Txid::max);
+            let skips =
+                |(last, writer): &(u32, u32)| *last < line && line < *writer && *writer <= newest;
+            if listed.skipped.iter().any(skips) {
+                // The next line has told where it leaves the line before this one.
+                if let Some(before) = index.checked_sub(1) {
+                    links[before].left_at = left_at;
+                }
+                links[index] = Link {
+                    left_at: Txid(1),
+                    lacked_from: rejoined,
+                    is_stray: true,
+                    line,
+                };
+            } else {
+                next = rejoined.max(next.min(left_at));
+                links[index].lacked_from = next;
+            }
         }
         Lineage(links)
     }
 
     /// Returns the history that has a TXID of a line, if the newest line lacks it.
     fn history_of(&self, line: u32, txid: Txid) -> Option<History> {
-        let mut links = self.0.iter().filter(|link| link.line >= line).peekable();
+        let is_on_the_way = |link: &&Link| link.line == line || link.line > line && !link.is_stray;
+        let mut links = self.0.iter().filter(is_on_the_way).peekable();
         links.peek().filter(|link| link.lacked_from <= txid)?;
         links.find(|link| link.left_at <= txid).map(Link::history)
     }
@@ -97,6 +115,7 @@ impl Catalog<'_> {
                 links.push(Link {
                     left_at: next.transpose()?.unwrap_or(NEVER),
                     lacked_from: NEVER,
+                    is_stray: false,
                     line,
                 });
             }
@@ -104,19 +123,17 @@ impl Catalog<'_> {
         Ok(links)
     }
 
-    fn rejoined(&self, links: &[Link]) -> Result<Vec<Rejoined>, Error> {
-        if links.iter().all(|link| link.left_at == NEVER) || mutated!(RejoinForgotten) {
-            return Ok(Vec::new());
-        }
-        let claim = if_readable(claim::read(self.files))?.flatten();
-        let listed = claim.and_then(|(_, mut claim)| claim.databases.remove(&self.folder.db));
-        Ok(listed.unwrap_or_default().rejoined)
-    }
-
     fn lineage(&self, from_line: u32) -> Result<Lineage, Error> {
-        let links = self.links(from_line)?;
-        let rejoined = self.rejoined(&links)?;
-        Ok(Lineage::new(links, &rejoined))
+        let (links, mut listed) = (self.links(from_line)?, Listed::default());
+        if links.len() > 1
+            && let Some((_, mut claim)) = if_readable(claim::read(self.files))?.flatten()
+        {
+            listed = claim.databases.remove(&self.folder.db).unwrap_or_default();
+        }
+        if mutated!(RejoinForgotten) {
+            listed.rejoined.clear();
+        }
+        Ok(Lineage::new(links, &listed))
     }
 
     /// Finds the state with exactly this TXID in the past of the newest line. A line that cannot be
@@ -220,7 +237,11 @@ impl Catalog<'_> {
             match common {
                 Some(state) => return Ok(state.pos.txid.next()),
                 None if mutated!(ForkOfOlderLine) => {}
-                None => end = end.min(self.fork_of(line.0)?),
+                None => {
+                    let first = if_readable(self.label(&self.snapshots[line.0]))?;
+                    let txid = first.map_or(NEVER, |first| first.state.pos.txid);
+                    end = end.min(txid).min(self.fork_of(line.0)?);
+                }
             }
         }
         Ok(Txid(1))

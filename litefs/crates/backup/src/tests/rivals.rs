@@ -6,6 +6,7 @@ use std::sync::{Arc, Barrier};
 use ltx::Txid;
 
 use super::model::*;
+use crate::store::{Files, Store};
 use crate::writer::{Backup, Database};
 use crate::{Catalog, Contents, Error, Target};
 
@@ -64,6 +65,34 @@ fn an_upload_of_a_deposed_primary_that_arrives_late_spoils_nothing() {
         });
         assert_newest(&*store, &new, "a");
     }
+}
+
+#[test]
+fn a_snapshot_of_a_deposed_primary_that_arrives_late_is_a_history_of_its_own() {
+    let (dir, old) = (scratch(), Arc::<Primary>::default());
+    let store = Watched::open(dir.path());
+    let old_backup = start(store.clone(), &old, 1);
+    let common = old.commit("a", 5);
+    flush(&old_backup);
+    let (new, lost) = (old.replica(), old.commit("a", 5));
+    old.db("a").content.lock().log.clear();
+    flush(&old_backup);
+    drop(old_backup);
+    let name = store.list("a/ltx/9", "").unwrap().pop().unwrap().name;
+    let key = format!("a/ltx/9/{name}");
+    let late = store.read(&key, 0..1 << 20).unwrap();
+    store.delete(std::slice::from_ref(&key)).unwrap();
+    (0..2).for_each(|_| _ = new.commit("a", 5));
+    flush(&start(store.clone(), &new, 2));
+    store.put(&key, late, None).unwrap();
+
+    let catalog = Catalog::open(&*store, "a").unwrap();
+    assert!(catalog.plan(Target::Txid(lost.pos.txid)).is_err());
+    assert_eq!(
+        catalog.plan(Target::Txid(common.pos.txid)).unwrap().state,
+        common
+    );
+    assert_eq!(catalog.histories().unwrap()[0].1, lost);
 }
 
 #[test]

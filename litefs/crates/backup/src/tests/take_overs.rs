@@ -145,5 +145,6 @@ fn a_state_of_a_copy_stays_the_copys_when_the_store_loses_the_next_snapshot() {
     production.commit("a", 5);
     flush(&backup);
     assert_newest(&*store, &production, "a");
-    assert!(plan(&store, Target::Txid(foreign.pos.txid)).is_err());
+    let found = plan(&store, Target::Txid(foreign.pos.txid));
+    assert_ne!(found.map(|plan| plan.state.pos), Ok(foreign.pos));
 }

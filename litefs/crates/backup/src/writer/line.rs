@@ -569,6 +569,7 @@ impl Job<'_> {
                 true => catalog.to_rejoin(first, &has_passed)?,
                 false => Vec::new(),
             },
+            follows: catalog.newest_history().unwrap_or(0),
             has_diverged,
         };
         if let Some(first) = first {

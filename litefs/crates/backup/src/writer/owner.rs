@@ -3,7 +3,7 @@
 //! Each write also tells the store's time. That corrects the times of uploads when this machine's
 //! clock is wrong, and keeps such a clock from making backups expire.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,14 @@ pub(super) struct Owner {
 impl Owner {
     /// Notes in a claim that it goes to another cluster with a generation, if it does. `is_seized`
     /// says that the new writer is no successor of the former one.
-    fn note_stint(&self, claim: &mut Claim, generation: u32, former: &Identity, is_seized: bool) {
+    fn note_stint(
+        &self,
+        claim: &mut Claim,
+        generation: u32,
+        former: &Identity,
+        is_seized: bool,
+        lacked: &BTreeMap<String, Option<Lost>>,
+    ) {
         let past = match is_seized {
             true if self.generation > 0 => Past::Until(self.generation),
             _ if former.cluster == claim.writer.cluster => return,
@@ -61,7 +68,11 @@ impl Owner {
             // The other cluster's losses are not this one's, and its own are still undecided.
             for (name, listed) in &mut claim.databases {
                 let own = self.claim.databases.get(name);
+                let others = std::mem::take(&mut listed.lost);
                 listed.lost = own.map(|own| own.lost.clone()).unwrap_or_default();
+                // The other cluster has left the history of a database that this one lacked.
+                let end = lacked.get(name).copied().flatten();
+                listed.lost.extend(end.filter(|end| others.contains(end)));
             }
         }
     }
@@ -70,6 +81,8 @@ impl Owner {
 /// What the claim has to know of a new line.
 #[derive(Debug, Default)]
 pub(super) struct Parting {
+    /// The last line that the store has, or 0.
+    pub(super) follows: u32,
     pub(super) has_diverged: bool,
     /// The commits of its own that the cluster leaves behind.
     pub(super) lost: Option<Lost>,
@@ -139,7 +152,8 @@ impl Term {
                 listed.dropped_ms = listed.dropped_ms.or(Some(applicant.now_ms))
             });
         }
-        owner.note_stint(&mut claim, generation + 1, &former, is_seized);
+        let lacked = self.figures.lock().lacked.clone();
+        owner.note_stint(&mut claim, generation + 1, &former, is_seized, &lacked);
         claim.settings = self.node.settings();
         if is_taken_back {
             tracing::warn!(
@@ -386,6 +400,9 @@ impl Term {
             above.saturating_add(1),
             |claim, line| {
                 let listed = claim.databases.entry(name.to_owned()).or_default();
+                if (parting.follows.saturating_add(1)..writer).contains(&listed.line) {
+                    listed.skipped.push((parting.follows, writer));
+                }
                 (listed.line, listed.key) = (line, self.settings.key_id.clone());
                 let is_new = |lost: &Lost| listed.lost.iter().all(|it| it.history != lost.history);
                 let lost = parting.lost.filter(is_new);

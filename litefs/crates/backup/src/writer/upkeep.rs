@@ -231,6 +231,9 @@ fn prune(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
     term.amend(writer, |claim| {
         if let Some(listed) = claim.databases.get_mut(name) {
             listed.lost.retain(|lost| lost.history >= kept.max.line());
+            listed
+                .skipped
+                .retain(|(_, writer)| *writer > kept.max.line());
             listed.rejoined.retain(|it| it.line >= kept.max.line());
         }
     })

@@ -133,8 +133,12 @@ impl World {
             (0..count).filter(|index| dice.random_range(*index..count) < index + SAMPLE_COUNT),
         );
         for report in sample.into_iter().map(|index| &self.ledger.reports[index]) {
-            let since_ms = report.state.time_ms;
-            if since_ms >= kept_from_ms && self.ledger.is_intact_since(&report.db, since_ms) {
+            // An equal position from before a harm to the files may be under the wrong history.
+            let made = self.ledger.made(&report.db, report.state.pos).unwrap();
+            let since_ms = made.state.time_ms;
+            if report.state.time_ms >= kept_from_ms
+                && self.ledger.is_intact_since(&report.db, since_ms)
+            {
                 self.check_by_txid(report);
                 self.check_by_time(report);
                 self.check_loss_is_known(report);

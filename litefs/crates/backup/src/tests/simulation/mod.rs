@@ -153,7 +153,7 @@ fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
 /// The files are seldom mixed so that the last header looks right, so these lives do nothing else.
 #[test]
 fn uploads_that_a_lagging_store_has_mixed_are_uploaded_again() {
-    let failure = |seed| run_steps(seed, World::cross_regions).1;
+    let failure = |seed| run_steps(seed, World::repeat_commits_in_other_region).1;
     let mut lagging = (2..SEARCHED_COUNT).step_by(3);
     mutants::ON.set(Some(Mutant::SeamUnchecked));
     let seed = lagging.find(|seed| failure(*seed).is_some_and(|text| text.contains("rule 2")));

@@ -25,7 +25,8 @@ impl World {
             18 => self.start_replaced_machine(),
             19 | 20 => self.start_copy(),
             21 | 22 => self.take_over(),
-            23 | 24 => self.cross_regions(),
+            23 => self.cross_regions(),
+            24 => self.repeat_commits_in_other_region(),
             _ => self.pass(3_600_000),
         }
     }
@@ -64,7 +65,13 @@ impl World {
         if lag_ms > 0 && volume.region != self.owner.region {
             // The successor may write over files that it cannot see yet.
             let since_ms = now_ms() - lag_ms;
-            self.ledger.reports.retain(|it| it.reported_ms < since_ms);
+            let recent = self
+                .ledger
+                .reports
+                .iter()
+                .filter(|it| it.reported_ms >= since_ms);
+            let recent = Vec::from_iter(recent.map(|it| (it.db.clone(), it.state.pos)));
+            (self.ledger.reports).retain(|it| !recent.contains(&(it.db.clone(), it.state.pos)));
             self.lags_until_ms = now_ms() + lag_ms + LATE_MS + 6000;
             self.ledger.is_harmed = true;
             for name in NAMES {
@@ -106,7 +113,7 @@ impl World {
 
     /// Fails over to the other region in the midst of uploads. Whatever the store makes of that,
     /// a database that is written must be right within seconds. The others wait for their looks.
-    pub(super) fn cross_regions(&mut self) {
+    fn cross_regions(&mut self) {
         self.rest_and_check();
         self.story.note(Event::RegionChange, "");
         let mut volume = self.owner.volume();
@@ -131,14 +138,36 @@ impl World {
         }
     }
 
+    /// Loses two uploaded commits in a failover to the other region, where clients make them again.
+    /// A store that lags then has the successor's empty upload in place of the first.
+    pub(super) fn repeat_commits_in_other_region(&mut self) {
+        self.rest_and_check();
+        self.commit("a");
+        self.pass(10_000);
+        let mut volume = self.owner.volume();
+        for _ in 0..2 {
+            self.commit("a");
+            self.flush(false).unwrap();
+        }
+        let repeated = self.owner.volume().dbs.remove("a").unwrap();
+        volume.region = 1 - self.owner.region;
+        self.succeed_in_region(volume);
+        self.pass(3500);
+        self.owner.change("a", |content| *content = repeated);
+        self.rest_and_check();
+    }
+
     /// A store that lags may lose the version of the claim that lists a new database. Its files
     /// then look like those of another backup, which is a problem until an operator lifts it.
     pub(super) fn lift_refusal_after_lag(&mut self) {
         let problem = self.owner.backup.health().problem;
-        if self.bucket.lock().lag_ms > 0 && problem.is_some_and(|it| it.contains("has a backup of"))
-        {
+        if problem.is_some_and(|text| self.is_refusal_after_lag(&text)) {
             self.flush(true).unwrap();
         }
+    }
+
+    pub(super) fn is_refusal_after_lag(&self, text: &str) -> bool {
+        self.bucket.lock().lag_ms > 0 && text.contains("has a backup of")
     }
 
     fn start_on_old_volume(&mut self) {

@@ -194,6 +194,11 @@ impl World {
             "flush, take-over {takes_over}: {:?}",
             ends.as_ref().err()
         ));
+        if !takes_over
+            && matches!(&ends, Err(Error::Refused(text)) if self.is_refusal_after_lag(text))
+        {
+            return self.flush(true);
+        }
         for (name, pos) in ends? {
             let end = self.owner.end(&name).map(|end| end.pos);
             assert_eq!(
