@@ -40,6 +40,8 @@ pub(super) struct Bucket {
     objects: BTreeMap<String, Vec<Version>>,
     /// Writes whose clients have given up, and when each arrives.
     late: Vec<(i64, Write)>,
+    /// The keys that such writes have created.
+    pub(super) late_keys: Vec<String>,
     pub(super) lag_ms: i64,
     /// The time of the last request. The threads of a download have no clock.
     now_ms: i64,
@@ -53,6 +55,7 @@ impl Bucket {
         Arc::new(Mutex::new(Bucket {
             objects: BTreeMap::new(),
             late: Vec::new(),
+            late_keys: Vec::new(),
             write_count: 0,
             now_ms: now_ms(),
             lag_ms,
@@ -104,8 +107,10 @@ impl Bucket {
         self.now_ms = now_ms();
         while let Some(index) = self.late.iter().position(|(ms, _)| *ms <= self.now_ms) {
             let (_, write) = self.late.remove(index);
+            let key = write.key.clone();
             if self.apply(write).is_ok() {
-                self.story.note(Event::LateWrite, "");
+                self.story.note(Event::LateWrite, &key);
+                self.late_keys.push(key);
             }
         }
     }

@@ -11,6 +11,7 @@ use super::ledger::Report;
 use super::machine::LOOK_INTERVAL_MS;
 use super::story::{Event, now_ms};
 use super::world::{NAMES, World};
+use crate::layout::{File, Folder, Number};
 use crate::{Catalog, Contents, Error, Pace, Plan, Target};
 
 /// The checks at rest take so many of the last reports, and a random choice of the others.
@@ -264,7 +265,16 @@ impl World {
         for change in changes.unwrap_or_else(|error| panic!("rule 1: the list: {error}")) {
             let pos = change.state.pos;
             let is_right = self.is_named_right(name, pos, change.history.is_some());
-            assert!(is_right, "rule 1: the list has {name} {change:?}");
+            // A snapshot that has arrived late is a history of its own, even with the owner's state.
+            let is_late = change.history.is_some_and(|line| {
+                let key =
+                    Folder::new(&self.files, name).key(&File::snapshot(Number::first_of(line)));
+                self.bucket.lock().late_keys.contains(&key)
+            });
+            assert!(
+                is_right || is_late,
+                "rule 1: the list has {name} {change:?}"
+            );
             let found = self.plan(name, change.history, Target::Txid(pos.txid));
             assert_eq!(
                 found.map(|it| it.state.pos),
