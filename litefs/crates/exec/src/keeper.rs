@@ -249,7 +249,7 @@ pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
     let mut keeper = Command::new("/proc/self/exe");
     if cfg!(test) {
         keeper.args([
-            "exec::keeper::tests::keeps_a_program",
+            "keeper::tests::keeps_a_program",
             "--exact",
             "--nocapture",
         ]);

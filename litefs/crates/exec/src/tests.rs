@@ -191,7 +191,7 @@ async fn shutdown_kills_a_program_that_ignores_term() {
 /// Runs one of the helpers below in a process of its own: this test binary, started again.
 fn helper(name: &str, argument: &str) -> std::process::Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("exec::tests::{name}"), "--nocapture"])
+        .args(["--exact", &format!("tests::{name}"), "--nocapture"])
         .env(HELPER, argument)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
