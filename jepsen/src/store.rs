@@ -157,7 +157,9 @@ impl Store {
             }
         }
         for key in &keys {
-            self.request("DELETE", &format!("/{key}"), "")?;
+            // SeaweedFS has left one of these requests without a response.
+            let delete = || self.request("DELETE", &format!("/{key}"), "");
+            delete().or_else(|_| delete())?;
         }
         Ok(keys.len())
     }
@@ -166,11 +168,13 @@ impl Store {
     fn request(&self, method: &str, path: &str, body: &str) -> Result<String> {
         let (address, len) = (self.address, body.len());
         let mut server = (self.net).inside(|| TcpStream::connect_timeout(&address, PATIENCE))?;
-        server.set_read_timeout(Some(PATIENCE))?;
+        server.set_read_timeout(Some(PATIENCE / 3))?;
         let head = format!("{method} /{BUCKET}{path} HTTP/1.0\r\nHost: {address}");
         server.write_all(format!("{head}\r\nContent-Length: {len}\r\n\r\n{body}").as_bytes())?;
         let mut response = String::new();
-        server.read_to_string(&mut response)?;
+        (server.read_to_string(&mut response)).with_context(|| {
+            format!("SeaweedFS does not respond to the suite's {method} {path}")
+        })?;
         let status = response.split(' ').nth(1).unwrap_or_default();
         ensure!(status.starts_with('2'), "{method} {path}: status {status}");
         Ok(response)
