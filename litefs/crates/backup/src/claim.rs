@@ -315,8 +315,8 @@ impl Applicant {
         let refuse = |why: &str| {
             Err(Error::Refused(format!(
                 "this backup belongs to cluster {} (primary {}, epoch {}), {why}. To get the \
-                 backup's data, start this cluster on empty data directories with `restore: \
-                 if-empty` under `backup`. If the two run side by side, give this one another \
+                 backup's data, move this cluster's data directories aside, which keeps its own \
+                 commits, and start it with `restore: if-empty` under `backup`. If the two run side by side, give this one another \
                  backup.url. Only if this cluster has the right data and replaces the other for \
                  good, run `litefs backup now --take-over`",
                 holder.cluster, holder.url, holder.epoch

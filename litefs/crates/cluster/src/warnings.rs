@@ -123,6 +123,6 @@ fn no_majority(missing: &str) -> String {
     format!(
         "this node has no majority and no primary, so its programs cannot write: it does not reach \
          {missing}. Start them or repair the network; if they are gone for good, run `litefs \
-         cluster recover`"
+         cluster recover`. If the cluster was recovered elsewhere, stop this node instead"
     )
 }

@@ -141,7 +141,10 @@ fn node(status: &Status, row: &NodeRow) -> Vec<Finding> {
     let mut found = Vec::new();
     // Followers may sleep.
     if row.role == NodeRole::Unreachable && row.votes {
-        let fix = "Start it again. Or start a new node, which takes the vote of a silent one.";
+        let fix = match status.primary {
+            Some(_) => "Start it again. Or start a new node, which takes the vote of a silent one.",
+            None => "Start it again, unless the cluster was recovered elsewhere.",
+        };
         found.push(checks::SILENT_NODE.found("a voter does not respond", fix));
     }
     if let Some(illness) = &row.illness {

@@ -104,7 +104,8 @@ fn availability(status: &Status) -> Vec<Problem> {
         let text = format!(
             "this node reaches {there_count} of the {voter_count} members that vote, and a primary \
              needs a majority: start the others, or mend the network. If they are gone for good, \
-             run `litefs cluster recover`, which loses the commits that only they have"
+             run `litefs cluster recover`, which loses the commits that only they have. If the \
+             cluster was recovered elsewhere, start no others, and stop this node"
         );
         return vec![down(problem("no-majority", &silent, text))];
     }

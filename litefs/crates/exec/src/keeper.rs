@@ -248,11 +248,7 @@ pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
     // Also right where the file was replaced by another version.
     let mut keeper = Command::new("/proc/self/exe");
     if cfg!(test) {
-        keeper.args([
-            "keeper::tests::keeps_a_program",
-            "--exact",
-            "--nocapture",
-        ]);
+        keeper.args(["keeper::tests::keeps_a_program", "--exact", "--nocapture"]);
     } else {
         // A name of its own: `killall litefs` is not for it.
         keeper.arg0("keeper").arg("keep");

@@ -16,13 +16,10 @@ pub(crate) fn lines(
     kept: &(dyn Fn(&str) -> Option<Txid> + Sync),
     on_writer: impl FnOnce(Identity),
 ) -> anyhow::Result<Vec<String>> {
-    let Source { files, .. } = SourceArgs::of_node(node).open(First::Nothing)?;
-    let Some(Contents {
+    let Source { url, files, .. } = SourceArgs::of_node(node).open(First::Nothing)?;
+    let Contents {
         writer, databases, ..
-    }) = Contents::read(&*files)?
-    else {
-        return Ok(Vec::new());
-    };
+    } = super::list::contents(&url, &*files)?;
     on_writer(writer);
     let lines = parallel::map(&databases, |db| line(&*files, db, kept(&db.name)));
     lines.into_iter().filter_map(Result::transpose).collect()
@@ -39,7 +36,7 @@ fn line(files: &dyn Files, member: &Member, kept: Option<Txid>) -> anyhow::Resul
     Ok(is_newer.then(|| {
         format!(
             "The backup has a newer {name}, up to transaction {} at {}. After the recovery, this \
-             brings it back:\n  {}",
+             brings it back, in place of any commits made since:\n  {}",
             state.pos.txid,
             show_time(state.time_ms),
             restore_command(name, history)
