@@ -578,7 +578,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
     ("lost.", "needs another history; it::lost cuts there"),
     (
         "permissions",
-        "needs a private database; it::permissions cuts there",
+        "at times: pages of a file that was just removed are sent as private",
     ),
     (
         "store.name:",
@@ -609,6 +609,10 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
         "after a failed write only; the tests of the log cut there",
     ),
     ("recover.journal:", "a replica has no journals"),
+    (
+        "replica_wal.prepare:build",
+        "at times: when the replica builds the index of a WAL",
+    ),
     (
         "replica_wal.restart",
         "at times: once a WAL is long while somebody has it open",
