@@ -1,6 +1,7 @@
 //! Rules of litefs that are switched off on purpose: the suite must notice each, or it proves nothing.
 //!
-//! The rules are in `litefs/crates/base/src/mutants.rs`. A build without the feature `mutants` keeps them all, so nothing is noticed there.
+//! The rules are in `litefs/crates/base/src/mutants.rs`. A build without the feature `mutants`
+//! keeps them all, so nothing is noticed there.
 
 use std::time::{Duration, Instant};
 

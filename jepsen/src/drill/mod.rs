@@ -29,7 +29,7 @@ pub(crate) use routine::Routine;
 /// How many restores run at the same time.
 const RESTORER_COUNT: usize = 4;
 
-/// Adds the disasters and the restores to the results of the routine. The clients must have stopped.
+/// Adds the disasters and the restores to the routine's results. The clients must have stopped.
 pub(crate) fn finish(cluster: &mut Cluster, mut drill: Drill) -> Result<Drill> {
     let began = Instant::now();
     let mut dice = Dice::new(cluster.settings.seed ^ 0xd215);

@@ -25,7 +25,7 @@ struct Stint {
 #[serde(transparent)]
 pub(crate) struct Stints(Vec<Stint>);
 
-/// What a cluster that gets the claim from another one has to do with earlier writers.
+/// The relation of a new owner of the claim to the earlier writers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Past {
     /// It was filled from the backup, and goes on in the last writer's place.

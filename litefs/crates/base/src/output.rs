@@ -1,4 +1,4 @@
-//! What the cluster gives the proxy, so that the output of programs can wait.
+//! The types by which the cluster makes the proxy wait for marks, and count requests.
 
 use futures_util::future::BoxFuture;
 

@@ -124,7 +124,7 @@ impl RangeMeta {
 pub struct LtxRange {
     /// The metadata.
     pub meta: RangeMeta,
-    /// The LTX file, header to trailer. On the way to a far replica it is packed (`ranges::packed`).
+    /// The LTX file, header to trailer. A far replica gets it packed (`packed`).
     pub ltx: Bytes,
 }
 

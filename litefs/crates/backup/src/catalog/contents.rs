@@ -8,7 +8,7 @@ use crate::layout::{Folder, SNAPSHOTS, State};
 use crate::store::{Files, Store};
 use crate::{Error, Target};
 
-/// What the claim says about a backup.
+/// The writer, the databases and the settings of a backup, as its claim lists them.
 #[derive(Debug, Clone)]
 pub struct Contents {
     /// The cluster that writes it.

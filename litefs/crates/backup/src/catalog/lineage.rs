@@ -302,7 +302,7 @@ impl Catalog<'_> {
         Ok(found)
     }
 
-    /// Returns the label with which a state was uploaded. A later writer may have added empty uploads.
+    /// Returns the label of the upload that brought a state. Empty uploads may follow that one.
     fn author(&self, mut spot: Spot) -> Result<Label, Error> {
         loop {
             let label = self.label_at(spot)?;

@@ -78,7 +78,7 @@ impl Owner {
     }
 }
 
-/// What the claim has to know of a new line.
+/// The facts about a new line that go into the claim.
 #[derive(Debug, Default)]
 pub(super) struct Parting {
     /// The last line that the store has, or 0.

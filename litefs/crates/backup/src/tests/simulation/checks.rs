@@ -265,7 +265,7 @@ impl World {
         for change in changes.unwrap_or_else(|error| panic!("rule 1: the list: {error}")) {
             let pos = change.state.pos;
             let is_right = self.is_named_right(name, pos, change.history.is_some());
-            // A snapshot that has arrived late is a history of its own, even with the owner's state.
+            // A late snapshot is a history of its own, even with the owner's state.
             let is_late = change.history.is_some_and(|line| {
                 let key =
                     Folder::new(&self.files, name).key(&File::snapshot(Number::first_of(line)));
